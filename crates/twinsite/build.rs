@@ -1,4 +1,5 @@
-//! Adds the commit to the version. Only this small crate depends on it, so a new commit rebuilds little.
+//! Adds the commit to the version. Only this small crate depends on it, so a new commit rebuilds
+//! little.
 
 use std::path::Path;
 use std::process::Command;

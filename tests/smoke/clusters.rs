@@ -73,7 +73,8 @@ async fn instance_for(client: IpAddr, floating: SocketAddr) -> String {
         .to_owned()
 }
 
-/// Waits until a node owns the address, clients are served, and the instances of its site announce the floating IP.
+/// Waits until a node owns the address, clients are served, and the instances of its site announce
+/// the floating IP.
 fn wait_until_served_by(lab: &TestCluster, node: &NodeName) {
     let layout = lab.cluster.layout();
     lab.wait("the owner", SOON, |status| {

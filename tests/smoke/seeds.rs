@@ -24,7 +24,8 @@ fn the_next_six_seeds_break_no_rule() {
     assert_no_rule_is_broken(7..=12);
 }
 
-/// The last clients of a keeper leave just before the address returns, and the next switchover follows 4.8 s later.
+/// The last clients of a keeper leave just before the address returns, and the next switchover
+/// follows 4.8 s later.
 #[test]
 fn a_switchover_keeps_its_connections_after_earlier_clients_have_left() {
     assert_no_rule_is_broken(std::iter::once(1_798_813_111));

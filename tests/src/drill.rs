@@ -8,7 +8,8 @@ use std::time::Duration;
 /// Time by which a loaded machine may delay an announcement or a takeover.
 const DELAY_MAX_MS: u64 = 2_000;
 
-/// Runs a scenario with `twinsite demo`, asserts that it [holds](assert_drill_holds), and returns its report.
+/// Runs a scenario with `twinsite demo`, asserts that it [holds](assert_drill_holds), and returns
+/// its report.
 #[track_caller]
 pub fn run_drill(scenario: &str, options: &[&str]) -> Value {
     let file = format!(
@@ -23,16 +24,19 @@ pub fn run_drill(scenario: &str, options: &[&str]) -> Value {
     if !has_profile {
         command.args(["--profile", &profile().to_string()]);
     }
+
     let report = run_command_within(command, Duration::from_mins(5)).json();
     assert_drill_holds(&report);
     report
 }
 
-/// Asserts safety, every step, the expected outcome, the limits on counts, and the recovery. A stall of the machine
-/// is no excuse. The scenario's limits on gaps are left to `cargo xtask accept`, which takes the median of many runs.
+/// Asserts safety, every step, the expected outcome, the limits on counts, and the recovery. A
+/// stall of the machine is no excuse. The scenario's limits on gaps are left to
+/// `cargo xtask accept`, which takes the median of many runs.
 #[track_caller]
 pub fn assert_drill_holds(report: &Value) {
-    let (audit, run) = (&report["audit"], &report["runs"][0]);
+    let audit = &report["audit"];
+    let run = &report["runs"][0];
     let timeline = run["timeline"]
         .as_array()
         .unwrap_or_else(|| panic!("the drill did not run: {report:#}"));
@@ -42,6 +46,7 @@ pub fn assert_drill_holds(report: &Value) {
         .collect();
     let found = format!("{:#}\n{audit:#}\n{}", report["broken"], timeline.join("\n"));
     assert!(!has_unexpected_exit(&timeline), "{found}");
+
     // Only a lab has these, and it does not probe the hosts of a routed address.
     let of_lab = ["two_hosts_ms", "dark_frames", "unreported_ms"]
         .into_iter()
@@ -52,6 +57,7 @@ pub fn assert_drill_holds(report: &Value) {
     {
         assert_eq!(audit[harm], 0, "{harm}: {found}");
     }
+
     assert_eq!(audit["epochs_monotonic"], true, "{found}");
     for delay in ["announced_mismatch_ms", "unserved_ms"] {
         assert!(
@@ -59,8 +65,10 @@ pub fn assert_drill_holds(report: &Value) {
             "{delay}: {found}"
         );
     }
+
     assert_eq!(run["broken"], Value::Array(Vec::new()), "{found}");
-    // Some counts measure time: one attempt has a short timeout, and allowed failures add up during an outage.
+    // Some counts measure time: one attempt has a short timeout, and allowed failures add up during
+    // an outage.
     let is_judged = |count: &&Value| {
         is_strict() || (count["limit"] == 0 && !count["name"].to_string().contains("_attempts"))
     };
@@ -75,12 +83,14 @@ pub fn assert_drill_holds(report: &Value) {
             "{count}: {found}"
         );
     }
+
     for limit in report["limits"].as_array().into_iter().flatten() {
         assert!(limit["median_ms"].is_u64(), "{limit}: {found}");
     }
 }
 
-/// Returns whether a process has exited by itself. After a forced recovery, the old generation must refuse to run.
+/// Returns whether a process has exited by itself. After a forced recovery, the old generation must
+/// refuse to run.
 fn has_unexpected_exit(timeline: &[String]) -> bool {
     let recovery = timeline
         .iter()

@@ -1,4 +1,5 @@
-//! Fails a test if a process of its cluster has exited without an order. No test restarts such a process.
+//! Fails a test if a process of its cluster has exited without an order. No test restarts such a
+//! process.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +11,8 @@ const CRASHES: [&str; 3] = ["panicked at", "essential task ended", "fatal runtim
 /// The start of the last line of a process that exits with an error.
 const FATAL_ERROR: &str = "twinsite: ";
 
-/// Fails the test with these descriptions of exits, if there are any. A test that is failing already only prints them.
+/// Fails the test with these descriptions of exits, if there are any. A test that is failing
+/// already only prints them.
 #[allow(clippy::print_stderr, reason = "the exits explain a failed test")]
 pub fn fail_for(exits: &[String]) {
     if exits.is_empty() {
@@ -22,7 +24,8 @@ pub fn fail_for(exits: &[String]) {
     eprintln!("{message}");
 }
 
-/// Returns the exits that the logs in a host's folder show. This serves for processes that are not the test's children.
+/// Returns the exits that the logs in a host's folder show. This serves for processes that are not
+/// the test's children.
 ///
 /// A guardian's kill does not count if the test has frozen the node.
 pub fn in_logs(folder: &Path, was_frozen: bool) -> Vec<String> {

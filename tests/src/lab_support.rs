@@ -17,6 +17,7 @@ pub fn lab_is_possible() -> bool {
         skip("a lab needs `ip`");
         return false;
     }
+
     if File::options()
         .read(true)
         .write(true)
@@ -26,6 +27,7 @@ pub fn lab_is_possible() -> bool {
         skip("/dev/net/tun cannot be opened here");
         return false;
     }
+
     let probe = format!("twinsite-probe-{}", std::process::id());
     let netns = |verb| {
         Command::new("ip")

@@ -82,7 +82,8 @@ pub fn shell_lines(page: &str) -> impl Iterator<Item = &str> {
         .map(str::trim)
 }
 
-/// Returns the timings for a test that works with any. With `lan`, a cluster needs the machine to itself.
+/// Returns the timings for a test that works with any. With `lan`, a cluster needs the machine to
+/// itself.
 pub fn profile() -> Profile {
     if is_strict() {
         Profile::Lan
@@ -120,8 +121,8 @@ impl CommandOutput {
         }
     }
 
-    /// Asserts a failure with a one-line error that contains all these parts. Log lines, which begin with a
-    /// time, are ignored.
+    /// Asserts a failure with a one-line error that contains all these parts. Log lines, which
+    /// begin with a time, are ignored.
     ///
     /// # Panics
     /// If the assertion fails.
@@ -135,6 +136,7 @@ impl CommandOutput {
         let [line] = lines.as_slice() else {
             panic!("one line of error, please: {self:?}")
         };
+
         assert!(line.starts_with("twinsite: "), "{line}");
         for part in wanted {
             assert!(line.contains(part), "{part:?} is missing in: {line}");
@@ -191,16 +193,15 @@ pub fn run_command_within(mut command: Command, limit: Duration) -> CommandOutpu
         command.env("RUST_LOG", "error");
     }
     command.env_remove("TWINSITE_CLIENT");
+
     let child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap_or_else(|error| panic!("{error}"));
-    let (pid, (sender, ended)) = (
-        rustix::process::Pid::from_child(&child),
-        std::sync::mpsc::channel(),
-    );
+    let pid = rustix::process::Pid::from_child(&child);
+    let (sender, ended) = std::sync::mpsc::channel();
     std::thread::spawn(move || sender.send(child.wait_with_output()));
     let Ok(output) = ended.recv_timeout(limit) else {
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).ok();
@@ -209,7 +210,8 @@ pub fn run_command_within(mut command: Command, limit: Duration) -> CommandOutpu
     CommandOutput::new(&output.unwrap_or_else(|error| panic!("{command:?}: {error}")))
 }
 
-/// A running cluster with an operator's client file. Its test fails if a process exits without an order.
+/// A running cluster with an operator's client file. Its test fails if a process exits without an
+/// order.
 pub struct TestCluster {
     pub cluster: Cluster,
     client: PathBuf,
@@ -232,7 +234,8 @@ impl TestCluster {
         Self::start_with(store, profile()).await
     }
 
-    /// Starts the standard cluster with a timing profile. Slow profiles suit tests that do not measure speed.
+    /// Starts the standard cluster with a timing profile. Slow profiles suit tests that do not
+    /// measure speed.
     ///
     /// # Panics
     /// If it does not become healthy.
@@ -260,7 +263,8 @@ impl TestCluster {
         lab
     }
 
-    /// Whether the leader accepts a move to any node. The address is served earlier, as soon as one node is ready.
+    /// Whether the leader accepts a move to any node. The address is served earlier, as soon as one
+    /// node is ready.
     pub fn is_ready_for_moves(&self) -> bool {
         let all = |list: &Value, holds: &dyn Fn(&Value) -> bool| {
             list.as_array().is_some_and(|list| list.iter().all(holds))
@@ -277,9 +281,11 @@ impl TestCluster {
             })
     }
 
-    /// Moves the leadership away from the owner's site, so that the cluster does not do that in the middle of a test.
+    /// Moves the leadership away from the owner's site, so that the cluster does not do that in the
+    /// middle of a test.
     pub fn settle_leader(&self) {
         const TIMEOUT: Duration = Duration::from_secs(30);
+
         let layout = self.cluster.layout();
         let owner = owner(&self.wait("an owner", TIMEOUT, |status| owner(status).is_some()));
         let site = layout
@@ -291,6 +297,7 @@ impl TestCluster {
             .nodes
             .iter()
             .find(|node| node.kind.may_own() && Some(&node.site) != site);
+
         let standby = standby
             .unwrap_or_else(|| panic!("no standby at another site"))
             .name
@@ -397,7 +404,8 @@ impl TestCluster {
         );
     }
 
-    /// Checks that another program of the test has killed every node, and that no node had exited before that.
+    /// Checks that another program of the test has killed every node, and that no node had exited
+    /// before that.
     ///
     /// # Panics
     /// If any exit has another cause.
@@ -493,7 +501,12 @@ fn client_file(layout: &Layout, nodes: &[NodeLayout]) -> String {
         .map(|node| format!("\"{}\"", layout.api(node)))
         .collect();
     format!(
-        "cluster = \"{}\"\nendpoints = [{}]\n\n[tls]\nca = \"ca.pem\"\ncert = \"operator.pem\"\nkey = \"operator.key\"\n",
+        "cluster = \"{}\"\n\
+         endpoints = [{}]\n\n\
+         [tls]\n\
+         ca = \"ca.pem\"\n\
+         cert = \"operator.pem\"\n\
+         key = \"operator.key\"\n",
         layout.cluster,
         endpoints.join(", ")
     )

@@ -60,6 +60,7 @@ impl LoneNode {
             layout,
             _block: block,
         };
+
         let node = &this.layout.nodes[0];
         let identity = authority.node(node.id, &this.layout.addresses_of(node));
         let identity = identity.unwrap_or_else(|error| panic!("{error}"));
@@ -67,6 +68,7 @@ impl LoneNode {
         this.write("ca.pem", authority.pem());
         this.write("node.pem", &identity.certificate);
         this.write("node.key", &identity.key);
+
         let name = PersonName::new("admin").unwrap_or_else(|error| panic!("{error}"));
         let operator = authority
             .person(Role::Admin, &name)
@@ -87,8 +89,16 @@ impl LoneNode {
         self.write(
             "node.toml",
             &format!(
-                "node = \"{name}\"\ncluster_file = \"cluster.toml\"\nbootstrap = true\ndata = \"{data}\"\n\n\
-                 [tls]\nca = \"ca.pem\"\ncert = \"node.pem\"\nkey = \"node.key\"\n\n[lab]\nexit_with_stdin = false\n"
+                "node = \"{name}\"\n\
+                 cluster_file = \"cluster.toml\"\n\
+                 bootstrap = true\n\
+                 data = \"{data}\"\n\n\
+                 [tls]\n\
+                 ca = \"ca.pem\"\n\
+                 cert = \"node.pem\"\n\
+                 key = \"node.key\"\n\n\
+                 [lab]\n\
+                 exit_with_stdin = false\n"
             ),
         );
     }

@@ -19,14 +19,16 @@ pub struct DebianContainer {
 }
 
 impl DebianContainer {
-    /// Returns the Debian root that `cargo xtask accept packages` created, if it exists and this process runs as root.
+    /// Returns the Debian root that `cargo xtask accept packages` created, if it exists and this
+    /// process runs as root.
     pub fn root() -> Option<PathBuf> {
         let program = crate::program();
         let root = program.parent()?.parent()?.join("debian/root");
         (rustix::process::geteuid().is_root() && root.is_dir()).then_some(root)
     }
 
-    /// Boots a container with this name and root, mounts `shared` at `/mnt`, and waits for the boot to finish.
+    /// Boots a container with this name and root, mounts `shared` at `/mnt`, and waits for the boot
+    /// to finish.
     ///
     /// # Panics
     /// If it times out.
@@ -40,6 +42,7 @@ impl DebianContainer {
         let script: Vec<_> = enter
             .chain(["exec systemd-nspawn \"$@\"".to_owned()])
             .collect();
+
         let mut command = Command::new("sh");
         command.args(["-ec", &script.join("\n"), "sh"]);
         command.args([
@@ -49,6 +52,7 @@ impl DebianContainer {
             "--console=pipe",
             "--boot",
         ]);
+
         // The root stays unmodified, and the container has an isolated network.
         command.args(["--volatile=overlay", "--private-network"]);
         command.arg(format!("--hostname={name}"));
@@ -58,6 +62,7 @@ impl DebianContainer {
             .arg("--directory")
             .arg(root)
             .arg(format!("--bind-ro={}:/mnt", shared.display()));
+
         let error = log.try_clone().unwrap_or_else(|error| panic!("{error}"));
         command.stdin(Stdio::null()).stdout(log).stderr(error);
         let container = command
@@ -68,19 +73,22 @@ impl DebianContainer {
             init: 0,
             control_groups,
         };
+
         let deadline = Instant::now() + SOON;
         loop {
             if let Some(init) = first_process(this.container.id()) {
                 this.init = init;
                 let output = this.run("systemctl is-system-running --wait");
                 if ["running", "degraded"].contains(&output.out.trim()) {
-                    // On a real host, udev sets this mode. A mounted file would belong to this machine.
+                    // On a real host, udev sets this mode. A mounted file would belong to this
+                    // machine.
                     this.must(
                         "grep --quiet ' /dev/net/tun ' /proc/self/mounts || chmod 666 /dev/net/tun",
                     );
                     return this;
                 }
             }
+
             let ended = this
                 .container
                 .try_wait()
@@ -184,14 +192,16 @@ impl Drop for DebianContainer {
             }
             std::thread::sleep(PAUSE);
         }
+
         self.control_groups
             .iter()
             .for_each(|group| remove_control_group(group));
     }
 }
 
-/// Creates a control group below this process's own, in each hierarchy that systemd tracks services in.
-/// Containers in one group would share the groups of their services, and kill each other's processes.
+/// Creates a control group below this process's own, in each hierarchy that systemd tracks services
+/// in. Containers in one group would share the groups of their services, and kill each other's
+/// processes.
 fn control_groups(name: &str) -> Vec<PathBuf> {
     let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let hierarchies = [
@@ -199,6 +209,7 @@ fn control_groups(name: &str) -> Vec<PathBuf> {
         ("0::", "/sys/fs/cgroup/unified"),
         (":name=systemd:", "/sys/fs/cgroup/systemd"),
     ];
+
     let groups = hierarchies.into_iter().filter_map(|(marker, mount)| {
         let parent = PathBuf::from(format!(
             "{mount}{}",
@@ -226,8 +237,8 @@ fn remove_control_group(group: &Path) {
     fs::remove_dir(group).ok(); // an empty group that stays does no harm
 }
 
-/// Returns the init process of the container that `supervisor` runs. Never returns a process that is still in the
-/// host's namespaces, because commands run there would change the host.
+/// Returns the init process of the container that `supervisor` runs. Never returns a process that
+/// is still in the host's namespaces, because commands run there would change the host.
 fn first_process(supervisor: u32) -> Option<u32> {
     let children =
         fs::read_to_string(format!("/proc/{supervisor}/task/{supervisor}/children")).ok()?;

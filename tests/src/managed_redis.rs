@@ -54,6 +54,7 @@ impl RedisClient {
         if self.0.read_line(&mut line)? == 0 {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
+
         if let Some(length) = line
             .strip_prefix('$')
             .and_then(|length| length.trim().parse::<usize>().ok())
@@ -62,6 +63,7 @@ impl RedisClient {
             self.0.read_exact(&mut value)?;
             line = String::from_utf8_lossy(&value).into_owned();
         }
+
         Ok(line.trim_end().to_owned())
     }
 }
@@ -77,7 +79,8 @@ impl TestCluster {
         Some(lab)
     }
 
-    /// Like [`Self::start_with_managed_redis`], with these timings and the default timeout of commands.
+    /// Like [`Self::start_with_managed_redis`], with these timings and the default timeout of
+    /// commands.
     pub async fn start_with_managed_redis_and(profile: Profile) -> Option<Self> {
         require("redis-server")?;
         let shape = ClusterShape {
@@ -90,16 +93,16 @@ impl TestCluster {
 
     /// Changes the section `[redis]`, and waits until every endpoint uses it.
     pub fn set_redis(&self, change: impl FnOnce(&mut RedisSpec)) {
-        let (layout, file) = (
-            self.cluster.layout(),
-            self.cluster.directory().join("changed.toml"),
-        );
+        let layout = self.cluster.layout();
+        let file = self.cluster.directory().join("changed.toml");
         let mut spec = layout.spec();
         change(&mut spec.redis);
+
         let text = toml::to_string(&spec).unwrap_or_else(|error| panic!("{error}"));
         std::fs::write(&file, text).unwrap_or_else(|error| panic!("{error}"));
         self.ask(&["apply", &file.display().to_string()])
             .assert_success();
+
         for node in layout
             .nodes
             .iter()
@@ -170,9 +173,9 @@ impl TestCluster {
     }
 }
 
-/// Returns the most writes that a change of primary may have lost, according to `twinsite redis show --json`.
-/// That is the writes in the reported time, which `in_time` counts, plus those that fit into the reported
-/// bytes.
+/// Returns the most writes that a change of primary may have lost, according to
+/// `twinsite redis show --json`. That is the writes in the reported time, which `in_time` counts,
+/// plus those that fit into the reported bytes.
 pub fn admitted(change: &Value, in_time: impl Fn(Duration) -> usize) -> usize {
     /// Minimum size of a write in the replication stream.
     const WRITE_BYTES: u64 = 60;

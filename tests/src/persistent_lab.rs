@@ -119,14 +119,15 @@ impl PersistentLab {
 
     /// Waits until each possible successor of the owner knows the connections that are open now.
     ///
-    /// A count alone would not show that, because the nodes' probes are connections too. But the replication keeps
-    /// the order, so this waits for many later connections.
+    /// A count alone would not show that, because the nodes' probes are connections too. But the
+    /// replication keeps the order, so this waits for many later connections.
     ///
     /// # Panics
     /// If the floating IP refuses them.
     pub fn wait_for_replicated_connections(&self, layout: &Layout, owner: &str) {
         /// More than all other connections of a test.
         const LATER: u32 = 128;
+
         let others = layout
             .nodes
             .iter()

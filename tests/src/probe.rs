@@ -10,7 +10,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
-/// Sends a GET on a new connection. Returns head and body of the response, or `None` if the request fails.
+/// Sends a GET on a new connection. Returns head and body of the response, or `None` if the request
+/// fails.
 pub fn http_get(address: SocketAddr, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT).ok()?;
     stream.set_read_timeout(Some(REQUEST_TIMEOUT)).ok()?;
@@ -26,8 +27,8 @@ pub fn http_ok(address: SocketAddr, path: &str) -> bool {
     http_get(address, path).is_some_and(|response| response.starts_with("HTTP/1.1 200"))
 }
 
-/// Repeats an attempt until it succeeds. The pauses grow with the time waited, because many attempts start a process.
-/// A loaded machine gets a longer timeout, see [`time_limit`].
+/// Repeats an attempt until it succeeds. The pauses grow with the time waited, because many
+/// attempts start a process. A loaded machine gets a longer timeout, see [`time_limit`].
 ///
 /// # Panics
 /// If it times out. The message has the last error.
@@ -37,7 +38,8 @@ pub fn retry<T, E: Display>(
     timeout: Duration,
     mut attempt: impl FnMut() -> Result<T, E>,
 ) -> T {
-    let (start, timeout) = (Instant::now(), time_limit(timeout));
+    let start = Instant::now();
+    let timeout = time_limit(timeout);
     loop {
         match attempt() {
             Ok(value) => return value,

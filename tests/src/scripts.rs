@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Copies the programs of a folder in `tests` to its installed packages, and returns that place. Skips the test
-/// if a prerequisite is missing.
+/// Copies the programs of a folder in `tests` to its installed packages, and returns that place.
+/// Skips the test if a prerequisite is missing.
 ///
 /// # Panics
 /// If the programs cannot be copied.
@@ -20,6 +20,7 @@ pub fn installed_scripts(name: &str) -> Option<PathBuf> {
         skip("it needs Node.js 20 or later; `cargo xtask test` fetches it");
         return None;
     }
+
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
     let folder = program().ancestors().nth(2)?.join(name);
     let is_current = |installed: &Path, file: &Path| {
@@ -30,6 +31,7 @@ pub fn installed_scripts(name: &str) -> Option<PathBuf> {
         .map(Path::new)
         .iter()
         .all(|list| is_current(&Path::new("python").join(list), list));
+
     // npm writes this file last.
     if !(folder.join("node_modules/.package-lock.json").is_file()
         && is_current(lock, lock)
@@ -38,7 +40,9 @@ pub fn installed_scripts(name: &str) -> Option<PathBuf> {
         skip("its packages are not installed; `cargo xtask test` does that");
         return None;
     }
-    // Node resolves packages relative to the module's location. Another test may be reading the file.
+
+    // Node resolves packages relative to the module's location. Another test may be reading the
+    // file.
     let copy = || -> std::io::Result<()> {
         for entry in fs::read_dir(&source)? {
             let script = PathBuf::from(entry?.file_name());

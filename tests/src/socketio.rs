@@ -10,8 +10,8 @@ pub struct SocketIo {
 }
 
 impl SocketIo {
-    /// Prepares the programs beside the packages that `cargo xtask test` installs. Records the test as
-    /// skipped if a prerequisite is missing.
+    /// Prepares the programs beside the packages that `cargo xtask test` installs. Records the test
+    /// as skipped if a prerequisite is missing.
     ///
     /// # Panics
     /// If the programs cannot be copied.

@@ -1,5 +1,5 @@
-//! Runs `adapt` and `apply` on the meeting service's unmodified Caddyfiles, and verifies every line against
-//! real Socket.IO instances.
+//! Runs `adapt` and `apply` on the meeting service's unmodified Caddyfiles, and verifies every line
+//! against real Socket.IO instances.
 
 mod comparison;
 mod guests;
@@ -44,7 +44,8 @@ impl UncheckedLines {
     }
 }
 
-/// `encode gzip zstd`: long texts are compressed for clients that accept it, in the file's order of preference.
+/// `encode gzip zstd`: long texts are compressed for clients that accept it, in the file's order of
+/// preference.
 async fn check_compression(service: &Service) {
     let path = format!("/?{}", "long".repeat(LONG / 4));
     let plain = service.get(&path).await;
@@ -55,6 +56,7 @@ async fn check_compression(service: &Service) {
         ),
         (None, Some(&*path))
     );
+
     for (accepted, encoding, magic) in [
         ("gzip", "gzip", &b"\x1f\x8b"[..]),
         ("zstd", "zstd", b"\x28\xb5\x2f\xfd"),
@@ -93,8 +95,8 @@ fn check_headers(seen: &dyn Fn(&str) -> Option<String>, host: &str, client: &str
     }
 }
 
-/// Checks those headers for a room's guests: two per Socket.IO transport mode, from distinct addresses and
-/// through both nodes.
+/// Checks those headers for a room's guests: two per Socket.IO transport mode, from distinct
+/// addresses and through both nodes.
 #[track_caller]
 fn check_guests(together: &RoomReport, domain: &str) {
     for guest in &together.guests {
@@ -104,6 +106,7 @@ fn check_guests(together: &RoomReport, domain: &str) {
             &guest.from,
         );
     }
+
     let ways: BTreeSet<_> = together
         .guests
         .iter()
@@ -117,7 +120,8 @@ fn check_guests(together: &RoomReport, domain: &str) {
     );
 }
 
-/// `read_timeout 600s` and `write_timeout 600s`: checks the committed specification instead of waiting ten minutes.
+/// `read_timeout 600s` and `write_timeout 600s`: checks the committed specification instead of
+/// waiting ten minutes.
 fn check_idle_timeouts(service: &Service) {
     let agreed = service.agreed();
     let routes = agreed["route"].as_array().unwrap();
@@ -225,7 +229,8 @@ async fn every_line_of_the_meeting_service() {
 
     file.cover("handle /socket.io/*");
     file.cover("lb_policy ip_hash");
-    // Only the instance that opened a session knows it, so the client must reach that instance through either node.
+    // Only the instance that opened a session knows it, so the client must reach that instance
+    // through either node.
     let [one, other] = service.nodes();
     for from in 0..8 {
         let poll = "/socket.io/?EIO=4&transport=polling";
@@ -241,6 +246,7 @@ async fn every_line_of_the_meeting_service() {
             .split('"')
             .nth(3)
             .unwrap_or_else(|| panic!("no session: {opened}"));
+
         let wrong = format!("/socket.io/?EIO=4&transport=websocket&sid={sid}");
         let answer = service
             .ask(PageRequest {
@@ -276,7 +282,8 @@ async fn every_line_of_the_meeting_service() {
     file.cover("handle /static/*");
     file.cover("lb_policy round_robin");
     let mut seen = BTreeSet::new();
-    // Each core has its own round robin, so one more request than cores reaches the second instance.
+    // Each core has its own round robin, so one more request than cores reaches the second
+    // instance.
     for _ in 0..=std::thread::available_parallelism().unwrap().get() {
         let page = service.get("/static/app.js").await;
         seen.insert(page.instance());
@@ -329,7 +336,8 @@ async fn every_line_of_the_meeting_service() {
     }
     service.wait_for_verdicts(&[("multiparty-3", "unhealthy")]);
     assert!(probes(&page) >= 2.0);
-    // A verdict needs two successful probes. A new instance is probed four times as often, with 10% jitter.
+    // A verdict needs two successful probes. A new instance is probed four times as often, with 10%
+    // jitter.
     assert!(
         known_well.as_secs_f64() > 30.0 / 4.0 * 0.9,
         "{known_well:?}"
@@ -375,9 +383,11 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
             );
         }
     }
-    let (probes_before, known_well) = (probes(&service.through(one, "/").await), Instant::now());
+    let probes_before = probes(&service.through(one, "/").await);
+    let known_well = Instant::now();
     let [first, second] = ["gra-1", "gra-2"].map(|name| service.place(name).clone());
-    let (first_name, second_name) = (first.name.to_string(), second.name.to_string());
+    let first_name = first.name.to_string();
+    let second_name = second.name.to_string();
 
     // No authority is asked, so the address is unused.
     file.cover("email {$ACME_EMAIL:admin@example.com}");
@@ -553,6 +563,7 @@ impl FullListener {
         socket.bind(address).unwrap();
         let listener = socket.listen(1).unwrap().into_std().unwrap();
         let mut waiting = Vec::new();
+
         // Keep every connection that succeeds. The first timeout shows that the queue is full.
         let connect_timeout = Duration::from_millis(300);
         while let Ok(stream) =
@@ -560,6 +571,7 @@ impl FullListener {
         {
             waiting.push(stream.unwrap());
         }
+
         Self((listener, waiting))
     }
 }

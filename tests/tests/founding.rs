@@ -1,4 +1,5 @@
-//! Sets up a cluster of five hosts in network namespaces, with the verbatim commands of `HA_SETUP.md`.
+//! Sets up a cluster of five hosts in network namespaces, with the verbatim commands of
+//! `HA_SETUP.md`.
 
 mod acme;
 mod addresses;
@@ -25,17 +26,21 @@ const GUIDE: &str = include_str!("../../HA_SETUP.md");
 const SOON: Duration = Duration::from_secs(60);
 
 impl Hosts {
-    /// Starts the meeting instances and every host, and returns the status once the address has an owner.
+    /// Starts the meeting instances and every host, and returns the status once the address has an
+    /// owner.
     fn start_all(&self, start: &str, ask: &str) -> Value {
         for (host, name) in [("10.1.0.1", "gra-meet-1"), ("10.2.0.1", "sbg-meet-1")] {
             let start = format!(
-                "twinsite meeting-instance --listen {host}:3443 --name {name} --announced-file /run/twinsite/announced/{name}"
+                "twinsite meeting-instance --listen {host}:3443 --name {name} --announced-file \
+                 /run/twinsite/announced/{name}"
             );
             self.run(host, &format!("setsid {start} >/dev/null 2>&1 &"));
         }
+
         for host in HOSTS {
             self.run(host, start);
         }
+
         retry("an owner", SOON, || {
             let output = self.shell(DESK, &format!("{} --json", ask.lines().next().unwrap()));
             let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
@@ -45,13 +50,15 @@ impl Hosts {
         })
     }
 
-    /// The command for OVH gives a routed address and a second entrance, and the trial of HTTPS uses the staging server.
+    /// The command for OVH gives a routed address and a second entrance, and the trial of HTTPS
+    /// uses the staging server.
     fn check_the_files_for_ovh(&self, command: &str) {
         let command = format!(
             "mkdir ovh && cd ovh && {} --acme-directory staging",
             command.trim()
         );
         self.run(DESK, &command);
+
         let text = self.run(DESK, "cat ovh/meet/cluster.toml && rm -r ovh");
         let spec = from_toml(&text).unwrap();
         let addresses: Vec<_> = spec
@@ -60,6 +67,7 @@ impl Hosts {
             .map(|ip| ip.address.to_string())
             .collect();
         assert_eq!(addresses, ["198.51.100.7", "2001:db8:2::1"]);
+
         let first: Vec<_> = spec.first_entrances().map(|ip| ip.provider).collect();
         assert_eq!(first, [ProviderKind::Ovh]);
         assert!(text.contains("https://acme-staging-"), "{text}");
@@ -88,8 +96,8 @@ impl Hosts {
     fn try_the_network(&self, host: &str) {
         let check = "twinsite check --config /etc/twinsite/node.toml --network";
         self.run(host, check);
-        let narrow = "add table inet narrow; add chain inet narrow out { type filter hook output priority 0; }; \
-                      add rule inet narrow out meta length > 1400 drop";
+        let narrow = "add table inet narrow; add chain inet narrow out { type filter hook output \
+             priority 0; }; add rule inet narrow out meta length > 1400 drop";
         let line = format!(
             "nft '{narrow}'; {check} || refused=$?; nft delete table inet narrow; exit $refused"
         );
@@ -101,21 +109,25 @@ impl Hosts {
         );
     }
 
-    /// A healthy host gets no warning about the address, and a change that no node could serve is refused.
+    /// A healthy host gets no warning about the address, and a change that no node could serve is
+    /// refused.
     fn check_the_running_cluster(&self, status: &Value) {
         assert!(
             status["floating_ips"][0]["owner"]["site"] == "gra",
             "{status:#}"
         );
+
         for host in ["10.1.0.1", "10.1.0.2"] {
             let output = self.run(host, "twinsite check --config /etc/twinsite/node.toml");
             assert!(!output.contains("203.0.113.10 is"), "{output}");
         }
+
         let client = "--client meet/people/admin/client.toml";
         self.run(
             DESK,
             "sed 's/\"eth0\"/\"enp3s0\"/' meet/cluster.toml > wrong.toml",
         );
+
         for option in ["--dry-run", "--yes"] {
             let refused = self.shell(
                 DESK,
@@ -127,13 +139,15 @@ impl Hosts {
                 "{refused:?}"
             );
         }
+
         self.run(
             DESK,
             &format!("twinsite apply wrong.toml --dry-run --force {client}"),
         );
     }
 
-    /// Runs a command that waits for a new host. Calls `join` with the command that it prints, and returns its output.
+    /// Runs a command that waits for a new host. Calls `join` with the command that it prints, and
+    /// returns its output.
     fn invite(&self, command: &str, join: impl FnOnce(&str)) -> String {
         let output = self.folder.path().join("invited");
         fs::write(&output, "").unwrap();
@@ -152,12 +166,14 @@ impl Hosts {
         fs::read_to_string(output).unwrap()
     }
 
-    /// Withdraws a certificate without the folder's knowledge, so that only the backup can save that.
+    /// Withdraws a certificate without the folder's knowledge, so that only the backup can save
+    /// that.
     fn withdraw_eva_and_back_up(&self) {
         self.run(
             DESK,
             "cp -r meet colleague && twinsite credentials withdraw eva --folder colleague",
         );
+
         // Neither a mistyped folder nor one without its key passes for a backup.
         self.run(DESK, "rm colleague/authority/ca.key");
         let backup = |folder: &str| {
@@ -182,6 +198,7 @@ impl Hosts {
             DESK,
             output.lines().find(|line| line.contains("scp -r")).unwrap(),
         );
+
         self.run("10.2.0.2", start);
         wait_until("the new node votes", SOON, || {
             let listed = self.shell(

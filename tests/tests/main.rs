@@ -1,8 +1,10 @@
-//! The end-to-end tests. They share one executable, because each executable takes seconds to compile and link.
+//! The end-to-end tests. They share one executable, because each executable takes seconds to
+//! compile and link.
 //!
 //! Two names of modules have a meaning:
 //!
-//! - `sample` has the tests that `cargo xtask test` runs without an argument, and so CI: one test of each kind.
+//! - `sample` has the tests that `cargo xtask test` runs without an argument, and so CI: one test
+//!   of each kind.
 //! - `alone` has the tests that need the machine to themselves.
 
 #![allow(

@@ -1,5 +1,6 @@
-//! A meeting ends only with its instance: 12 logged-in participants with real Socket.IO clients, on the strict sample server, in a
-//! cluster with production timings. The instances read the output of `twinsite render config-js`.
+//! A meeting ends only with its instance: 12 logged-in participants with real Socket.IO clients, on
+//! the strict sample server, in a cluster with production timings. The instances read the output of
+//! `twinsite render config-js`.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -27,7 +28,8 @@ use twinsite_tests::{
 const PARTICIPANTS: usize = 12;
 const ROOMS: usize = 4;
 
-/// Held during busy and timed steps. The clusters share one machine, and would otherwise measure each other's load.
+/// Held during busy and timed steps. The clusters share one machine, and would otherwise measure
+/// each other's load.
 static PROCESSORS: Mutex<()> = Mutex::const_new(());
 
 /// Socket.IO versions, probe and size of one cluster.
@@ -91,6 +93,7 @@ impl Service {
             probe,
             instances_per_site,
         } = setup;
+
         let line = format!(
             "sh -c '{START_INSTANCE}' '{}' {} --socket-io {server}",
             program().display(),
@@ -100,6 +103,7 @@ impl Service {
             words: line.parse().unwrap(),
             folder: std::env::temp_dir(),
         };
+
         let lab = TestCluster::start_as(ClusterOptions {
             launcher: Launcher {
                 meeting,
@@ -119,12 +123,14 @@ impl Service {
             lab: None,
         })
         .await;
+
         let mut service = Self {
             name,
             browsers: Browsers::start(programs, &lab, clients),
             lab,
         };
         service.wait_until_healthy();
+
         for number in 0..PARTICIPANTS {
             service
                 .browsers
@@ -204,9 +210,11 @@ impl Service {
         }
     }
 
-    /// Freezes an instance for 5 s. A newcomer arrives while it is unhealthy, and must not take the room away.
+    /// Freezes an instance for 5 s. A newcomer arrives while it is unhealthy, and must not take the
+    /// room away.
     fn freeze_instance(&mut self) {
-        let (name, start) = (self.instance(), Instant::now());
+        let name = self.instance();
+        let start = Instant::now();
         let process = ProcessName::Instance(name.parse().unwrap());
         self.lab.cluster.freeze(&process).unwrap();
         self.lab.wait("the instance is late", SOON, |status| {
@@ -217,6 +225,7 @@ impl Service {
                     && one["evidence"].to_string().contains("late")
             })
         });
+
         std::thread::scope(|scope| {
             scope.spawn(|| self.browsers.run("join room-0"));
             std::thread::sleep(Duration::from_secs(5).saturating_sub(start.elapsed()));
@@ -241,6 +250,7 @@ impl Service {
                 .await
                 .unwrap();
         }
+
         self.lab.start_missing();
         self.lab.wait("the node is back", SOON, |status| {
             incarnation(status).is_some() && incarnation(status) != before
@@ -262,20 +272,24 @@ impl Service {
             })
             .await;
         }
+
         let before = self.browsers.sync_message();
         self.lab.ask(&["switchover", "--to", site]).assert_success();
         let token = self.status()["floating_ips"][0]["owner"]["token"].clone();
         self.restart_node(&former).await;
+
         // Polling the cluster starts many processes, which would slow the browsers down.
         self.browsers.sync_message();
         let (after, token_after) = self.snapshot();
         assert_eq!(token_after, token);
+
         for (before, after) in before.iter().zip(&after) {
             assert_eq!(
                 (&after.meeting, after.disconnects),
                 (&before.meeting, before.disconnects + 1)
             );
         }
+
         let longest = after.iter().map(|one| one.absence_ms).max().unwrap();
         println!(
             "{}: switchover and restart: all back after {longest} ms",
@@ -316,10 +330,12 @@ impl Service {
             .unwrap()
     }
 
-    /// Kills or permanently freezes an instance, and waits until its participants are together elsewhere.
+    /// Kills or permanently freezes an instance, and waits until its participants are together
+    /// elsewhere.
     async fn lose_instance(&mut self, hangs: bool, limit: Duration) {
         self.snapshot();
-        let (name, start) = (self.instance(), Instant::now());
+        let name = self.instance();
+        let start = Instant::now();
         let process = ProcessName::Instance(name.parse().unwrap());
         if hangs {
             self.lab.cluster.freeze(&process)
@@ -330,6 +346,7 @@ impl Service {
         self.browsers.wait("all are together again", limit, |all| {
             are_together(all) && all.iter().all(|one| one.instance.as_ref() != Some(&name))
         });
+
         let fault = if hangs { "hung" } else { "killed" };
         println!(
             "{}: instance {fault}: all together after {} ms",
@@ -341,7 +358,8 @@ impl Service {
     }
 }
 
-/// Runs a test with the setup named `sample`. A strict run takes all setups concurrently, because the clusters mostly wait.
+/// Runs a test with the setup named `sample`. A strict run takes all setups concurrently, because
+/// the clusters mostly wait.
 fn with_setups(sample: &str, test: impl AsyncFn(&mut Service) + Sync) {
     let Some(programs) = SocketIo::installed() else {
         return;
@@ -349,7 +367,9 @@ fn with_setups(sample: &str, test: impl AsyncFn(&mut Service) + Sync) {
     if require("redis-server").is_none() {
         return;
     }
-    let (programs, test) = (&programs, &test);
+
+    let programs = &programs;
+    let test = &test;
     std::thread::scope(|scope| {
         for setup in SETUPS
             .into_iter()
@@ -383,6 +403,7 @@ fn meetings_survive_redis_outages_upgrades_and_short_freezes() {
                 sessions + 1,
                 "only the newcomer creates a session"
             );
+
             service.upgrade().await;
             service
                 .survives("both Redis servers killed for 20 s", Service::kill_redis)

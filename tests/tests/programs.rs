@@ -1,4 +1,5 @@
-//! The API as other programs and people use it: from curl, Python, Node.js and Go, and from the console.
+//! The API as other programs and people use it: from curl, Python, Node.js and Go, and from the
+//! console.
 
 mod access;
 mod calls;
@@ -19,8 +20,13 @@ use twinsite_tests::{LoneNode, TestCluster, retry};
 const SOON: Duration = Duration::from_secs(30);
 
 /// A drill that waits for a condition that never holds.
-const WAITING_DRILL: &str = "version = 1\nname = 'wait'\ndescription = 'Waits'\n\
-    [[step]]\ndo.wait = { until = 'owner-at-other-site', within = '50s' }\n[limits]\nhttp_gap = '10s'\n";
+const WAITING_DRILL: &str = "version = 1\n\
+     name = 'wait'\n\
+     description = 'Waits'\n\
+     [[step]]\n\
+     do.wait = { until = 'owner-at-other-site', within = '50s' }\n\
+     [limits]\n\
+     http_gap = '10s'\n";
 
 /// Starts a cluster, and waits for the format that forwards calls.
 async fn cluster() -> TestCluster {
@@ -49,9 +55,11 @@ fn leader_and_followers(lab: &TestCluster) -> (NodeLayout, Vec<NodeLayout>) {
     (leaders.remove(0), followers)
 }
 
-/// Returns a program's lines of JSON up to the first one that `is_last` accepts, and then terminates the program.
+/// Returns a program's lines of JSON up to the first one that `is_last` accepts, and then
+/// terminates the program.
 fn json_lines(mut command: Command, mut is_last: impl FnMut(&Value) -> bool) -> Vec<Value> {
-    let (mut child, mut lines) = (command.stdout(Stdio::piped()).spawn().unwrap(), Vec::new());
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = Vec::new();
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
         lines.push(serde_json::from_str(&line.unwrap()).unwrap());
         if lines.last().is_some_and(&mut is_last) {
@@ -89,6 +97,7 @@ impl<'a> JsonClient<'a> {
             "--cacert",
             "ca.pem",
         ]);
+
         curl.args([
             "--cert",
             &format!("{}.pem", self.identity),
@@ -102,7 +111,8 @@ impl<'a> JsonClient<'a> {
         curl
     }
 
-    /// Returns the lines of a response up to the first one that `is_last` accepts, and then disconnects.
+    /// Returns the lines of a response up to the first one that `is_last` accepts, and then
+    /// disconnects.
     fn stream(
         &self,
         method: &str,

@@ -1,6 +1,7 @@
 //! Compiles `proto/` to one descriptor set for each crate with generated code.
 //!
-//! This is a build script, so that the features that `protox` enables in `prost-reflect` stay out of the program.
+//! This is a build script, so that the features that `protox` enables in `prost-reflect` stay out
+//! of the program.
 
 use std::error::Error;
 use std::fs;
@@ -19,6 +20,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed={}", root.display());
     let folder = PathBuf::from(std::env::var("OUT_DIR")?).join("descriptors");
     fs::create_dir_all(&folder)?;
+
     for (name, source) in SOURCES {
         let source = root.join("twinsite").join(source);
         let mut files = if source.is_dir() {
@@ -29,6 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             vec![source]
         };
         files.sort();
+
         let mut compiler = protox::Compiler::new([root])?;
         compiler
             .include_source_info(true)

@@ -1,4 +1,5 @@
-//! The effect on idle clients when a floating IP moves between hosts, in a lab with wide-area timings.
+//! The effect on idle clients when a floating IP moves between hosts, in a lab with wide-area
+//! timings.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs;
@@ -59,34 +60,48 @@ impl LabFixture {
     fn participant(&self, number: usize) -> TcpStream {
         let room = number / ROOM_SIZE;
         let floating = self.layout.floating;
+
         self.as_client(move || {
             let mut stream = TcpStream::connect_timeout(&floating, SOON).unwrap();
             let request = format!(
-                "GET /socket.io/?EIO=4&transport=websocket&roomId={room}&peerId=p{number} HTTP/1.1\r\nHost: {floating}\r\n\
-                 Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
-                 Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
+                "GET /socket.io/?EIO=4&transport=websocket&roomId={room}&peerId=p{number} \
+                 HTTP/1.1\r\n\
+                 Host: {floating}\r\n\
+                 Connection: Upgrade\r\n\
+                 Upgrade: websocket\r\n\
+                 Sec-WebSocket-Version: 13\r\n\
+                 Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
+                 \r\n"
             );
             stream.write_all(request.as_bytes()).unwrap();
+
             let mut head = Vec::new();
             while !head.ends_with(b"\r\n\r\n") {
                 let mut byte = [0];
                 stream.read_exact(&mut byte).unwrap();
                 head.extend(byte);
             }
-            assert!(head.starts_with(b"HTTP/1.1 101 "), "{}", String::from_utf8_lossy(&head));
+            assert!(
+                head.starts_with(b"HTTP/1.1 101 "),
+                "{}",
+                String::from_utf8_lossy(&head)
+            );
             stream
         })
     }
 }
 
-/// Returns all data that a participant receives, and how its connection ends; `None` if it stays open for `timeout`.
+/// Returns all data that a participant receives, and how its connection ends; `None` if it stays
+/// open for `timeout`.
 fn listen(mut stream: TcpStream, timeout: Duration) -> (Vec<u8>, Option<CloseKind>) {
-    let (mut heard, deadline) = (Vec::new(), Instant::now() + timeout);
+    let mut heard = Vec::new();
+    let deadline = Instant::now() + timeout;
     loop {
         let rest = deadline.saturating_duration_since(Instant::now());
         if rest.is_zero() {
             return (heard, None);
         }
+
         stream.set_read_timeout(Some(rest)).unwrap();
         let mut bytes = [0; 4_096];
         match stream.read(&mut bytes) {
@@ -106,13 +121,14 @@ fn listen(mut stream: TcpStream, timeout: Duration) -> (Vec<u8>, Option<CloseKin
     }
 }
 
-/// The owner's host is silently disconnected, and the new owner resets its connections. Without tickle ACKs
-/// an idle participant would wait for its own timeout.
+/// The owner's host is silently disconnected, and the new owner resets its connections. Without
+/// tickle ACKs an idle participant would wait for its own timeout.
 #[test]
 fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
     if !lab_is_possible() {
         return;
     }
+
     for (setting, end, timeout) in [
         ("on", Some(CloseKind::Reset), time_limit(RESET_MAX)),
         ("off", None, RESET_MAX),
@@ -124,6 +140,7 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
             .lab
             .wait_for_replicated_connections(&running.layout, &lost);
         running.lab.done("cut", &[&lost]);
+
         let cut = Instant::now();
         let listening = thread::spawn(move || {
             let heard = listen(participant, timeout);
@@ -132,6 +149,7 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
         running.lab.wait("another owner", |status| {
             owner(status).is_some_and(|owner| owner != lost)
         });
+
         let owned = cut.elapsed();
         let (ended, after) = listening.join().unwrap();
         assert_eq!(
@@ -142,13 +160,14 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
     }
 }
 
-/// If the next owner does not relay, the client gets all data, the Service Restart close frame and a normal close. Only then
-/// is the old host blocked.
+/// If the next owner does not relay, the client gets all data, the Service Restart close frame and
+/// a normal close. Only then is the old host blocked.
 #[test]
 fn a_participant_is_notified_of_a_planned_move() {
     if !lab_is_possible() {
         return;
     }
+
     let running = LabFixture::start(&[]);
     let to = if running.lab.owner().starts_with("gra") {
         "sbg-1"
@@ -164,20 +183,24 @@ fn a_participant_is_notified_of_a_planned_move() {
         ),
     )
     .unwrap();
+
     let is_ready = || running.lab.ask(&["switchover", "--to", to, "--plan"]).code == 0;
     running.lab.done("kill", &[to]);
     wait_until("the node's last report has expired", SOON, || !is_ready());
     running.lab.done("start", &[to]);
     wait_until("the node is ready", SOON, is_ready);
+
     let participant = running.participant(0);
     let listening = thread::spawn(move || listen(participant, SOON));
     running
         .lab
         .ask(&["switchover", "--to", to])
         .assert_success();
+
     let (heard, end) = listening.join().unwrap();
     assert!(heard.ends_with(&SERVICE_RESTART), "{heard:x?}");
     assert_eq!(end, Some(CloseKind::Finished), "no connection was cut off");
+
     running
         .lab
         .wait("the other site owns the address", |status| {
@@ -185,12 +208,14 @@ fn a_participant_is_notified_of_a_planned_move() {
         });
 }
 
-/// A host outside the cluster has the address. The conflict is reported with its hardware address, and has no other effect.
+/// A host outside the cluster has the address. The conflict is reported with its hardware address,
+/// and has no other effect.
 #[test]
 fn an_address_conflict_is_reported() {
     if !lab_is_possible() {
         return;
     }
+
     let running = LabFixture::start(&[]);
     let owner = running.lab.owner();
     let outsider = running.layout.instances[0].name.to_string();
@@ -203,6 +228,7 @@ fn an_address_conflict_is_reported() {
     running
         .lab
         .run_on(&outsider, &format!("ip address add {floating} dev eth0"));
+
     // A conflict is detected at the next probe, or when a node acquires the address, as here.
     let to = if owner.starts_with("gra") {
         "sbg"
@@ -213,6 +239,7 @@ fn an_address_conflict_is_reported() {
     running.lab.wait("the foreign host is found", |status| {
         status["floating_ips"][0]["stranger"] == *hardware
     });
+
     let output = running.lab.ask(&["status"]).out;
     assert!(
         output.contains("CONFLICT") && output.contains(&hardware),

@@ -1,4 +1,5 @@
-//! A running cluster gets a second entrance. Its sites are emptied and returned, and then the active one is lost.
+//! A running cluster gets a second entrance. Its sites are emptied and returned, and then the
+//! active one is lost.
 
 use serde_json::Value;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -15,16 +16,23 @@ fn instance(address: SocketAddr, room: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(SOON)).ok()?;
     let request = format!(
-        "GET /socket.io/?roomId={room}&peerId={} HTTP/1.1\r\nHost: test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
-         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n",
+        "GET /socket.io/?roomId={room}&peerId={} HTTP/1.1\r\n\
+         Host: test\r\n\
+         Connection: Upgrade\r\n\
+         Upgrade: websocket\r\n\
+         Sec-WebSocket-Version: 13\r\n\
+         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
+         \r\n",
         stream.local_addr().ok()?.port()
     );
     stream.write_all(request.as_bytes()).ok()?;
+
     let mut reader = BufReader::new(stream);
     reader
         .fill_buf()
         .ok()
         .filter(|head| head.starts_with(b"HTTP/1.1 101"))?;
+
     let mut words = reader
         .split(b'"')
         .map_while(Result::ok)
@@ -52,12 +60,15 @@ async fn a_second_entrance_follows_the_active_site_and_outlives_it() {
     let mut lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
     let layout = lab.cluster.layout().clone();
     // The nodes dial this network directly, and not through the links between the sites.
-    let (first, second) = (
-        layout.floating,
-        SocketAddr::from(([127, layout.block, 200, 1], layout.floating.port())),
-    );
+    let first = layout.floating;
+    let second = SocketAddr::from(([127, layout.block, 200, 1], layout.floating.port()));
     let entrance = format!(
-        "[[floating_ip]]\nname = 'second'\njoins = 'public'\naddress = '{}'\nprovider = 'fixed'\nnode = 'sbg-1'\n",
+        "[[floating_ip]]\n\
+         name = 'second'\n\
+         joins = 'public'\n\
+         address = '{}'\n\
+         provider = 'fixed'\n\
+         node = 'sbg-1'\n",
         second.ip()
     );
     let file = lab.cluster.directory().join("entrances.toml");

@@ -1,4 +1,5 @@
-//! A fake provider of routed addresses: a script accepts calls, and a thread applies them after a delay.
+//! A fake provider of routed addresses: a script accepts calls, and a thread applies them after a
+//! delay.
 
 use parking_lot::Mutex;
 use std::fs;
@@ -42,12 +43,12 @@ impl ExecProvider {
         fs::write(&program, SCRIPT).unwrap();
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
         let stop = Arc::new(AtomicBool::new(false));
-        let (wanted, at) = (
-            program.with_extension("wanted"),
-            program.with_extension("at"),
-        );
+        let wanted = program.with_extension("wanted");
+        let at = program.with_extension("at");
         let turn = Arc::new(Mutex::new(()));
-        let (stopped, own_turn) = (Arc::clone(&stop), Arc::clone(&turn));
+        let stopped = Arc::clone(&stop);
+
+        let own_turn = Arc::clone(&turn);
         let thread = std::thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
                 if let Ok(to) = fs::read_to_string(&wanted) {
@@ -60,6 +61,7 @@ impl ExecProvider {
                 sleep(Duration::from_millis(20));
             }
         });
+
         Self {
             program,
             stop,

@@ -1,4 +1,5 @@
-//! Hosts that lack a prerequisite for a floating IP on an interface: the node reports it, and leaves the host unchanged.
+//! Hosts that lack a prerequisite for a floating IP on an interface: the node reports it, and
+//! leaves the host unchanged.
 
 use std::net::IpAddr;
 use std::process::{Child, Command, Stdio};
@@ -23,6 +24,7 @@ impl Host {
         if !lab_is_possible() {
             return None;
         }
+
         let shape = ClusterShape {
             family,
             ..ClusterShape::default()
@@ -38,6 +40,7 @@ impl Host {
         };
         let namespace = format!("twhost{}-{name}", std::process::id());
         ip(&["netns", "add", &namespace]);
+
         let host = Self {
             namespace,
             node: LoneNode::of(layout),
@@ -59,6 +62,7 @@ impl Host {
         for interface in ["eth0", "switch"] {
             ip(&["-n", &host.namespace, "link", "set", interface, "up"]);
         }
+
         let private = host.node.layout.nodes[0].ip;
         for address in [host.node.layout.public_address(private), private] {
             host.give(address, "eth0");
@@ -139,6 +143,7 @@ impl Host {
             "{}",
             shown.out
         );
+
         if require("nft").is_some() {
             assert_eq!(
                 run_command(self.command(&[], &["nft", "list", "ruleset"])).out,
@@ -167,11 +172,13 @@ fn a_missing_interface() {
         let Some(mut host) = Host::new("interface", family) else {
             return;
         };
+
         host.node.replace(
             "cluster.toml",
             "interface = \"eth0\"",
             "interface = \"eth7\"",
         );
+
         let floating = host.node.layout.floating.ip().to_string();
         let wanted = [
             &*floating,
@@ -180,6 +187,7 @@ fn a_missing_interface() {
         ];
         host.run(&[]).assert_one_line(&wanted);
         host.is_untouched();
+
         let checked = host.check(&[]);
         assert!(
             checked.code == 1 && checked.out.contains("no interface `eth7`"),
@@ -193,12 +201,14 @@ fn an_address_that_is_on_another_interface_already() {
     let Some(mut host) = Host::new("twice", Family::Ipv4) else {
         return;
     };
+
     host.give(host.node.layout.floating.ip(), "lo");
     host.run(&[]).assert_one_line(&[
         "10.88.0.10",
         "another interface of this host",
         "remove it there",
     ]);
+
     let checked = host.check(&[]);
     assert!(
         checked.out.contains("10.88.0.10 is on this host now"),
@@ -212,6 +222,7 @@ fn capabilities_that_are_missing() {
         let Some(mut host) = Host::new("caps", family) else {
             return;
         };
+
         for (missing, name) in [("net_admin", "CAP_NET_ADMIN"), ("net_raw", "CAP_NET_RAW")] {
             host.run(&[missing])
                 .assert_one_line(&["not allowed", "CAP_NET_ADMIN and CAP_NET_RAW"]);
@@ -232,6 +243,7 @@ fn an_address_that_another_host_has() {
         let Some(host) = Host::new("other", family) else {
             return;
         };
+
         let other = format!("{}-b", host.namespace);
         ip(&["netns", "add", &other]);
         ip(&[
@@ -244,6 +256,7 @@ fn an_address_that_another_host_has() {
             &other,
         ]);
         ip(&["-n", &other, "link", "set", "switch", "up"]);
+
         let floating = format!(
             "{}/{}",
             host.node.layout.floating.ip(),
@@ -259,6 +272,7 @@ fn an_address_that_another_host_has() {
             nodad,
         ]
         .concat());
+
         let mut cat = Command::new("ip");
         cat.args([
             "netns",
@@ -267,6 +281,7 @@ fn an_address_that_another_host_has() {
             "cat",
             "/sys/class/net/switch/address",
         ]);
+
         let hardware = run_command(cat).out.trim().to_owned();
         let deadline = Instant::now() + SOON;
         loop {

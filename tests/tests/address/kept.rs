@@ -21,7 +21,8 @@ use visitors::{Delay, visit_during};
 const SECOND: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Starts a lab in which `gra-1` serves these WebSockets, an event stream, a download and an upload.
+/// Starts a lab in which `gra-1` serves these WebSockets, an event stream, a download and an
+/// upload.
 fn start(is_ipv6: bool, is_routed: bool, sockets: usize) -> Option<Fixture> {
     start_with_firewalls(is_ipv6, is_routed, sockets, &[])
 }
@@ -82,7 +83,8 @@ fn assert_undisturbed(fixture: &Fixture) {
     assert!(record.longest_pause < pause_limit(PAUSE_MAX));
 }
 
-/// Moves the address there and back, and then through three hosts. Each owner accepts connections of its own.
+/// Moves the address there and back, and then through three hosts. Each owner accepts connections
+/// of its own.
 fn connections_outlast_moves(is_ipv6: bool, is_routed: bool) {
     let (sockets, round_trips) = if is_strict() { (1_000, 3) } else { (50, 1) };
     let Some(fixture) = start_with_firewalls(is_ipv6, is_routed, sockets, &["gra-1", "sbg-1"])
@@ -174,6 +176,7 @@ fn requests_that_begin_during_a_move_are_answered() {
     let Some(fixture) = start(false, false, 1) else {
         return;
     };
+
     let server = SocketAddr::new(fixture.clients.server.ip(), HTTP_PORT);
     let moves = || {
         ["sbg-1", "gra-1"]
@@ -181,6 +184,7 @@ fn requests_that_begin_during_a_move_are_answered() {
             .into_iter()
             .for_each(|node| fixture.switch_to(node))
     };
+
     let outcomes = [Delay::Handshake, Delay::Response].map(|delay| {
         (
             delay,
@@ -196,7 +200,8 @@ fn requests_that_begin_during_a_move_are_answered() {
     assert_undisturbed(&fixture);
 }
 
-/// The route changes after the move has ended unverified. The former owner still hands over, also the newer connections.
+/// The route changes after the move has ended unverified. The former owner still hands over, also
+/// the newer connections.
 #[test]
 fn connections_outlast_a_provider_that_is_slower_than_its_timeout() {
     let Some(fixture) = start(false, true, 5) else {

@@ -1,5 +1,5 @@
-//! An operator's mistakes at a strict provider: a wrong secret and a wrong server. After the correction, the next move works,
-//! and no node has broken a limit.
+//! An operator's mistakes at a strict provider: a wrong secret and a wrong server. After the
+//! correction, the next move works, and no node has broken a limit.
 
 use serde_json::Value;
 use std::fs;
@@ -12,7 +12,8 @@ use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, retry};
 const SOON: Duration = Duration::from_secs(60);
 const NODES: [&str; 5] = ["gra-1", "gra-2", "sbg-1", "sbg-2", "wit-1"];
 
-/// Starts the simulator in the clients' namespace, which all hosts reach. Returns it with its runtime.
+/// Starts the simulator in the clients' namespace, which all hosts reach. Returns it with its
+/// runtime.
 fn start_simulator(
     lab: &PersistentLab,
     api: SimulatedProvider,
@@ -22,16 +23,28 @@ fn start_simulator(
             "[[server]]\nname = '192.0.2.{number}'\nip = '192.0.2.{number}'\nnumber = {number}\n"
         )
     };
-    let rest = "[[address]]\nblock = '198.51.100.7'\nrouted_to = '192.0.2.5'\n\
-        [[ovh.key]]\napplication_key = 'AK'\napplication_secret = 'AS'\nconsumer_key = 'right'\n\
-        [[ovh.key]]\napplication_key = 'AK'\napplication_secret = 'AS'\nconsumer_key = 'wrong'\nexpires_after = '1ms'\n\
-        [robot]\npassword = 'right'\n";
+
+    let rest = "[[address]]\n\
+         block = '198.51.100.7'\n\
+         routed_to = '192.0.2.5'\n\
+         [[ovh.key]]\n\
+         application_key = 'AK'\n\
+         application_secret = 'AS'\n\
+         consumer_key = 'right'\n\
+         [[ovh.key]]\n\
+         application_key = 'AK'\n\
+         application_secret = 'AS'\n\
+         consumer_key = 'wrong'\n\
+         expires_after = '1ms'\n\
+         [robot]\n\
+         password = 'right'\n";
     let mut config: Config = format!(
         "time_scale = 20\n{}{rest}",
         [1, 2, 3, 4, 5].map(server).concat()
     )
     .parse()
     .unwrap();
+
     in_namespace(&lab.namespace("clients"), move || {
         let shown = std::process::Command::new("ip")
             .args(["-oneline", "-4", "address", "show", "br0"])
@@ -46,6 +59,7 @@ fn start_simulator(
             .next()
             .unwrap();
         config.listen = SocketAddr::new(gateway.parse().unwrap(), 0);
+
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -60,13 +74,15 @@ fn start_simulator(
     })
 }
 
-/// Applies a specification with the routed address. The servers' addresses are in the network `servers`.
+/// Applies a specification with the routed address. The servers' addresses are in the network
+/// `servers`.
 fn apply(lab: &PersistentLab, provider: ProviderKind, servers: &str) {
     let mut spec = spec::from_toml(&lab.ask(&["spec", "show"]).out).unwrap();
     for (number, node) in (1..).zip(spec.nodes.iter_mut().filter(|node| node.kind.may_own())) {
         node.provider_server = Some(ServerName::new(format!("{servers}.{number}")).unwrap());
     }
     spec.floating_ips.truncate(1);
+
     let mut ip = spec.floating_ips[0].clone();
     (ip.name, ip.address, ip.ports) = (
         "routed".parse().unwrap(),
@@ -178,7 +194,9 @@ fn mistakes_cost_no_move(api: SimulatedProvider, provider: ProviderKind, keys: &
 
 #[test]
 fn an_expired_key_and_a_wrong_server_cost_no_move_at_ovh() {
-    let keys = "application_key = 'AK'\napplication_secret_file = '../application'\nconsumer_key_file = '../secret'";
+    let keys = "application_key = 'AK'\n\
+         application_secret_file = '../application'\n\
+         consumer_key_file = '../secret'";
     mistakes_cost_no_move(SimulatedProvider::Ovh, ProviderKind::Ovh, keys);
 }
 

@@ -1,4 +1,5 @@
-//! `twinsite simulate-provider` end to end: starting it, querying it, injecting faults, and stopping it.
+//! `twinsite simulate-provider` end to end: starting it, querying it, injecting faults, and
+//! stopping it.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -36,11 +37,13 @@ impl Simulator {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
+
         let mut process = command.spawn().unwrap();
         let mut line = String::new();
         BufReader::new(process.stdout.take().unwrap())
             .read_line(&mut line)
             .unwrap();
+
         let startup_info =
             serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"));
         Self {
@@ -139,12 +142,11 @@ fn after_ctrl_c_commands_fail_with_a_remedy() {
 fn the_printed_configuration_is_valid_and_errors_are_explained() {
     let folder = tempfile::tempdir().unwrap();
     let printed = run(&["simulate-provider", "ovh", "--print-config"]);
-    let (good, wrong) = (
-        folder.path().join("good.toml"),
-        folder.path().join("wrong.toml"),
-    );
+    let good = folder.path().join("good.toml");
+    let wrong = folder.path().join("wrong.toml");
     std::fs::write(&good, &printed.out).unwrap();
     std::fs::write(&wrong, format!("speed = 3\n{}", printed.out)).unwrap();
+
     let directory = folder.path().to_str().unwrap();
     let start = |file: &Path| {
         let file = file.to_str().unwrap();
@@ -160,7 +162,8 @@ fn the_printed_configuration_is_valid_and_errors_are_explained() {
             "192.0.2.1:1",
         ])
     };
-    let (good, wrong) = (start(&good), start(&wrong));
+    let good = start(&good);
+    let wrong = start(&wrong);
     assert_eq!((good.code, wrong.code), (1, 2), "{good:?} {wrong:?}");
     good.assert_one_line(&["listen: 192.0.2.1:1", "choose a free address"]);
     wrong.assert_one_line(&["wrong.toml:1:1: speed: unknown key `speed`"]);

@@ -1,5 +1,5 @@
-//! A routed address end to end. The routing table of the lab's clients locates the address, and an operator's
-//! program changes it slowly, like a provider.
+//! A routed address end to end. The routing table of the lab's clients locates the address, and an
+//! operator's program changes it slowly, like a provider.
 
 use super::exec_provider::ExecProvider;
 use rustix::process::{Pid, Signal, kill_process};
@@ -40,13 +40,15 @@ fn responding_node() -> Option<String> {
     stream
         .write_all(b"GET /.well-known/twinsite HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         .ok()?;
+
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
     let body: Value = serde_json::from_str(answer.split("\r\n\r\n").nth(1)?).ok()?;
     Some(body["node"].as_str()?.to_owned())
 }
 
-/// Probes the address continuously. Reports the nodes that responded, and the number of failed probes.
+/// Probes the address continuously. Reports the nodes that responded, and the number of failed
+/// probes.
 struct Client {
     over: Arc<AtomicBool>,
     thread: JoinHandle<(Vec<String>, u32)>,
@@ -54,11 +56,13 @@ struct Client {
 
 impl Client {
     fn start(lab: &PersistentLab) -> Self {
-        let (over, namespace) = (Arc::new(AtomicBool::new(false)), lab.namespace("clients"));
+        let over = Arc::new(AtomicBool::new(false));
+        let namespace = lab.namespace("clients");
         let ends = Arc::clone(&over);
         let thread = std::thread::spawn(move || {
             in_namespace(&namespace, move || {
-                let (mut answered, mut silent) = (Vec::new(), 0);
+                let mut answered = Vec::new();
+                let mut silent = 0;
                 while !ends.load(Ordering::Relaxed) {
                     match responding_node() {
                         Some(node) if answered.last() != Some(&node) => answered.push(node),
@@ -86,6 +90,7 @@ fn add_address(lab: &PersistentLab) -> ClusterSpec {
     for node in spec.nodes.iter_mut().filter(|node| node.kind.may_own()) {
         node.provider_server = Some(ServerName::new(node.http[0].ip().to_string()).unwrap());
     }
+
     let mut ip = spec.floating_ips[0].clone();
     ip.name = "routed".parse().unwrap();
     ip.address = ADDRESS.parse::<IpAddr>().unwrap();
@@ -108,7 +113,9 @@ fn stall(lab: &PersistentLab, node: &str, time: Duration) {
         .as_i64()
         .unwrap();
     let pid = Pid::from_raw(pid.try_into().unwrap()).unwrap();
-    let (slack, end) = (Timing::of(profile()).slack, Instant::now() + time);
+
+    let slack = Timing::of(profile()).slack;
+    let end = Instant::now() + time;
     while Instant::now() < end {
         for (signal, pause) in [(Signal::STOP, 2 * slack), (Signal::CONT, slack / 2)] {
             kill_process(pid, signal).unwrap();
@@ -164,7 +171,8 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
         "the address is placed and routed",
         is_routed_to_its_owner,
     );
-    let (first, ask) = (owner(&placed).to_owned(), lab.namespace("clients"));
+    let first = owner(&placed).to_owned();
+    let ask = lab.namespace("clients");
     assert_eq!(in_namespace(&ask, responding_node), Some(first.clone()));
     assert_eq!(placed["provider"][0]["asked_by"], "wit-1", "{placed:#}");
     let other = spec
@@ -194,7 +202,8 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     );
 
     // Without a quorum, the owner serves old and new clients long after its lease has expired.
-    // It does so even if its machine stalls at the expiry. Only the holder of a leased address is killed for that.
+    // It does so even if its machine stalls at the expiry. Only the holder of a leased address is
+    // killed for that.
     if lab.owner() != first {
         lab.ask(&[
             "switchover",

@@ -1,5 +1,5 @@
-//! Sends the same requests to Caddy and to a cluster with the adapted Caddyfile. Compares the responses, and the
-//! requests that reach the upstreams.
+//! Sends the same requests to Caddy and to a cluster with the adapted Caddyfile. Compares the
+//! responses, and the requests that reach the upstreams.
 
 mod client;
 mod differences;
@@ -44,7 +44,8 @@ struct Environment {
 
 impl Environment {
     fn new(scheme: &str) -> Self {
-        let (folder, upstreams) = (tempfile::tempdir().unwrap(), Upstreams::default());
+        let folder = tempfile::tempdir().unwrap();
+        let upstreams = Upstreams::default();
         fixture::write_site(folder.path());
         let variables = vec![
             ("SCHEME", scheme.to_owned()),
@@ -57,6 +58,7 @@ impl Environment {
                 upstreams.start("replica").port().to_string(),
             ),
         ];
+
         Self {
             folder,
             upstreams,
@@ -105,6 +107,7 @@ impl Environment {
                 .unwrap(),
         ])
         .assert_success();
+
         let ip = &spec.floating_ips[0];
         for port in &ip.ports {
             let answer = || Case(&format!("GET :{port}/marker")).send(ip.address);
@@ -114,12 +117,14 @@ impl Environment {
         }
     }
 
-    /// Starts Caddy at one loopback address, without its admin endpoint and without automatic HTTPS.
+    /// Starts Caddy at one loopback address, without its admin endpoint and without automatic
+    /// HTTPS.
     fn start_caddy(&self, file: &Path, ip: IpAddr) -> Caddy {
         let mut adapt = self.command("caddy");
         adapt
             .args(["adapt", "--adapter", "caddyfile", "--config"])
             .arg(file);
+
         let mut http = run_command(adapt).assert_success().json()["apps"]["http"].take();
         let mut addresses = Vec::new();
         for server in http["servers"].as_object_mut().unwrap().values_mut() {
@@ -134,10 +139,12 @@ impl Environment {
                 (json!([address]), json!({ "disable": true }));
             addresses.push(address);
         }
+
         let config: Value = json!({ "admin": { "disabled": true }, "apps": { "http": http } });
         let mut run = self.command("caddy");
         run.args(["run", "--config"])
             .arg(self.write("caddy.json", &config.to_string()));
+
         let caddy = Caddy(
             run.stdout(Stdio::null())
                 .stderr(Stdio::null())
@@ -183,6 +190,7 @@ fn with_https_each_file_orders_certificates_for_port_443() {
                 .any(|hosts| hosts.covers("example.org")),
             "{adapted:?}"
         );
+
         assert!(
             spec.floating_ips[0].tls_ports.contains(&443)
                 && adapted.err.contains("terms of service"),
@@ -208,6 +216,7 @@ mod sample {
         {
             return skip("caddy 2.6 is not installed");
         }
+
         let shape = ClusterShape {
             nodes_per_site: 1,
             instances_per_site: 1,
@@ -215,12 +224,12 @@ mod sample {
             ..ClusterShape::default()
         };
         let lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Wan, shape).await;
-        let (floating, beside) = (
-            lab.cluster.layout().floating.ip(),
-            lab.cluster.layout().client(0),
-        );
+        let floating = lab.cluster.layout().floating.ip();
+        let beside = lab.cluster.layout().client(0);
         let environment = Environment::new("http");
-        let (mut unexpected, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut unexpected = Vec::new();
+
+        let mut seen = BTreeSet::new();
         for file in caddyfiles() {
             let _caddy = environment.start_caddy(&file, beside);
             environment.start_twinsite(&file, &lab);
@@ -229,12 +238,12 @@ mod sample {
                 .chain(Case::all_in(&text))
                 .collect();
             assert_eq!(cases.len(), 50, "{}", file.display());
+
             for case in cases {
-                let (caddy, twinsite) = (
-                    environment.observe(case, beside),
-                    environment.observe(case, floating),
-                );
+                let caddy = environment.observe(case, beside);
+                let twinsite = environment.observe(case, floating);
                 let fields: BTreeSet<_> = caddy.keys().chain(twinsite.keys()).collect();
+
                 for field in fields
                     .into_iter()
                     .filter(|field| caddy.get(*field) != twinsite.get(*field))
@@ -245,6 +254,7 @@ mod sample {
                         caddy: &caddy,
                         twinsite: &twinsite,
                     };
+
                     if let Some(difference) = DIFFERENCES
                         .iter()
                         .find(|difference| (difference.covers)(&mismatch))
@@ -262,6 +272,7 @@ mod sample {
                 }
             }
         }
+
         assert!(unexpected.is_empty(), "{}", unexpected.join("\n"));
         for difference in DIFFERENCES {
             assert!(

@@ -57,6 +57,7 @@ impl Guests {
             "--via",
             &service.nodes().map(|node| node.to_string()).join(","),
         ]);
+
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -69,6 +70,7 @@ impl Guests {
                 drop(sender.send(serde_json::from_str(&line).unwrap()));
             }
         });
+
         Self {
             orders: child.stdin.take().unwrap(),
             child,
@@ -76,7 +78,8 @@ impl Guests {
         }
     }
 
-    /// Waits until all guests are (re)united: two per transport mode, with different addresses and nodes.
+    /// Waits until all guests are (re)united: two per transport mode, with different addresses and
+    /// nodes.
     pub(crate) fn together(&self) -> RoomReport {
         let report = self.reports.recv_timeout(time_limit(SOON));
         let together =

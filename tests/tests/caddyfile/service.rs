@@ -1,4 +1,5 @@
-//! A cluster configured from a Caddyfile, in front of real Socket.IO instances under the file's host names.
+//! A cluster configured from a Caddyfile, in front of real Socket.IO instances under the file's
+//! host names.
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -40,8 +41,8 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Starts a cluster whose nodes resolve these upstream names. If this machine cannot, records the test as
-    /// skipped and returns `None`.
+    /// Starts a cluster whose nodes resolve these upstream names. If this machine cannot, records
+    /// the test as skipped and returns `None`.
     pub(crate) async fn start(domain: &'static str, upstreams: &[&'static str]) -> Option<Self> {
         let programs = SocketIo::installed()?;
         let unshare = Command::new("unshare")
@@ -75,7 +76,8 @@ impl Service {
             lab: None,
         })
         .await;
-        // If an instance at `sbg` starts first, the address begins there, and the nodes prefer that site's upstreams.
+        // If an instance at `sbg` starts first, the address begins there, and the nodes prefer that
+        // site's upstreams.
         let status = lab.wait("an owner", RESPONSE_TIMEOUT, |status| {
             owner(status).is_some()
         });
@@ -110,10 +112,8 @@ impl Service {
 
     /// Runs `adapt`, for a cluster with certificate files, and then `apply`, as an operator would.
     pub(crate) fn adapt_and_apply(&mut self, file: &str, options: &[&str]) {
-        let (before, after) = (
-            self.folder.path().join("before.toml"),
-            self.folder.path().join("after.toml"),
-        );
+        let before = self.folder.path().join("before.toml");
+        let after = self.folder.path().join("after.toml");
         let mut spec = self.lab.cluster.layout().spec();
         let key = self.folder.path().join("key.pem");
         spec.certificates = vec![CertificateSpec {
@@ -236,6 +236,7 @@ impl Service {
             headers,
             in_clear,
         } = asking;
+
         let via = via.unwrap_or(self.lab.cluster.layout().floating.ip());
         let to = SocketAddr::new(via, if in_clear { HTTP_PORT } else { HTTPS_PORT });
         let stream = connect(self.client(from), to, RESPONSE_TIMEOUT)
@@ -245,6 +246,7 @@ impl Service {
             .unwrap();
         stream.set_nonblocking(false).unwrap();
         stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).unwrap();
+
         let domain = self.domain;
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: {domain}\r\nConnection: close\r\n{headers}\r\n");
@@ -303,6 +305,7 @@ impl Page {
             head,
             body: answer[end + 4..].to_vec(),
         };
+
         if page.header("transfer-encoding").is_some() {
             Self {
                 body: dechunk(&page.body),
@@ -371,15 +374,19 @@ pub(crate) fn example(file: &str) -> PathBuf {
 
 /// Returns a wrapper that runs the program with a private `/etc/hosts`.
 ///
-/// The files name their upstreams (`multiparty-1:3443`) and must be used unmodified. A node's `dial` map
-/// covers only addresses, so the names have to resolve. A test must not change the machine's own
-/// `/etc/hosts`.
+/// The files name their upstreams (`multiparty-1:3443`) and must be used unmodified. A node's
+/// `dial` map covers only addresses, so the names have to resolve. A test must not change the
+/// machine's own `/etc/hosts`.
 fn with_own_hosts(folder: &Path) -> PathBuf {
-    let (hosts, script) = (folder.join("hosts"), folder.join("twinsite"));
+    let hosts = folder.join("hosts");
+    let script = folder.join("twinsite");
     fs::write(&hosts, "").unwrap();
+
     // `exec` keeps the PID, to which the cluster sends signals.
     let text = format!(
-        "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind \"$0\" /etc/hosts && exec \"$@\"' '{}' '{}' \"$@\"\n",
+        "#!/bin/sh\n\
+         exec unshare --mount sh -c 'mount --bind \"$0\" /etc/hosts && exec \"$@\"' '{}' '{}' \
+         \"$@\"\n",
         hosts.display(),
         program().display()
     );
@@ -394,10 +401,12 @@ fn certificate(folder: &Path, domain: &str) -> Arc<ClientConfig> {
     let chain = folder.join("chain.pem");
     fs::write(&chain, made.cert.pem()).unwrap();
     fs::write(folder.join("key.pem"), made.signing_key.serialize_pem()).unwrap();
+
     let mut roots = RootCertStore::empty();
     roots
         .add(CertificateDer::from_pem_file(&chain).unwrap())
         .unwrap();
+
     let provider = Arc::new(twinsite_connector::crypto_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

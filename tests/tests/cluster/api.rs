@@ -50,12 +50,14 @@ async fn a_watch_delivers_each_change_once_while_nodes_die() {
     let mut seen = Vec::new();
     let upstream = lab.cluster.layout().instances[0].name.clone();
     let mut last = begin;
+
     // The witness is never killed, so its history is the reference.
     let mortal: Vec<_> = nodes
         .iter()
         .filter(|node| node.kind.serves())
         .cloned()
         .collect();
+
     for round in 0..count(
         "TWINSITE_WATCH_ROUNDS",
         if twinsite_test_support::is_strict() {
@@ -78,12 +80,14 @@ async fn a_watch_delivers_each_change_once_while_nodes_die() {
         lab.cluster.start_process(&victim).unwrap();
         lab.wait("the node is back", SOON, all_are_reporting);
     }
+
     last = all
         .set_drain(&upstream, true, None)
         .await
         .unwrap()
         .max(last);
     collect(&mut messages, last, &mut seen).await;
+
     let witness: Vec<_> = nodes
         .iter()
         .filter(|node| !node.kind.serves())
@@ -190,7 +194,8 @@ pub(crate) fn endpoint(lab: &TestCluster, node: &NodeLayout) -> Endpoint {
         .unwrap()
 }
 
-/// A client that lost the response retries with the same request ID, and gets the move that it started.
+/// A client that lost the response retries with the same request ID, and gets the move that it
+/// started.
 async fn a_repeated_move_request_is_idempotent(lab: &TestCluster) {
     let nodes = lab.cluster.layout().nodes.clone();
     let request = v1::SwitchoverRequest {
@@ -200,8 +205,10 @@ async fn a_repeated_move_request_is_idempotent(lab: &TestCluster) {
         }),
         r#move: Some(v1::Move::default()),
     };
+
     let deadline = std::time::Instant::now() + SOON;
-    let (mut began, mut refusal) = (Vec::new(), None);
+    let mut began = Vec::new();
+    let mut refusal = None;
     while began.len() < 2 {
         assert!(
             std::time::Instant::now() < deadline,
@@ -215,6 +222,7 @@ async fn a_repeated_move_request_is_idempotent(lab: &TestCluster) {
             }
         }
     }
+
     assert!(began.iter().all(|answer| answer.operation > 0), "{began:?}");
     assert_eq!(began[0], began[1]);
     let moves = lab.client(&nodes).operations().await.unwrap();
@@ -240,12 +248,14 @@ async fn reflection_lists_every_service(lab: &TestCluster) {
     let Some(MessageResponse::ListServicesResponse(list)) = answer.message_response else {
         panic!("{answer:?}");
     };
+
     let mut services: Vec<_> = list
         .service
         .into_iter()
         .map(|service| service.name)
         .collect();
     services.sort();
+
     let expected = [
         "grpc.health.v1.Health",
         "grpc.reflection.v1.ServerReflection",

@@ -23,6 +23,7 @@ fn a_data_directory_of_another_cluster() {
     let other = ClusterName::new("other").unwrap();
     let old = format!("cluster = \"{}\"", node.layout.cluster);
     node.replace("cluster.toml", &old, "cluster = \"other\"");
+
     let authority = CertificateAuthority::new(&other).unwrap();
     let place = &node.layout.nodes[0];
     let identity = authority
@@ -31,6 +32,7 @@ fn a_data_directory_of_another_cluster() {
     node.write("ca.pem", authority.pem());
     node.write("node.pem", &identity.certificate);
     node.write("node.key", &identity.key);
+
     let output = node.run();
     let was = format!(
         "belongs to cluster `{}`, not to `other`",
@@ -38,6 +40,7 @@ fn a_data_directory_of_another_cluster() {
     );
     output.assert_one_line(&["data", &was, "name another directory"]);
     assert_eq!(output.code, 78, "{output:?}");
+
     for (file, text) in files.iter().zip(&before) {
         node.write(file, text);
     }
@@ -54,6 +57,7 @@ fn a_data_directory_of_a_newer_version() {
     assert_eq!(node.start_and_stop(), 0);
     let path = node.path("data/consensus.redb");
     set_format(&path, 99);
+
     let written = contents(&path);
     let output = node.run();
     output.assert_one_line(&[
@@ -67,6 +71,7 @@ fn a_data_directory_of_a_newer_version() {
         written,
         "the data of a newer version is left alone"
     );
+
     set_format(&path, 1);
     assert_eq!(
         node.start_and_stop(),
@@ -96,6 +101,7 @@ fn contents(path: &Path) -> Vec<(String, u64, Vec<u8>)> {
 fn set_format(path: &Path, format: u64) {
     const META: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("meta");
     const FORMAT: u64 = 1;
+
     let value = format.to_le_bytes();
     let sum = crc32c::crc32c_append(crc32c::crc32c(&FORMAT.to_le_bytes()), &value);
     let database = redb::Database::open(path).unwrap();
@@ -121,6 +127,7 @@ fn damaged_data() {
     }
     bytes[100] ^= 1;
     fs::write(&path, &bytes).unwrap();
+
     let output = node.run();
     output.assert_one_line(&["data", "new node id"]);
     assert_eq!(output.code, 78, "{output:?}");
@@ -144,6 +151,7 @@ fn a_full_disk() {
         skip("mounting a small file system needs root");
         return;
     }
+
     node.write_node("small");
     let output = node.run();
     drop(
@@ -163,10 +171,12 @@ fn a_damaged_or_missing_incarnation_counter() {
     let whole = fs::read_to_string(&path).unwrap();
     let (count, rest) = whole.split_once('\n').unwrap();
     assert_eq!(count, "1");
+
     fs::write(&path, format!("0\n{rest}")).unwrap();
     let output = node.run();
     output.assert_one_line(&["data", "lives", "new node id"]);
     assert_eq!(output.code, 78, "{output:?}");
+
     fs::remove_file(&path).unwrap();
     let output = node.run();
     output.assert_one_line(&["data", "lives is missing", "new node id"]);
@@ -286,6 +296,7 @@ async fn a_data_directory_from_an_old_backup_is_named_as_the_cause() {
         status["nodes"].as_array().unwrap().last().unwrap()["incarnation"].clone()
     };
     lab.cluster.kill(&process).await.unwrap();
+
     let backup = ["lives", "consensus.redb", "consensus.commits"]
         .map(|file| (data.join(file), fs::read(data.join(file)).unwrap()));
     for _ in 0..2 {
@@ -294,6 +305,7 @@ async fn a_data_directory_from_an_old_backup_is_named_as_the_cause() {
         lab.wait("the restart", SOON, |status| incarnation(status) != before);
         lab.cluster.kill(&process).await.unwrap();
     }
+
     for (file, content) in backup {
         fs::write(file, content).unwrap();
     }

@@ -32,7 +32,8 @@ async fn the_owner_keeps_its_address_while_all_processors_are_busy() {
         TestCluster::start_with(StoreChoice::Embedded, Profile::Lan).await,
         TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await,
     ];
-    // The links between the sites run in this process. They model a network, which a busy host does not slow down.
+    // The links between the sites run in this process. They model a network, which a busy host does
+    // not slow down.
     assert!(succeeds(&[
         "chrt",
         "--all-tasks",

@@ -1,5 +1,5 @@
-//! A cluster's certificates over the years: all clocks are advanced, and the cluster folder renews the
-//! certificates in time.
+//! A cluster's certificates over the years: all clocks are advanced, and the cluster folder renews
+//! the certificates in time.
 
 use serde_json::Value;
 use std::fs;
@@ -41,6 +41,7 @@ impl FakeClockCluster {
             instances_per_site: 1,
             ..ClusterShape::default()
         };
+
         let block = LoopbackBlock::claim().unwrap();
         let layout = Layout::paired(block.number(), Profile::Wan, &shape, StoreChoice::Embedded);
         let mut this = Self {
@@ -49,6 +50,7 @@ impl FakeClockCluster {
             processes: Vec::new(),
             _block: block,
         };
+
         this.set_clock(0);
         fs::create_dir(this.path("meet")).unwrap();
         fs::write(
@@ -57,6 +59,7 @@ impl FakeClockCluster {
         )
         .unwrap();
         this.must(&["init", "--spec", "meet/cluster.toml"]);
+
         // Commands with `--folder` must ignore the client file of an unrelated lab.
         let admin = fs::read_to_string(this.path("meet/people/admin/client.toml")).unwrap();
         fs::write(
@@ -64,6 +67,7 @@ impl FakeClockCluster {
             format!("namespace = \"another-lab\"\n{admin}"),
         )
         .unwrap();
+
         for instance in this.layout.instances.clone() {
             let name = instance.name.to_string();
             let listen = instance.address.to_string();
@@ -78,6 +82,7 @@ impl FakeClockCluster {
             ];
             this.start(&name, &[&["meeting-instance"][..], &start].concat());
         }
+
         for node in this.layout.nodes.clone() {
             let name = node.name.as_str();
             copy(&this.path("meet/hosts").join(name), &this.path(name));
@@ -87,6 +92,7 @@ impl FakeClockCluster {
             fs::write(&config, text.replace("data = \"/var/lib/twinsite\"", &data)).unwrap();
             this.start_node(name);
         }
+
         this
     }
 
@@ -98,7 +104,8 @@ impl FakeClockCluster {
         let new = self.path("clock.new");
         fs::write(&new, format!("+{day}d\n")).unwrap();
         fs::rename(new, self.path("clock")).unwrap();
-        // Each process reads the file once a second. Reading it for each use of the clock would stall the nodes.
+        // Each process reads the file once a second. Reading it for each use of the clock would
+        // stall the nodes.
         std::thread::sleep(Duration::from_millis(1_100));
     }
 
@@ -210,10 +217,12 @@ impl Drop for FakeClockCluster {
                 exits::last_lines(&self.path(&format!("{name}.log")))
             );
         }
+
         for (_, process) in &mut self.processes {
             process.kill().ok();
             process.wait().ok();
-            // libfaketime leaves these files when it is killed. A later process with the same id would find them.
+            // libfaketime leaves these files when it is killed. A later process with the same id
+            // would find them.
             for name in ["faketime_shm", "sem.faketime_sem"] {
                 fs::remove_file(format!("/dev/shm/{name}_{}", process.id())).ok();
             }
@@ -264,6 +273,7 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
             3,
             "day {day}: {renewed}"
         );
+
         years.set_clock(day + 60);
         let status = years.wait_until_served(3);
         assert_eq!(
@@ -312,6 +322,7 @@ fn renewal_at_the_alarm_keeps_failover_working_on_day_900() {
     if faketime().is_none() {
         return;
     }
+
     let limit = Timing::of(Profile::Wan).takeover_limit();
     for _ in 0..count("TWINSITE_ROUNDS", 1) {
         let mut years = FakeClockCluster::begin();
@@ -327,13 +338,15 @@ fn renewal_at_the_alarm_keeps_failover_working_on_day_900() {
                 });
                 renewals.push(day);
             }
+
             wait_until(&format!("service on day {day}"), limit, || {
                 http_ok(address, "/health")
             });
         }
         assert_eq!(renewals, [810]);
 
-        // Open connections outlive their certificates. After its restart the witness needs new ones for the quorum.
+        // Open connections outlive their certificates. After its restart the witness needs new ones
+        // for the quorum.
         years.kill_node("wit-1");
         years.start_node("wit-1");
         let owner = owner(&years.wait_until_served(3)).unwrap();

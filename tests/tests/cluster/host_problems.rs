@@ -1,4 +1,5 @@
-//! Problems around a running cluster: a port in use, a node with a foreign certificate, a full disk.
+//! Problems around a running cluster: a port in use, a node with a foreign certificate, a full
+//! disk.
 
 use serde_json::Value;
 use std::fs;
@@ -60,6 +61,7 @@ async fn a_floating_port_in_use() {
     let layout = lab.cluster.layout().clone();
     let all = lab.cluster.processes();
     lab.cluster.kill_all(&all).await.unwrap();
+
     let taken = TcpListener::bind(layout.floating).unwrap();
     let holders: Vec<_> = layout
         .nodes
@@ -71,6 +73,7 @@ async fn a_floating_port_in_use() {
         .map(|node| length(&log(&lab, node)))
         .collect();
     lab.start_missing();
+
     let address = layout.floating.to_string();
     let message = retry("a report of the port in use", SOON, || {
         let find = |(node, before): (&&NodeLayout, &usize)| {
@@ -86,6 +89,7 @@ async fn a_floating_port_in_use() {
         assert!(message.contains(part), "{part:?} is not in {message}");
     }
     drop(taken);
+
     // Freeing the port is the only repair needed.
     lab.wait("the address is held", SOON, |status| {
         owner(status).is_some() && all_are_reporting(status)
@@ -257,7 +261,8 @@ async fn a_disk_that_fills_while_the_node_runs() {
     let beyond = length(&log(&lab, &place));
     let filler = disk.fill();
     let upstream = layout.instances[0].name.as_str();
-    let (client, mut drain) = (lab.client(&layout.nodes), false);
+    let client = lab.client(&layout.nodes);
+    let mut drain = false;
     let deadline = Instant::now() + Duration::from_mins(2);
     while lab.cluster.runs(&process) {
         drain = !drain;
@@ -265,6 +270,7 @@ async fn a_disk_that_fills_while_the_node_runs() {
             .set_drain(&layout.instances[0].name, drain, None)
             .await
             .expect("the others go on");
+
         // Large entries soon use up the free pages of the database.
         client
             .pause(None, &"x".repeat(4_000))
@@ -343,6 +349,7 @@ async fn recovery_needs_a_lost_quorum_and_raises_the_generation() {
         .terminate(&TestCluster::node(&survivor.name))
         .await
         .unwrap();
+
     let others = layout
         .nodes
         .iter()
@@ -358,6 +365,7 @@ async fn recovery_needs_a_lost_quorum_and_raises_the_generation() {
         refused.contains("they are a quorum, and no data is lost"),
         "{refused}"
     );
+
     lab.start_missing();
     // The state may still hold the report of the previous incarnation.
     lab.wait("the cluster is whole again", SOON, |status| {
@@ -373,15 +381,18 @@ async fn recovery_needs_a_lost_quorum_and_raises_the_generation() {
         )
         .await
         .unwrap();
+
     lab.cluster
         .recover(&survivor.name, &lost, false)
         .await
         .unwrap();
+
     // Readers retry at different times, so that some read just after the election.
     let mut readers = tokio::task::JoinSet::new();
     lab.cluster
         .start_process(&TestCluster::node(&survivor.name))
         .unwrap();
+
     // The timeout of a read includes the node's start and the election.
     let options = ClientOptions {
         timeout: time_limit(SOON),

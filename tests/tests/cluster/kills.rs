@@ -1,5 +1,5 @@
-//! Repeated kill -9 of some or all processes, with commands in flight. The cluster always recovers the same
-//! state, and loses no acknowledged command.
+//! Repeated kill -9 of some or all processes, with commands in flight. The cluster always recovers
+//! the same state, and loses no acknowledged command.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,14 +25,17 @@ async fn kill_again_and_again(store: StoreChoice, seed: u64) {
     let mut lab = TestCluster::start(store).await;
     let mut random = fastrand::Rng::with_seed(seed);
     let client = lab.client(&lab.cluster.layout().nodes);
+
     // The other upstreams keep serving.
     let drained = lab.cluster.layout().instances.iter().step_by(2);
     let counters: Vec<_> = drained
         .map(|instance| Arc::new(Counter::new(instance.name.clone())))
         .collect();
+
     for round in 0..count("TWINSITE_KILLS", 6) {
         let before = state(&client).await;
-        // Every fifth round kills all processes with no commands in flight, so the whole state must come back unchanged.
+        // Every fifth round kills all processes with no commands in flight, so the whole state must
+        // come back unchanged.
         let quiet = round % 5 == 4;
         let mut writers = JoinSet::new();
         if !quiet {
@@ -69,7 +72,8 @@ async fn kill_again_and_again(store: StoreChoice, seed: u64) {
         );
         assert_grown(&before, &after, &what);
         for counter in &counters {
-            let (stored, acknowledged) = (counter.stored(&after), counter.acknowledged());
+            let stored = counter.stored(&after);
+            let acknowledged = counter.acknowledged();
             // One further command may have been committed without its acknowledgement.
             assert!(
                 (acknowledged..=acknowledged + 1).contains(&stored),
@@ -81,7 +85,8 @@ async fn kill_again_and_again(store: StoreChoice, seed: u64) {
     lab.stop().await;
 }
 
-/// A number that only grows. The cluster stores it as the minutes until the deadline of an upstream's drain.
+/// A number that only grows. The cluster stores it as the minutes until the deadline of an
+/// upstream's drain.
 struct Counter {
     upstream: UpstreamName,
     acknowledged: AtomicU64,
@@ -145,7 +150,8 @@ fn victims(lab: &TestCluster, all: bool, random: &mut fastrand::Rng) -> Vec<Proc
     victims
 }
 
-/// Returns the part of the state that only operator commands change, without observations, owners and effects of a kill.
+/// Returns the part of the state that only operator commands change, without observations, owners
+/// and effects of a kill.
 fn lasting(state: &v1::State) -> v1::State {
     let mut lasting = state.clone();
     (lasting.revision, lasting.wall_ms) = (0, 0);
@@ -153,6 +159,7 @@ fn lasting(state: &v1::State) -> v1::State {
         (node.incarnation, node.since_ms) = (String::new(), 0);
         node.version.clear();
     }
+
     for upstream in &mut lasting.upstreams {
         (
             upstream.verdict,
@@ -165,6 +172,7 @@ fn lasting(state: &v1::State) -> v1::State {
         upstream.expected_ip.clear();
         (upstream.announced_token, upstream.revision) = (None, 0);
     }
+
     for ip in &mut lasting.floating_ips {
         (ip.owner, ip.operation, ip.availability, ip.revision) = (None, None, None, 0);
     }
@@ -190,11 +198,13 @@ fn assert_grown(before: &v1::State, after: &v1::State, what: &str) {
         after.revision,
         before.revision
     );
+
     let token = |token: Option<v1::Token>| token.map(|token| (token.generation, token.epoch));
     assert!(
         token(after.session_token) >= token(before.session_token),
         "{what}"
     );
+
     for (before, after) in before.floating_ips.iter().zip(&after.floating_ips) {
         let held =
             |ip: &v1::FloatingIpState| token(ip.owner.as_ref().and_then(|owner| owner.token));
@@ -206,6 +216,7 @@ fn assert_grown(before: &v1::State, after: &v1::State, what: &str) {
             held(before)
         );
     }
+
     let oldest = after.history.first().map_or(0, |operation| operation.id);
     // The outage of a move is recorded when it ends, which can be after the move.
     let without_outage = |it: &v1::Operation| v1::Operation {
@@ -213,6 +224,7 @@ fn assert_grown(before: &v1::State, after: &v1::State, what: &str) {
         outage_at_least: false,
         ..it.clone()
     };
+
     let history: Vec<_> = after.history.iter().map(without_outage).collect();
     for operation in before
         .history
@@ -225,6 +237,7 @@ fn assert_grown(before: &v1::State, after: &v1::State, what: &str) {
             "{what}: {operation:?} is not in {history:?}"
         );
     }
+
     let oldest = after.outages.first().map_or(0, |outage| outage.began_ms);
     for outage in before
         .outages

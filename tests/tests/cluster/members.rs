@@ -50,7 +50,13 @@ fn is_ready(lab: &TestCluster, node: &str) -> bool {
 async fn an_id_in_use_is_refused_and_a_withdrawn_certificate_is_shut_out() {
     let lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
     let fragment = lab.cluster.directory().join("copied.toml");
-    let copied = "[[node]]\nid = 1\nname = \"gra-3\"\nsite = \"gra\"\npeer = \"127.0.0.1:1\"\napi = \"127.0.0.1:2\"\nhttp = [\"127.0.0.1:3\"]\n";
+    let copied = "[[node]]\n\
+         id = 1\n\
+         name = \"gra-3\"\n\
+         site = \"gra\"\n\
+         peer = \"127.0.0.1:1\"\n\
+         api = \"127.0.0.1:2\"\n\
+         http = [\"127.0.0.1:3\"]\n";
     fs::write(&fragment, copied).unwrap();
     let refused = lab.ask(&["members", "add", &fragment.display().to_string()]);
     refused.assert_one_line(&["id 1 is gra-1: give the new node an id that was never used"]);
@@ -104,6 +110,7 @@ async fn a_refused_removal_names_the_unreachable_voters() {
     wait_until("gra-1 leads", SOON, || {
         lab.ask(&["members", "lead", "gra-1"]).code == 0
     });
+
     let (gra, others) = lab.cluster.layout().sites.split_first().unwrap();
     for other in others {
         for (from, to) in [(gra, other), (other, gra)] {
@@ -119,6 +126,7 @@ async fn a_refused_removal_names_the_unreachable_voters() {
                 .unwrap();
         }
     }
+
     lab.wait("the failover", SOON, |status| {
         owner(status).is_some_and(|owner| owner.starts_with("sbg"))
     });
@@ -138,7 +146,8 @@ mod sample {
         let mut lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
         assert!(is_ready(&lab, "gra-2"));
 
-        // The node keeps running after its removal. Its certificate is valid, but no longer grants access.
+        // The node keeps running after its removal. Its certificate is valid, but no longer grants
+        // access.
         ask_as(&lab, "gra-2", &["pause", "--for", "1m"]).assert_success();
         assert_eq!(lab.ask(&["resume"]).code, 0);
         lab.ask(&["members", "remove", "gra-2"]).assert_success();

@@ -11,10 +11,8 @@ use twinsite_tests::{CommandOutput, TestCluster, retry};
 const SOON: Duration = Duration::from_secs(90);
 
 fn apply(lab: &TestCluster, profile: Profile, option: &str) -> CommandOutput {
-    let (spec, path) = (
-        lab.cluster.layout().spec(),
-        lab.cluster.directory().join("changed.toml"),
-    );
+    let spec = lab.cluster.layout().spec();
+    let path = lab.cluster.directory().join("changed.toml");
     std::fs::write(
         &path,
         toml::to_string(&ClusterSpec { profile, ..spec }).unwrap(),
@@ -59,6 +57,7 @@ fn wait_for_changes(lab: &TestCluster, count: usize) {
                 .ok_or(log)
         });
     }
+
     lab.wait("the service", SOON, |status| {
         status["headline"]["severity"] == "good"
     });

@@ -18,10 +18,8 @@ async fn grown_cluster(grow: impl FnOnce(&mut ClusterSpec)) -> TestCluster {
         ..ClusterShape::default()
     };
     let lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Wan, shape).await;
-    let (mut spec, file) = (
-        lab.cluster.layout().spec(),
-        lab.cluster.directory().join("grown.toml"),
-    );
+    let mut spec = lab.cluster.layout().spec();
+    let file = lab.cluster.directory().join("grown.toml");
     grow(&mut spec);
     fs::write(&file, spec::to_toml(&spec).unwrap()).unwrap();
     lab.ask(&["apply", file.to_str().unwrap()]).assert_success();
@@ -48,14 +46,13 @@ fn incarnations(status: &Value) -> Vec<Value> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_upstreams_get_a_verdict_and_can_be_rolled_back() {
     const MORE: usize = 9_900;
+
     let lab = grown_cluster(|spec| {
         spec.health.interval = HumanDuration(Duration::from_secs(10));
         spec.health.fall = 1;
         for n in 0..MORE {
-            let (name, site) = (
-                format!("more-{n}").parse().unwrap(),
-                spec.sites[n % 2].name.clone(),
-            );
+            let name = format!("more-{n}").parse().unwrap();
+            let site = spec.sites[n % 2].name.clone();
             spec.upstreams.push(UpstreamSpec::new(
                 name,
                 site,
@@ -64,6 +61,7 @@ async fn thousands_of_upstreams_get_a_verdict_and_can_be_rolled_back() {
         }
     })
     .await;
+
     let before = lab.wait("the status", SOON, all_are_reporting);
     let after = lab.wait("a verdict on every upstream", SOON, |status| {
         std::thread::sleep(Duration::from_secs(1)); // a status of this size is expensive
@@ -74,6 +72,7 @@ async fn thousands_of_upstreams_get_a_verdict_and_can_be_rolled_back() {
         (owner(&after), incarnations(&after)),
         (owner(&before), incarnations(&before))
     );
+
     lab.ask(&["spec", "rollback"]).assert_success();
     lab.wait("the former upstreams", SOON, |status| {
         count(&status["upstreams"], |_| true) < MORE
@@ -88,6 +87,7 @@ async fn the_loss_of_an_owner_of_many_addresses_is_one_failover() {
         let IpAddr::V4(address) = first.address else {
             panic!("{}", first.address)
         };
+
         let [a, b, ..] = address.octets();
         spec.floating_ips
             .extend((1..FLOATING_IPS_MAX).map(|n| FloatingIpSpec {
@@ -97,6 +97,7 @@ async fn the_loss_of_an_owner_of_many_addresses_is_one_failover() {
             }));
     })
     .await;
+
     let served_without = |status: &Value, node: &str| {
         count(&status["floating_ips"], |ip| {
             ip["moving"].is_null() && ip["owner"]["node"].as_str().is_some_and(|it| it != node)
@@ -108,11 +109,13 @@ async fn the_loss_of_an_owner_of_many_addresses_is_one_failover() {
     retry("every standby", SOON, || {
         lab.is_ready_for_moves().then_some(()).ok_or(String::new())
     });
+
     let lost = placed["floating_ips"][1]["owner"]["node"].as_str().unwrap();
     assert!(
         served_without(&placed, lost) < FLOATING_IPS_MAX / 2 + 1,
         "{lost} has at least half"
     );
+
     lab.cluster
         .kill(&TestCluster::node(&lost.parse().unwrap()))
         .await

@@ -1,5 +1,6 @@
-//! Unauthorised clients on the nodes' network: no certificate, another cluster's, a user's on the peer port,
-//! a replayed call, and a connection flood. All are rejected, and the cluster keeps working.
+//! Unauthorised clients on the nodes' network: no certificate, another cluster's, a user's on the
+//! peer port, a replayed call, and a connection flood. All are rejected, and the cluster keeps
+//! working.
 
 use parking_lot::Mutex;
 use std::net::SocketAddr;
@@ -41,6 +42,7 @@ async fn ask(
     if let Some(who) = who {
         tls = tls.identity(who);
     }
+
     let endpoint = Endpoint::from_shared(format!("https://{at}"))
         .unwrap()
         .tls_config(tls)
@@ -55,6 +57,7 @@ async fn ask(
         .ready()
         .await
         .map_err(|error| Status::unavailable(error.to_string()))?;
+
     let codec = ProstCodec::<(), ()>::default();
     let response = client.unary(
         tonic::Request::new(()),
@@ -76,10 +79,9 @@ async fn unauthorised_clients_are_rejected_and_the_cluster_holds() {
 
 async fn foreign_certificates_get_no_answer(lab: &TestCluster) {
     let node = lab.cluster.layout().nodes[0].clone();
-    let (api, peer) = (
-        lab.cluster.layout().api(&node),
-        SocketAddr::new(node.ip, PEER_PORT),
-    );
+    let api = lab.cluster.layout().api(&node);
+    let peer = SocketAddr::new(node.ip, PEER_PORT);
+
     // The names are correct, but the CA is unknown.
     let outsider = CertificateAuthority::new(&lab.cluster.layout().cluster).unwrap();
     let identity =
@@ -92,6 +94,7 @@ async fn foreign_certificates_get_no_answer(lab: &TestCluster) {
                 .unwrap(),
         )
     };
+
     for (at, what) in [(peer, OF_NODES[0]), (peer, OF_NODES[1]), (api, OF_PEOPLE)] {
         for who in [None, Some(node_elsewhere()), Some(admin_elsewhere())] {
             let refused = ask(lab, at, who, what).await.unwrap_err();
@@ -102,6 +105,7 @@ async fn foreign_certificates_get_no_answer(lab: &TestCluster) {
             );
         }
     }
+
     // A user's certificate is valid for the API, but not for the peer port.
     let tls = lab.tls();
     let person = || Some(Identity::from_pem(&tls.cert, &tls.key));
@@ -203,6 +207,7 @@ async fn flood(from: SocketAddr, to: Vec<SocketAddr>, until: Instant) -> usize {
         let Ok(Ok(mut stream)) = connecting.await else {
             continue;
         };
+
         opened += 1;
         if opened % 2 == 0 {
             drop(stream.write_all(&[0x16; 300]).await);
@@ -227,11 +232,13 @@ async fn a_flood_of_connections_keeps_no_operator_out(lab: &TestCluster) {
             .map(move |node| SocketAddr::new(node.ip, port))
             .collect::<Vec<_>>()
     };
+
     let ports = [
         at(PEER_PORT),
         layout.nodes.iter().map(|node| layout.api(node)).collect(),
     ]
     .concat();
+
     let until = Instant::now() + FLOOD;
     let outsiders: Vec<_> = (1..=2)
         .map(|number| {
@@ -242,6 +249,7 @@ async fn a_flood_of_connections_keeps_no_operator_out(lab: &TestCluster) {
             ))
         })
         .collect();
+
     while Instant::now() < until {
         let began = Instant::now();
         let status = lab.status().expect("a quorum answers");
@@ -255,6 +263,7 @@ async fn a_flood_of_connections_keeps_no_operator_out(lab: &TestCluster) {
             began.elapsed()
         );
     }
+
     for outsider in outsiders {
         let opened = outsider.await.unwrap();
         assert!(opened > 1_000, "that is no flood: {opened}");

@@ -68,7 +68,8 @@ fn any_quorum_gets_a_certificate_and_a_withdrawn_node_gets_nothing() {
     };
     let rotations =
         || count_in_log(other, "ticket key rotated") + count_in_log(witness, "ticket key rotated");
-    let (known, rotated) = (keys(withdrawn), rotations());
+    let known = keys(withdrawn);
+    let rotated = rotations();
 
     let output = lab.run("credentials withdraw gra-1 --force");
     assert!(
@@ -141,8 +142,10 @@ fn a_renewal_survives_a_kill_at_each_step_with_one_order() {
     let Some(lab) = AcmeCluster::create(SIX_DAYS) else {
         return;
     };
+
     lab.set("challenges = ['tls-alpn-01']");
     lab.start();
+
     let mut serial = lab.wait_for_new("");
     for (round, step) in Step::ALL
         .into_iter()
@@ -165,6 +168,7 @@ fn a_renewal_survives_a_kill_at_each_step_with_one_order() {
         lab.authority.release(false);
         lab.wait_for_takeover(victim);
         serial = lab.wait_for_new(&serial);
+
         let counts = {
             let front = lab.authority.front();
             (front.accounts, front.orders.len(), front.certificates)
@@ -174,7 +178,9 @@ fn a_renewal_survives_a_kill_at_each_step_with_one_order() {
             (1, round + 2, round + 2),
             "accounts, orders and certificates after {step:?}"
         );
-        // Otherwise the cluster takes the repeated kills for a faulty program, and delays the next takeover.
+
+        // Otherwise the cluster takes the repeated kills for a faulty program, and delays the next
+        // takeover.
         lab.run("breaker reset");
         lab.restart(victim);
     }
@@ -205,10 +211,12 @@ fn an_order_waits_for_the_next_owner_and_the_next_leader() {
         lab.run(&format!("members lead {victim}"));
         lab.authority
             .stop_at(step, || drop(lab.run("certificate renew --no-wait")));
+
         // The guardian dies too, so that the address stays unserved until the lease has expired.
         lab.hosts.run(
             host_of(victim),
-            "kill -9 $(cat /run/twinsite/*.pid); for pid in /run/twinsite/*.pid; do flock $pid true; done",
+            "kill -9 $(cat /run/twinsite/*.pid); for pid in /run/twinsite/*.pid; do flock $pid \
+             true; done",
         );
         lab.authority.release(true);
         serial = lab.wait_for_new(&serial);
@@ -237,7 +245,8 @@ fn an_order_waits_for_the_next_owner_and_the_next_leader() {
     assert_eq!((front.refused.len(), front.orders.len()), (1, 5));
 }
 
-/// The lifetime is 30 seconds in place of days. The schedule's own tests cover outages of real length.
+/// The lifetime is 30 seconds in place of days. The schedule's own tests cover outages of real
+/// length.
 #[test]
 fn an_outage_of_the_authority_raises_the_alarm_and_heals_by_itself() {
     let Some(lab) = AcmeCluster::create(Duration::from_secs(30)) else {
@@ -319,7 +328,8 @@ fn wrong_dns_is_explained_and_a_program_proves_a_wildcard() {
     fs::write(&program, DNS_PROGRAM).unwrap();
     let dns = |path: &str, json: &str| {
         let line = format!(
-            "curl -sf --noproxy '*' --retry 5 --retry-connrefused -d '{json}' http://127.0.0.1:8055/{path}"
+            "curl -sf --noproxy '*' --retry 5 --retry-connrefused -d '{json}' \
+             http://127.0.0.1:8055/{path}"
         );
         lab.hosts.run(DESK, &line);
     };
@@ -397,10 +407,8 @@ fn changes_between_files_import_and_acme_fail_no_request() {
     let files = automatic.replace(section, &files);
     lab.edit(|_| files.clone());
     lab.start();
-    let (desk, roots) = (
-        lab.hosts.namespace(DESK),
-        [own.clone(), imported.clone(), lab.authority.root.clone()],
-    );
+    let desk = lab.hosts.namespace(DESK);
+    let roots = [own.clone(), imported.clone(), lab.authority.root.clone()];
     let wait_for = |root: &String| {
         retry("the expected certificate", SOON, || {
             let root = root.clone();
@@ -411,10 +419,12 @@ fn changes_between_files_import_and_acme_fail_no_request() {
     lab.wait_for_standby();
 
     let stop = Arc::new(AtomicBool::new(false));
-    let (namespace, stopped) = (desk.clone(), Arc::clone(&stop));
+    let namespace = desk.clone();
+    let stopped = Arc::clone(&stop);
     let client = std::thread::spawn(move || {
         in_namespace(&namespace, move || {
-            let (roots, mut errors) = (roots.concat(), Vec::new());
+            let roots = roots.concat();
+            let mut errors = Vec::new();
             while !stopped.load(Ordering::Relaxed) {
                 errors.extend(fetch(NAME, &roots).err());
                 std::thread::sleep(Duration::from_millis(20));
@@ -447,7 +457,8 @@ fn changes_between_files_import_and_acme_fail_no_request() {
         String::from_utf8_lossy(&refused.stderr).contains("convert each part"),
         "{refused:?}"
     );
-    // Two files from Windows, joined: the first has no final line feed, and the second has a byte order mark.
+    // Two files from Windows, joined: the first has no final line feed, and the second has a byte
+    // order mark.
     let key = fs::read_to_string(folder.join("imported.key")).unwrap();
     fs::write(
         folder.join("joined.pem"),
@@ -488,6 +499,7 @@ fn a_cluster_that_lost_all_keys_orders_again() {
     let Some(lab) = AcmeCluster::create(SIX_DAYS) else {
         return;
     };
+
     lab.allow_failovers();
     lab.start();
     let first = lab.wait_for_new("");
@@ -511,7 +523,8 @@ mod sample {
         let Some(lab) = AcmeCluster::create(SIX_DAYS) else {
             return;
         };
-        // The authority asks for an early renewal of the first certificate, and the next order names it.
+        // The authority asks for an early renewal of the first certificate, and the next order
+        // names it.
         lab.authority.front().urges_renewal = true;
         lab.start();
         wait_until("the urged renewal", SOON, || {
@@ -558,7 +571,13 @@ mod sample {
 
         // A node that joins later fetches the keys.
         let node = format!(
-            "[[node]]\nid = 4\nname = 'gra-2'\nsite = 'gra'\nkind = 'edge'\npeer = '{SPARE}:7100'\napi = '{SPARE}:7101'\n"
+            "[[node]]\n\
+             id = 4\n\
+             name = 'gra-2'\n\
+             site = 'gra'\n\
+             kind = 'edge'\n\
+             peer = '{SPARE}:7100'\n\
+             api = '{SPARE}:7101'\n"
         );
         fs::write(lab.hosts.folder.path().join("new.toml"), node).unwrap();
         lab.run("members add new.toml");
@@ -602,8 +621,9 @@ mod sample {
             "{tasks}"
         );
         let search = "for key in /var/lib/twinsite/keys/*.pem; do sed -n 3p $key; done > secrets\n\
-                      test $(wc -l < secrets) = 4\n\
-                      grep -rlFf secrets meet bundle 10.*/var 10.*/etc | sed 's,/[0-9a-f]*.pem$,,' | sort -u";
+             test $(wc -l < secrets) = 4\n\
+             grep -rlFf secrets meet bundle 10.*/var 10.*/etc | sed 's,/[0-9a-f]*.pem$,,' | sort \
+             -u";
         let places =
             ["10.1.0.1", SPARE, "10.2.0.1"].map(|host| format!("{host}/var/lib/twinsite/keys\n"));
         assert_eq!(lab.hosts.run(NODES[0].1, search), places.concat());

@@ -1,4 +1,5 @@
-//! The rules and routes of a floating IP follow the specification, while the hosts keep their first `cluster.toml`.
+//! The rules and routes of a floating IP follow the specification, while the hosts keep their first
+//! `cluster.toml`.
 
 use super::hosts::{self, DESK, HOSTS, Hosts};
 use super::{SOON, commands};

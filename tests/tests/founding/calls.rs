@@ -49,7 +49,8 @@ impl Call {
         edit: fn(&mut ClusterSpec),
         prepare: impl FnOnce(&TwoSites) -> &'static str,
     ) -> Option<Self> {
-        let (program, scripts) = (require(program)?, installed_scripts("media")?);
+        let program = require(program)?;
+        let scripts = installed_scripts("media")?;
         require_file(scripts.join("mediasoup-worker").to_str()?).filter(|_| are_possible())?;
         let sites = TwoSites::new(|spec| {
             spec.sites
@@ -60,11 +61,13 @@ impl Call {
             edit(spec);
         });
         let origin = prepare(&sites);
+
         for (host, name) in [(GRA, "gra-meet-1"), (SBG, "sbg-meet-1")] {
             sites.sh(
                 host,
                 &format!("sysctl -qw net.ipv4.ip_forward={}", u8::from(forward)),
             );
+
             let start = format!(
                 "twinsite render config-js {name} --config /etc/twinsite/node.toml > {name}.js
                  COOKIE_SECRET=test NODE_PATH={0}/node_modules setsid node {0}/server.mjs $PWD/{name}.js > {name}.log 2>&1 &",
@@ -75,8 +78,10 @@ impl Call {
                 sites.sh(host, "ss -ltn").contains(":3443 ")
             });
         }
+
         sites.start();
         let mut browser = sites.command(DESK);
+
         // The command has mounts of its own. A browser without IPv6 ignores the first address.
         let records = sites.0.folder.path().join("records");
         std::fs::write(
@@ -91,6 +96,7 @@ impl Call {
                 "mount --bind \"$0\" /etc/hosts; exec node \"$@\"",
             ])
             .arg(records);
+
         browser
             .arg(scripts.join("call.mjs"))
             .arg(program)
@@ -105,7 +111,8 @@ impl Call {
         })
     }
 
-    /// Asserts that both hear each other by one of these paths, and have joined at most once. Returns the longest silence.
+    /// Asserts that both hear each other by one of these paths, and have joined at most once.
+    /// Returns the longest silence.
     #[track_caller]
     fn hears(&mut self, order: &str, paths: &[&str]) -> Duration {
         longest(&self.reports(order, paths), "silence")
@@ -130,10 +137,12 @@ impl Call {
         reports
     }
 
-    /// Returns the silence that an event causes, and the time for which the address serves no request.
+    /// Returns the silence that an event causes, and the time for which the address serves no
+    /// request.
     #[track_caller]
     fn survives(&mut self, event: fn(&TwoSites), paths: &[&str]) -> [Duration; 2] {
-        let (began, client) = (Instant::now(), self.sites.visitor());
+        let began = Instant::now();
+        let client = self.sites.visitor();
         event(&self.sites);
         [self.hears("join", paths), client.longest_gap(began)]
     }
@@ -172,12 +181,14 @@ fn lose_the_site(sites: &TwoSites) {
     sites.0.lose(GRA);
 }
 
-/// The former site has a routed address on its interface all the time, and notices the new route late.
+/// The former site has a routed address on its interface all the time, and notices the new route
+/// late.
 #[test]
 fn a_routed_move_reconnects_each_participant_once() {
     let Some(mut call) = Call::start(AnnounceMode::Floating, false, use_provider) else {
         return;
     };
+
     call.hears("join", &[AT_FLOATING]);
     let began = Instant::now();
     call.sites
@@ -190,6 +201,7 @@ fn a_routed_move_reconnects_each_participant_once() {
         call.sites.1.as_ref().unwrap().route_age() > began.elapsed(),
         "the route changed first"
     );
+
     call.hears("join", &[AT_GRA]);
     call.sites.switch_to("gra");
     call.hears("stay", &[AT_GRA]);
@@ -200,6 +212,7 @@ fn every_event(mode: AnnounceMode, forward: bool) {
     let Some(mut call) = Call::start(mode, forward, |_| {}) else {
         return;
     };
+
     let floats = mode == AnnounceMode::Floating;
     let away = if forward {
         &[AT_GRA, AT_FLOATING][..]
@@ -207,10 +220,12 @@ fn every_event(mode: AnnounceMode, forward: bool) {
         &[AT_GRA]
     };
     call.hears("join", &[if floats { AT_FLOATING } else { AT_GRA }]);
+
     let control = call.hears("close", &[AT_GRA, AT_FLOATING]);
     // Only a call that loses its media address reconnects in a planned move.
     let switch = |call: &mut Call, site, paths: &[&str]| {
-        let (began, client) = (Instant::now(), call.sites.visitor());
+        let began = Instant::now();
+        let client = call.sites.visitor();
         call.sites.switch_to(site);
         [
             call.hears(
@@ -226,11 +241,13 @@ fn every_event(mode: AnnounceMode, forward: bool) {
     };
     let switchover = switch(&mut call, "sbg", away);
     switch(&mut call, "gra", &[AT_GRA, AT_FLOATING]);
+
     // Connections that `sbg` still carries would outlast the owner.
     call.hears("close", &[AT_GRA, AT_FLOATING]);
     let node = call.survives(kill_the_node, away);
     call.outlasts_the_return_of_the_node(away);
     switch(&mut call, "gra", &[AT_GRA, AT_FLOATING]);
+
     if floats {
         call.sites.filter(GRA, "input", "udp dport 40999 drop");
         let blocked = Instant::now();
@@ -242,9 +259,11 @@ fn every_event(mode: AnnounceMode, forward: bool) {
             !has_alarm(status, "media-lost")
         });
     }
+
     let site = call.survives(lose_the_site, &[AT_SBG, AT_FLOATING]);
     println!(
-        "control {control:.1?}; silence and gap: switchover {switchover:.1?}, node {node:.1?}, site {site:.1?}"
+        "control {control:.1?}; silence and gap: switchover {switchover:.1?}, node {node:.1?}, \
+         site {site:.1?}"
     );
     for [silence, gap] in [switchover, node, site] {
         assert!(!is_strict() || silence <= gap + control + Duration::from_secs(1));
@@ -272,6 +291,7 @@ fn maintenance(mode: AnnounceMode, forward: bool) {
     let Some(mut call) = Call::start(mode, forward, |_| {}) else {
         return;
     };
+
     let paths = [if forward { AT_FLOATING } else { AT_GRA }];
     call.hears("join", &paths);
     let control = call.hears("stay", &paths);
@@ -280,6 +300,7 @@ fn maintenance(mode: AnnounceMode, forward: bool) {
         call.sites.switch_to(site);
         call.hears("stay", &paths)
     });
+
     let switchovers: Vec<_> = switchovers.collect();
     let reloads = [WITNESS, GRA, SBG].map(|host| {
         call.sites.wait("all is well", |status| {
@@ -291,6 +312,7 @@ fn maintenance(mode: AnnounceMode, forward: bool) {
         );
         call.hears("stay", &paths)
     });
+
     println!(
         "silence: control {control:.0?}; switchovers {switchovers:.0?}; reloads {reloads:.0?}"
     );
@@ -341,16 +363,19 @@ mod firefox {
         else {
             return;
         };
+
         call.hears("join", &[AT_FLOATING]);
         // A new call counts as stranded in any browser, until its first check.
         for _ in 0..3 {
             call.hears("stay", &[AT_FLOATING]);
         }
+
         let plan = call.sites.ask(&["switchover", "--to", "sbg", "--plan"]).out;
         assert!(
             plan.contains("2 connections would reconnect, because their media may not follow"),
             "{plan}"
         );
+
         call.sites.switch_to("sbg");
         call.hears("join", &[AT_GRA, AT_FLOATING]);
         call.hears("stay", &[AT_GRA, AT_FLOATING]);

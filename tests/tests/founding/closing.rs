@@ -14,7 +14,8 @@ use twinsite_tests::{in_namespace, retry, time_limit, wait_until};
 
 const TUNNELS: usize = 20;
 
-/// Clients that keep a tunnel open, and send no data. A success of a client is the end of its tunnel.
+/// Clients that keep a tunnel open, and send no data. A success of a client is the end of its
+/// tunnel.
 struct Tunnels {
     clients: [Client; TUNNELS],
     open: Arc<AtomicUsize>,
@@ -72,6 +73,7 @@ fn a_switchover_and_a_stop_close_each_tunnel_once_and_finish_downloads() {
     if !are_possible() {
         return;
     }
+
     let sites = TwoSites::new(|spec| spec.policy.drain_timeout.0 = SOON)
         .without_relay()
         .serving();
@@ -83,13 +85,17 @@ fn a_switchover_and_a_stop_close_each_tunnel_once_and_finish_downloads() {
             })
         })
     };
+
     let cost = |event: &dyn Fn()| {
-        let (_events, mut download, began) =
-            (request("/events"), request("/download"), Instant::now());
+        let _events = request("/events");
+        let mut download = request("/download");
+        let began = Instant::now();
+
         // This one ends last, so that the other download does not keep the drain open for it.
         let large = request("/large");
         let slow_client = spawn(move || read_slowly(large));
         event();
+
         let is_prompt = began.elapsed() < Duration::from_secs(40);
         let downloads = [
             download.read_exact(&mut [0; 50]).is_ok(),
@@ -97,6 +103,7 @@ fn a_switchover_and_a_stop_close_each_tunnel_once_and_finish_downloads() {
         ];
         (tunnels.closes(began), downloads, is_prompt)
     };
+
     let switchover = cost(&|| sites.switch_to("sbg"));
     let stop = cost(&|| drop(sites.0.run(SBG, "systemctl stop twinsite-node")));
     assert_eq!(
@@ -112,12 +119,15 @@ fn quiet_clients_behind_a_source_filter_follow_a_routed_move() {
     if !are_possible() {
         return;
     }
+
     let sites = TwoSites::new(use_provider).without_relay().serving();
-    let (tunnels, began) = (Tunnels::open(&sites), Instant::now());
+    let tunnels = Tunnels::open(&sites);
+    let began = Instant::now();
     sites
         .ask(&["switchover", "--to", "sbg", "--no-wait"])
         .assert_success();
     assert_eq!(tunnels.closes(began), TUNNELS);
+
     let took = sites.1.as_ref().unwrap().route_age();
     println!("all clients are back {took:.1?} after the change of the route");
     assert!(took < time_limit(Duration::from_secs(4)));
@@ -128,6 +138,7 @@ fn an_instance_loses_only_the_connections_of_a_lost_owner() {
     if !are_possible() {
         return;
     }
+
     let sites = TwoSites::new(|_| {}).serving();
     let _open = [GRA, DESK].map(|host| {
         in_namespace(&sites.0.namespace(host), || {
@@ -140,6 +151,7 @@ fn an_instance_loses_only_the_connections_of_a_lost_owner() {
             .contains(host)
     };
     assert!(has(GRA));
+
     sites.sh(ROUTER, "ip link set gra down; ip link set port0 down");
     wait_until("the connections are gone", Duration::from_secs(10), || {
         !has(GRA)

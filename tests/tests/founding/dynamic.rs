@@ -14,8 +14,9 @@ fn each_address_of_a_name_gets_its_own_verdict_and_requests() {
     let hosts = Hosts::new();
     let [_, found, _, bring, start, ask] =
         commands("## From servers to a cluster").try_into().unwrap();
-    let edit = "sed -i 's/^address = \"10.1.0.1:3443\"/address = \"app:3443\"\\ndynamic = true/; s/\"ip_hash\"/\"round_robin\"/' \
-                meet/cluster.toml && twinsite init --spec meet/cluster.toml\n";
+    let edit = "sed -i 's/^address = \"10.1.0.1:3443\"/address = \"app:3443\"\\ndynamic = true/; \
+         s/\"ip_hash\"/\"round_robin\"/' meet/cluster.toml && twinsite init --spec \
+         meet/cluster.toml\n";
     hosts.run(
         DESK,
         &(found.replace(" --https meet.example.org", "") + edit + &bring),
@@ -51,7 +52,11 @@ fn each_address_of_a_name_gets_its_own_verdict_and_requests() {
         });
     };
     resolve(&["10.1.0.1", "10.1.0.2", "10.1.0.3"]);
-    hosts.run(HOSTS[1], "setsid twinsite meeting-instance --listen 10.1.0.2:3443 --name second --announced-file /run/twinsite/second >/dev/null 2>&1 &");
+    hosts.run(
+        HOSTS[1],
+        "setsid twinsite meeting-instance --listen 10.1.0.2:3443 --name second --announced-file \
+         /run/twinsite/second >/dev/null 2>&1 &",
+    );
     hosts.start_all(&format!("export RUST_LOG=warn\n{start}"), &ask);
     wait_for_verdicts(&[
         "gra-meet-1-10-1-0-1 healthy",

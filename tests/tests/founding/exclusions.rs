@@ -1,4 +1,5 @@
-//! A withdrawal after a renewal costs nothing. A removed host loses its connections, and gets no command.
+//! A withdrawal after a renewal costs nothing. A removed host loses its connections, and gets no
+//! command.
 
 use super::SOON;
 use super::hosts::{DESK, are_possible};
@@ -63,7 +64,8 @@ fn kept_connections_outlast_a_renewal_and_end_with_their_keeper() {
     tunnels.push(open_tunnel(&sites));
     sites.switch_to("sbg");
     let token = |status: &Value| status["floating_ips"][0]["owner"]["token"].clone();
-    let (before, old) = (token(&wait_until_carried(&sites, 2)), serials(&sites));
+    let before = token(&wait_until_carried(&sites, 2));
+    let old = serials(&sites);
     assert_eq!(old.len(), 3);
 
     // The witness misses a withdrawal, and returns with its old state.

@@ -1,4 +1,5 @@
-//! Hosts in network namespaces, for typing the commands of the manual. `ssh` and `systemctl` are stubs.
+//! Hosts in network namespaces, for typing the commands of the manual. `ssh` and `systemctl` are
+//! stubs.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -25,8 +26,8 @@ while [ "$1" != -- ]; do shift; done
 exec unshare --mount sh -c "mount --bind $HOSTS/$2/etc/twinsite /etc/twinsite && exec $SFTP_SERVER"
 "#;
 
-/// Stub of `systemctl` that runs the `ExecStart` and `ExecReload` lines of the units in `deploy/systemd`.
-/// Unlike systemd, it restarts no process.
+/// Stub of `systemctl` that runs the `ExecStart` and `ExecReload` lines of the units in
+/// `deploy/systemd`. Unlike systemd, it restarts no process.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 stop() {
   for unit in ${*:-twinsite-node twinsite-guardian}; do
@@ -84,21 +85,24 @@ impl Hosts {
         };
         let switch = this.namespace("switch");
         must(&format!(
-            "ip netns add {switch} && ip -n {switch} link add br0 type bridge && ip -n {switch} link set br0 up"
+            "ip netns add {switch} && ip -n {switch} link add br0 type bridge && ip -n {switch} \
+             link set br0 up"
         ));
+
         for (number, host) in HOSTS.iter().chain([&SPARE, &DESK]).enumerate() {
             let namespace = this.namespace(host);
             must(&format!(
-                "ip netns add {namespace} && ip -n {namespace} link set lo up && \
-                 ip -n {namespace} link add eth0 type veth peer name port{number} netns {switch} && \
-                 ip -n {switch} link set port{number} master br0 up && \
-                 ip -n {namespace} addr add {host}/8 dev eth0 && ip -n {namespace} link set eth0 up && \
-                 ip -n {namespace} route add 203.0.113.0/24 dev eth0"
+                "ip netns add {namespace} && ip -n {namespace} link set lo up && ip -n \
+                 {namespace} link add eth0 type veth peer name port{number} netns {switch} && ip \
+                 -n {switch} link set port{number} master br0 up && ip -n {namespace} addr add \
+                 {host}/8 dev eth0 && ip -n {namespace} link set eth0 up && ip -n {namespace} \
+                 route add 203.0.113.0/24 dev eth0"
             ));
             for folder in ["etc/twinsite", "var/lib/twinsite", "run/twinsite"] {
                 fs::create_dir_all(this.of(host).join(folder)).unwrap();
             }
         }
+
         let programs = this.folder.path().join("bin");
         fs::create_dir(&programs).unwrap();
         std::os::unix::fs::symlink(program(), programs.join("twinsite")).unwrap();
@@ -134,16 +138,20 @@ impl Hosts {
     pub(super) fn shell(&self, host: &str, line: &str) -> Output {
         let home = self.of(host);
         let mounts = ["etc", "var/lib", "run"].map(|folder| {
-            // An overlay on the parent folder leaves this machine unchanged, and keeps its other files visible.
-            // Each command has its own line, because `set -e` ignores a failure within a list.
+            // An overlay on the parent folder leaves this machine unchanged, and keeps its other
+            // files visible. Each command has its own line, because `set -e` ignores a failure
+            // within a list.
             format!(
                 "mkdir -p {0}/upper/{folder} {0}/scratch/{folder}\n\
-                 mount -t overlay overlay -o lowerdir=/{folder},upperdir={0}/upper/{folder},workdir={0}/scratch/{folder} /{folder}\n\
+                 mount -t overlay overlay -o \
+                 lowerdir=/{folder},upperdir={0}/upper/{folder},workdir={0}/scratch/{folder} \
+                 /{folder}\n\
                  mkdir -p /{folder}/twinsite\n\
                  mount --bind {0}/{folder}/twinsite /{folder}/twinsite",
                 home.display()
             )
         });
+
         let units = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/systemd");
         let path = std::env::var("PATH").unwrap_or_default();
         let script = format!(
@@ -151,6 +159,7 @@ impl Hosts {
             mounts.join("\n"),
             self.folder.path().display()
         );
+
         Command::new("ip")
             .args([
                 "netns",
@@ -215,10 +224,12 @@ fn a_failed_mount_stops_the_command() {
     if !lab_is_possible() {
         return;
     }
+
     let hosts = Hosts::new();
     let mount = hosts.folder.path().join("bin/mount");
     fs::write(&mount, "#!/bin/sh\nexit 32\n").unwrap();
     fs::set_permissions(mount, fs::Permissions::from_mode(0o755)).unwrap();
+
     let output = hosts.shell(DESK, "echo unprotected");
     assert_eq!(
         (

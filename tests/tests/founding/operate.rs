@@ -1,4 +1,5 @@
-//! Types every command in the shell blocks of the guides for operators, on a cluster that the setup guide created.
+//! Types every command in the shell blocks of the guides for operators, on a cluster that the setup
+//! guide created.
 
 use super::hosts::{self, DESK, HOSTS, Hosts, SPARE};
 use super::{SOON, commands};
@@ -101,15 +102,19 @@ impl Operator {
         assert!(self.hosts.run(HOSTS[0], check).contains("RULE"));
         self.wait_for_standby("sbg");
         assert!(self.types("twinsite check --all", &[]).contains("sbg-2"));
+
         for query in ["status", "explain", "events", "rto", "sessions"] {
             assert_ne!(self.types(&format!("twinsite {query}"), &[]), "");
         }
+
         for endless in ["watch", "console"] {
             let line = self.line(&format!("twinsite {endless}"));
             self.run(&format!(
-                "{line} > {endless}.out &\nuntil [ -s {endless}.out ]; do kill -0 $!; sleep 0.1; done; kill $!"
+                "{line} > {endless}.out &\n\
+                 until [ -s {endless}.out ]; do kill -0 $!; sleep 0.1; done; kill $!"
             ));
         }
+
         for change in [
             "upstream drain",
             "pause",
@@ -118,6 +123,7 @@ impl Operator {
         ] {
             self.types(&format!("twinsite {change}"), &[]);
         }
+
         assert!(self.run("twinsite status").contains("switch replacement"));
         let abort = self.line("twinsite abort");
         self.run(&format!("code=0; {abort} || code=$?; [ $code = 1 ]")); // no move is in progress
@@ -137,6 +143,7 @@ impl Operator {
             self.types("twinsite apply cluster.toml --dry-run", &[])
                 .contains("1 change")
         );
+
         self.types("twinsite apply", &[]);
         self.types("twinsite spec history", &[]);
         self.types(
@@ -153,6 +160,7 @@ impl Operator {
                 .contains("gra-1: in use")
         );
         assert!(self.types("twinsite credentials list", &[]).contains("ada"));
+
         let listed: Vec<Value> =
             serde_json::from_str(&self.run("twinsite credentials list --folder meet --json"))
                 .unwrap();
@@ -165,16 +173,19 @@ impl Operator {
         let [old, renewed] = serials[..] else {
             panic!("{listed:?}")
         };
+
         let one = self.run(&format!("twinsite credentials withdraw {old} 2>&1"));
         assert!(
             one.contains(&format!("ada also has the certificate {renewed}")),
             "{one}"
         );
+
         let all = self.types("twinsite credentials withdraw", &[("NAME", "ada")]);
         assert!(
             all.contains(old) && all.contains(renewed) && all.contains(" ada"),
             "{all}"
         );
+
         let status = "twinsite status --client meet/people/ada/client.toml";
         assert!(!self.hosts.shell(DESK, status).status.success());
         self.types(
@@ -216,6 +227,7 @@ impl Operator {
             rules.contains("dport 7100") && rules.contains("dport 7102"),
             "{rules}"
         );
+
         self.types("twinsite members remove", &[("NAME", "gra-3")]);
         self.hosts.lose(HOSTS[0]);
         self.hosts.run(HOSTS[0], "rm -r /etc/twinsite/*");
@@ -223,6 +235,7 @@ impl Operator {
         self.wait("members list", "the loss of gra-1", |members| {
             members.as_array().unwrap().iter().any(is_lost)
         });
+
         let replace = self.line("twinsite members replace");
         self.bring_up(replace, HOSTS[0], 7);
         self.types("twinsite backup", &[]);
@@ -266,11 +279,13 @@ fn the_guides_for_operators_work_as_typed() {
     if !hosts::are_possible() {
         return;
     }
+
     let hosts = Hosts::new();
     let [_, found, _, bring, start, ask] =
         commands("## From servers to a cluster").try_into().unwrap();
     hosts.run(DESK, &(found + &bring));
     hosts.start_all(&start, &ask);
+
     let mut operator = Operator {
         hosts,
         start,
@@ -283,7 +298,9 @@ fn the_guides_for_operators_work_as_typed() {
     operator.change_hosts();
     operator.exclude_a_stolen_host();
     operator.recover_on_sbg_1();
-    // The test of the package covers its installation, and that of the lifecycle the firewall's unit.
+
+    // The test of the package covers its installation, and that of the lifecycle the firewall's
+    // unit.
     operator.line("apt install");
     operator.line("systemctl reload-or-restart twinsite-firewall");
     assert_eq!(operator.untyped, BTreeSet::new());

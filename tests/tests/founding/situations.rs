@@ -1,4 +1,5 @@
-//! Ordinary events in a network, in which a move would do harm or must not be missed. They take minutes.
+//! Ordinary events in a network, in which a move would do harm or must not be missed. They take
+//! minutes.
 
 use super::hosts::{DESK, are_possible};
 use super::traffic::{Client, connect, get};
@@ -52,7 +53,8 @@ impl Situation {
 
     /// Returns a client that keeps its connection for as long as it works.
     fn resident(&self) -> Client {
-        let (mut kept, began) = (None, Instant::now());
+        let mut kept = None;
+        let began = Instant::now();
         let client = self.sites.client(move || {
             let mut connection = kept.take().map_or_else(connect, Ok)?;
             get(&mut connection, "/", 200)?;
@@ -67,7 +69,8 @@ impl Situation {
 
     #[track_caller]
     fn assert_failover(&mut self) {
-        let (began, client) = (Instant::now(), self.sites.visitor());
+        let began = Instant::now();
+        let client = self.sites.visitor();
         assert_eq!(self.watch(20, |_, _| {}), 1);
         let gap = client.longest_gap(began);
         assert!(gap < seconds(15), "{gap:?}");
@@ -79,16 +82,16 @@ fn a_switch_that_reboots_moves_nothing() {
     let Some(mut situation) = Situation::start() else {
         return;
     };
+
     let client = situation.sites.visitor();
     let reboot = "ip link set gra down nomaster; ip link set sbg down nomaster; sleep 12
                   ip link set sbg up; sleep 2.5; ip link set gra up; sleep 6
                   ip link set gra master near; ip link set sbg master near";
     situation.sites.sh(ROUTER, reboot);
+
     let forwarding = Instant::now();
-    let (moves, gap) = (
-        situation.watch(15, |_, _| {}),
-        client.longest_gap(forwarding),
-    );
+    let moves = situation.watch(15, |_, _| {});
+    let gap = client.longest_gap(forwarding);
     assert!(
         moves == 0 && gap < seconds(3),
         "{moves} moves, unserved for {gap:?}"
@@ -100,10 +103,13 @@ fn a_tightened_firewall_keeps_the_standby() {
     let Some(mut situation) = Situation::start() else {
         return;
     };
-    let rules = "iifname != eth1 accept; ct state established,related accept; ip daddr 203.0.113.10 tcp dport 80 accept; drop";
+
+    let rules = "iifname != eth1 accept; ct state established,related accept; ip daddr 203.0.113.10 tcp \
+         dport 80 accept; drop";
     for host in [GRA, SBG] {
         situation.sites.filter(host, "input", rules);
     }
+
     let moves = situation.watch(30, |_, status| {
         assert!(
             !has_alarm(status, "node-unable") && !has_alarm(status, "no-standby"),
@@ -121,10 +127,13 @@ fn a_banned_witness_moves_nothing() {
     let Some(mut situation) = Situation::start() else {
         return;
     };
-    let (client, began) = (situation.resident(), Instant::now());
+
+    let client = situation.resident();
+    let began = Instant::now();
     situation
         .sites
         .filter(GRA, "input", "ip saddr 198.51.100.3 tcp dport 80 reject");
+
     let moves = situation.watch(75, |_, status| {
         assert_ne!(
             status["headline"]["severity"], "critical",
@@ -134,6 +143,7 @@ fn a_banned_witness_moves_nothing() {
     });
     assert_eq!(moves, 0);
     assert!(client.longest_gap(began) < seconds(2));
+
     situation
         .sites
         .wait("a warning names the witness", |status| {
@@ -146,11 +156,14 @@ fn a_rate_limit_causes_one_move_at_most() {
     let Some(mut situation) = Situation::start() else {
         return;
     };
+
     let _client = situation.resident();
-    let limit = "tcp dport 80 tcp flags syn meter each { ip saddr limit rate over 60/minute burst 20 packets } counter drop";
+    let limit = "tcp dport 80 tcp flags syn meter each { ip saddr limit rate over 60/minute burst 20 \
+         packets } counter drop";
     for host in [GRA, SBG] {
         situation.sites.filter(host, "input", limit);
     }
+
     let moves = situation.watch(180, |_, _| {});
     assert!(moves <= 1, "{moves} moves");
     assert!(
@@ -167,7 +180,10 @@ fn a_fault_that_follows_the_address_causes_three_moves_at_most() {
     let Some(mut situation) = Situation::start() else {
         return;
     };
-    let (_client, mut faulty, mut is_explained) = (situation.sites.visitor(), "", false);
+
+    let _client = situation.sites.visitor();
+    let mut faulty = "";
+    let mut is_explained = false;
     let moves = situation.watch(180, |sites, status| {
         let [holder, other] = if owner(status).unwrap() == "gra-1" {
             [GRA, SBG]
@@ -193,7 +209,9 @@ fn a_client_that_provokes_errors_moves_nothing() {
     let Some(mut situation) = Situation::start() else {
         return;
     };
-    let (client, began) = (situation.sites.visitor(), Instant::now());
+
+    let client = situation.sites.visitor();
+    let began = Instant::now();
     let provoking = [("/error", 500), ("/hang-up", 502), ("/ /", 400)].map(|(path, status)| {
         situation
             .sites
@@ -212,6 +230,7 @@ fn a_probe_target_replaces_an_observer_beyond_the_router() {
     if !are_possible() {
         return;
     }
+
     let target = "198.51.100.9:443".parse().unwrap();
     let sites = TwoSites::new(|spec| spec.floating_ips[0].probe_target = Some(target));
     let listener = in_namespace(&sites.0.namespace(DESK), move || {
@@ -223,6 +242,7 @@ fn a_probe_target_replaces_an_observer_beyond_the_router() {
         "10.3.0.1",
         "ip address flush dev eth1; ip address add 203.0.113.3/24 dev eth1",
     );
+
     let mut situation = Situation::of(sites);
     let hardware = situation.sites.sh(GRA, "cat /sys/class/net/eth1/address");
     situation.sites.filter(

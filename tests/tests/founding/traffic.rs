@@ -14,7 +14,8 @@ use twinsite_tests::in_namespace;
 const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                        Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 
-/// Size of the response to `/large`. It exceeds a client's receive buffer, and fits into the proxy's send buffer.
+/// Size of the response to `/large`. It exceeds a client's receive buffer, and fits into the
+/// proxy's send buffer.
 pub(super) const LARGE_BYTES: usize = 1_600_000;
 
 pub(super) type Connection = BufReader<TcpStream>;
@@ -144,6 +145,7 @@ fn serve(stream: TcpStream) -> io::Result<()> {
             "/socket.io/" => "200 OK\r\nContent-Length: 12\r\n\r\n0{\"sid\":\"x\"}",
             _ => "200 OK\r\nContent-Length: 0\r\n\r\n",
         };
+
         connection
             .get_mut()
             .write_all(format!("HTTP/1.1 {response}").as_bytes())?;

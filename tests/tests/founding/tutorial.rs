@@ -11,7 +11,8 @@ pub(crate) const TUTORIAL_HOSTS: [&str; 3] = ["10.1.0.1", "10.2.0.1", "10.3.0.1"
 
 /// Types every shell block, and compares the output with the page.
 ///
-/// `run` executes commands on a host, or with `None` on the operator's machine. It returns their output, or an error.
+/// `run` executes commands on a host, or with `None` on the operator's machine. It returns their
+/// output, or an error.
 pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, String>) {
     let blocks = PAGE
         .split("```sh\n")
@@ -27,6 +28,7 @@ pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, S
         kill,
         events,
     ] = blocks.collect::<Vec<_>>().try_into().unwrap();
+
     let [a, b, _] = TUTORIAL_HOSTS;
     run(Some(a), server).unwrap();
     run(Some(b), &server.replace("site-a", "site-b")).unwrap();
@@ -34,6 +36,7 @@ pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, S
     for host in TUTORIAL_HOSTS {
         run(Some(host), start).unwrap();
     }
+
     let good = "GOOD: Served, and ready to fail over";
     assert!(PAGE.contains(good));
     let wait_until_good = || {
@@ -49,13 +52,16 @@ pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, S
     };
     wait_until_good();
     assert_eq!(at_desk(request).unwrap(), "site-a\n");
+
     let moved = at_desk(switchover).unwrap();
     assert!(
         moved.contains("nothing is done") && moved.ends_with("site-b\n"),
         "{moved}"
     );
+
     wait_until_good();
     run(Some(b), kill).unwrap();
+
     // A person types more slowly than the cluster fails over.
     let moves = retry("the failover", SOON, || {
         at_desk(events)
@@ -78,6 +84,7 @@ fn the_tutorial_works_as_typed() {
     if !hosts::are_possible() || require("curl").is_none() || require("python3").is_none() {
         return;
     }
+
     let hosts = Hosts::new();
     type_tutorial(|host, commands| {
         let output = hosts.shell(host.unwrap_or(DESK), commands);

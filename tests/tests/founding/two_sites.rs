@@ -1,4 +1,5 @@
-//! A cluster as `init` writes it: one host at each site with its instance, and a witness and clients beyond a router.
+//! A cluster as `init` writes it: one host at each site with its instance, and a witness and
+//! clients beyond a router.
 //!
 //! The peers use `eth0`. The public side is `eth1`, and the switch's namespace is its router.
 
@@ -51,6 +52,7 @@ impl TwoSites {
                 &format!("{add}; ip address add {network}.254/24 dev {bridge}"),
             );
         }
+
         for (host, port, bridge, network, number) in PUBLIC {
             let connect = format!(
                 "ip route delete 203.0.113.0/24; ip link add eth1 address 02:00:00:00:01:0{number} up type veth peer name {port} netns {router}
@@ -59,12 +61,14 @@ impl TwoSites {
             );
             this.sh(host, &connect);
         }
+
         let init = format!(
-            "twinsite init --site gra={GRA} --site sbg={SBG} --witness wit={WITNESS} \
-             --instance gra={GRA}:3443 --announce gra=203.0.113.1 --instance sbg={SBG}:3443 --announce sbg=203.0.113.2 \
-             --floating-ip 203.0.113.10 --interface eth1"
+            "twinsite init --site gra={GRA} --site sbg={SBG} --witness wit={WITNESS} --instance \
+             gra={GRA}:3443 --announce gra=203.0.113.1 --instance sbg={SBG}:3443 --announce \
+             sbg=203.0.113.2 --floating-ip 203.0.113.10 --interface eth1"
         );
         this.0.run(DESK, &init);
+
         let file = this.0.folder.path().join("meet/cluster.toml");
         let mut spec = from_toml(&fs::read_to_string(&file).unwrap()).unwrap();
         edit(&mut spec);
@@ -76,6 +80,7 @@ impl TwoSites {
                 route,
             ));
         }
+
         fs::write(file, to_toml(&spec).unwrap()).unwrap();
         this.0.run(DESK, "twinsite init --spec meet/cluster.toml");
         for (host, site, ..) in &PUBLIC[..3] {
@@ -90,6 +95,7 @@ impl TwoSites {
                 provider.add_to(&this.0.of(host).join("etc/twinsite/node.toml"));
             }
         }
+
         this
     }
 
@@ -106,6 +112,7 @@ impl TwoSites {
                 ROUTER,
                 &format!("ip address replace {network}:fe/64 dev {bridge} nodad"),
             );
+
             let address = format!("ip address add {network}:{number}/64 dev eth1 nodad");
             self.sh(
                 host,
@@ -133,9 +140,11 @@ impl TwoSites {
                 "systemctl enable --now twinsite-guardian twinsite-node",
             );
         }
+
         if owner(&self.wait("an owner", |status| owner(status).is_some())).unwrap() != "gra-1" {
             self.switch_to("gra");
         }
+
         // The cluster would otherwise move the leadership in the middle of a test.
         let has_two_entrances = self.wait("the status", |_| true)["floating_ips"][1].is_object();
         self.insist(&[
@@ -202,7 +211,8 @@ impl TwoSites {
     }
 }
 
-/// Lets a provider route the floating IP. A server's name is the host's number in the public network.
+/// Lets a provider route the floating IP. A server's name is the host's number in the public
+/// network.
 pub(super) fn use_provider(spec: &mut ClusterSpec) {
     let ip = &mut spec.floating_ips[0];
     (ip.provider, ip.interface) = (
@@ -219,14 +229,18 @@ pub(super) fn use_provider(spec: &mut ClusterSpec) {
     }
 }
 
-/// Routes the floating IP to one host, and drops the packets that another host sends from that address.
+/// Routes the floating IP to one host, and drops the packets that another host sends from that
+/// address.
 fn route_behind_source_filter(router: &str, number: &str) {
-    let (address, table) = (FLOATING.ip(), "table ip sources");
+    let address = FLOATING.ip();
+    let table = "table ip sources";
     let rule =
         format!("iifname near ip saddr {address} ether saddr != 02:00:00:00:01:0{number} drop");
     let chain = format!("chain rules {{\ntype filter hook prerouting priority 0\n{rule}\n}}");
     let script = format!(
-        "nft 'add {table}; delete {table}; {table} {{\n{chain}\n}}'; ip route replace {address} via 203.0.113.{number}"
+        "nft 'add {table}; delete {table}; {table} {{\n\
+         {chain}\n\
+         }}'; ip route replace {address} via 203.0.113.{number}"
     );
     let mut command = Command::new("ip");
     command.args(["netns", "exec", router, "sh", "-ec", &script]);

@@ -64,6 +64,7 @@ impl Browsers {
             &format!("https://{}:{HTTPS_PORT}", layout.floating.ip()),
         ]);
         command.args(["--versions", versions, "--from", &addresses.join(",")]);
+
         let mut process = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -83,6 +84,7 @@ impl Browsers {
             self.output.read_line(&mut line).unwrap() > 0,
             "`{command}` failed"
         );
+
         let all: Vec<Participant> = serde_json::from_str(&line).unwrap();
         assert!(
             all.iter().all(|one| !one.rejected),
@@ -112,7 +114,8 @@ impl Browsers {
         }
     }
 
-    /// Waits until each participant is on a WebSocket and has received a message from its whole room.
+    /// Waits until each participant is on a WebSocket and has received a message from its whole
+    /// room.
     pub(crate) fn sync_message(&mut self) -> Vec<Participant> {
         self.wait("all are in their rooms", SOON, |all| {
             are_together(all) && all.iter().all(|one| one.websocket)

@@ -23,11 +23,13 @@ struct Lab {
     witness: NodeName,
 }
 
-/// Runs a test with one node at each site and a witness. The test's thread stays in the lab's network.
+/// Runs a test with one node at each site and a witness. The test's thread stays in the lab's
+/// network.
 fn in_lab(work: impl AsyncFnOnce(&mut Lab)) {
     if !lab_is_possible() {
         return;
     }
+
     let shape = ClusterShape {
         nodes_per_site: 1,
         instances_per_site: 1,
@@ -42,6 +44,7 @@ fn in_lab(work: impl AsyncFnOnce(&mut Lab)) {
     );
     let network = LabNetwork::up(&layout).unwrap();
     network.enter().unwrap();
+
     let options = ClusterOptions {
         launcher: Launcher::new(program()),
         directory: None,
@@ -50,6 +53,7 @@ fn in_lab(work: impl AsyncFnOnce(&mut Lab)) {
         store: StoreChoice::Embedded,
         lab: Some(network),
     };
+
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let test = TestCluster::start_as(options).await;
         wait_until("the standby is ready", SOON, || test.is_ready_for_moves());
@@ -63,7 +67,9 @@ fn in_lab(work: impl AsyncFnOnce(&mut Lab)) {
                 .name
                 .clone()
         };
-        let (standby, witness) = (other(true), other(false));
+
+        let standby = other(true);
+        let witness = other(false);
         let mut lab = Lab {
             test,
             owner,
@@ -103,6 +109,7 @@ impl Lab {
                 .notified_alarms()
                 .contains("site-unhealthy")
         );
+
         let layout = self.test.cluster.layout();
         let site = &layout.node(&self.standby).unwrap().site;
         let instance = layout
@@ -157,6 +164,7 @@ fn alarms_arrive_from_a_leader_without_targets() {
             .join("node.toml");
         let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
         config.remove("notify").unwrap();
+
         fs::write(path, config.to_string()).unwrap();
         lab.test
             .cluster

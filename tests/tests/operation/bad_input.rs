@@ -1,4 +1,5 @@
-//! Bad input of every kind: a one-line error with the problem, its location and the remedy, and no damage.
+//! Bad input of every kind: a one-line error with the problem, its location and the remedy, and no
+//! damage.
 
 use std::fs;
 use std::net::TcpListener;
@@ -83,6 +84,7 @@ fn each_mistake_has_a_line_up_to_twenty() {
             .map(upstream)
             .fold(text.clone() + "\n", |text, upstream| text + &upstream),
     );
+
     let output = node.run();
     let lines: Vec<_> = output
         .err
@@ -124,6 +126,7 @@ fn a_caddyfile_may_have_more_sites_than_a_route_has_hosts() {
     let file = folder.path().join("Caddyfile");
     let site = |number| format!("s{number}.example {{\n tls /a.pem /a.key\n respond ok\n}}\n");
     fs::write(&file, (0..101).map(site).collect::<String>()).unwrap();
+
     let adapted = twinsite_tests::run(&["adapt", file.to_str().unwrap(), "--json"])
         .assert_success()
         .json();
@@ -152,6 +155,7 @@ fn a_timing_inequality_that_does_not_hold() {
             1,
         ),
     );
+
     let output = node.run();
     let names_a_rule =
         |line: &str| line.contains("cluster.toml:4:1: timing: ") && line.contains(" < lease`");
@@ -187,6 +191,7 @@ fn ports_in_use() {
         node.layout.nodes[0].ip
     );
     node.write("node.toml", &(node.read("node.toml") + &metrics));
+
     // The proxy starts only with a guardian.
     let mut guardian = node.spawn("guardian");
     for (port, key) in [
@@ -217,6 +222,7 @@ fn files_that_cannot_be_read() {
         } else {
             "check tls.ca"
         };
+
         let good = fs::read(node.path(file)).unwrap();
         fs::remove_file(node.path(file)).unwrap();
         node.run().assert_one_line(&[file, "No such file", remedy]);
@@ -237,6 +243,7 @@ fn a_file_that_this_user_may_not_read() {
     let open = fs::Permissions::from_mode(0o755);
     fs::set_permissions(node.folder.path(), open.clone()).unwrap();
     fs::set_permissions(node.path("node.toml"), fs::Permissions::from_mode(0o000)).unwrap();
+
     let is_root = rustix::process::geteuid().is_root();
     let mut command = if is_root {
         // Copy the program, because its folder may be closed to other users.
@@ -248,6 +255,7 @@ fn a_file_that_this_user_may_not_read() {
     } else {
         Command::new(program())
     };
+
     command
         .args(["node", "--config"])
         .arg(node.path("node.toml"));
@@ -267,15 +275,22 @@ fn an_operator_without_a_valid_certificate() {
         .unwrap();
     node.write("eve.pem", &outsider.certificate);
     node.write("eve.key", &outsider.key);
+
     let mut guardian = node.spawn("guardian");
     let mut process = node.spawn("node");
     node.wait_until_listening();
     let api = node.layout.api(&node.layout.nodes[0]);
     let client = format!(
-        "cluster = \"{}\"\nendpoints = [\"{api}\"]\n[tls]\nca = \"ca.pem\"\ncert = \"eve.pem\"\nkey = \"eve.key\"\n",
+        "cluster = \"{}\"\n\
+         endpoints = [\"{api}\"]\n\
+         [tls]\n\
+         ca = \"ca.pem\"\n\
+         cert = \"eve.pem\"\n\
+         key = \"eve.key\"\n",
         node.layout.cluster
     );
     node.write("client.toml", &client);
+
     let output = twinsite_tests::run(&[
         "status",
         "--client",

@@ -47,9 +47,11 @@ impl Demo {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
+
         let mut process = command.spawn().unwrap();
         let mut out = BufReader::new(process.stdout.take().unwrap()).lines();
         let mut introduction = Vec::new();
+
         // If the cluster does not become healthy, the demo exits and closes its output.
         while !introduction
             .iter()
@@ -61,6 +63,7 @@ impl Demo {
                     .unwrap(),
             );
         }
+
         Self {
             process,
             out,
@@ -125,6 +128,7 @@ impl Demo {
             .args(arguments)
             .arg("--client")
             .arg(self.directory().join("client.toml"));
+
         let mut process = command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -176,12 +180,14 @@ fn a_demo_slows_down_after_a_stall_and_restarts_a_killed_node() {
             .unwrap()
             .success()
     );
+
     let is_slow = || {
         demo.ask(&["spec", "show"])
             .out
             .contains("profile = \"wan\"")
     };
     twinsite_tests::wait_until("the timings `wan`", Duration::from_mins(1), is_slow);
+
     let node = format!(" node --config {}/sbg-2/", demo.directory().display());
     assert!(
         Command::new("pkill")
@@ -207,6 +213,7 @@ async fn a_failed_start_keeps_the_log_that_it_names() {
         store: twinsite_drill::scenario::topology::StoreChoice::Embedded,
         lab: None,
     };
+
     let error = twinsite_lab::process::Cluster::start(options, &mut |_| ())
         .await
         .unwrap_err()
@@ -230,6 +237,7 @@ fn the_version_has_the_commit() {
     } else {
         "unknown commit"
     };
+
     let expected = format!(r"^twinsite {} \({commit}\)\n$", env!("CARGO_PKG_VERSION"));
     assert!(
         regex_lite::Regex::new(&expected)
@@ -248,6 +256,7 @@ fn debug_logs_name_the_move_and_the_lease_but_no_room() {
         .find_map(|line| line.split_once("http://"))
         .unwrap()
         .1;
+
     let address = address
         .split(['/', ' ', ','])
         .next()
@@ -259,6 +268,7 @@ fn debug_logs_name_the_move_and_the_lease_but_no_room() {
         let sessions = demo.text(&["sessions"]);
         sessions.starts_with("1 room").then_some(()).ok_or(sessions)
     });
+
     demo.text(&["switchover", "--to", "sbg"]);
     retry("the spans in the logs", SOON, || {
         let hosts = fs::read_dir(demo.directory()).unwrap().flatten();
@@ -273,6 +283,7 @@ fn debug_logs_name_the_move_and_the_lease_but_no_room() {
             && has("lease{ip=public}", "releasing a floating IP");
         is_complete.then_some(()).ok_or(logs.clone())
     });
+
     let found = Command::new("grep")
         .args(["-rl", "a-secret-room"])
         .arg(demo.directory())
@@ -296,6 +307,7 @@ fn every_command_prints_text_and_json() {
     ] {
         assert!(first.contains(part), "{part:?} is not in {first:?}");
     }
+
     check_read_commands(&demo);
     check_move_commands(&demo);
     check_apply(&demo);
@@ -421,7 +433,11 @@ fn check_apply(demo: &Demo) {
     let name = file.display().to_string();
     assert!(demo.text(&["apply", &name]).contains("nothing changes"));
     let text = fs::read_to_string(&file).unwrap();
-    let robots = "[[route]]\nname = \"robots\"\npath = \"/robots.txt\"\nrespond = { body = \"none\" }\n\n[[route]]";
+    let robots = "[[route]]\n\
+         name = \"robots\"\n\
+         path = \"/robots.txt\"\n\
+         respond = { body = \"none\" }\n\n\
+         [[route]]";
     let changed = demo.directory().join("changed.toml");
     fs::write(&changed, text.replacen("[[route]]", robots, 1)).unwrap();
     let changed_name = changed.display().to_string();
@@ -555,7 +571,13 @@ fn check_maintenance_commands(demo: &Demo) {
     let fragment = demo.directory().join("again.toml");
     fs::write(
         &fragment,
-        "[[node]]\nid = 2\nname = \"gra-2\"\nsite = \"gra\"\nkind = \"proxy\"\npeer = \"127.0.0.1:1\"\napi = \"127.0.0.1:2\"\n",
+        "[[node]]\n\
+         id = 2\n\
+         name = \"gra-2\"\n\
+         site = \"gra\"\n\
+         kind = \"proxy\"\n\
+         peer = \"127.0.0.1:1\"\n\
+         api = \"127.0.0.1:2\"\n",
     )
     .unwrap();
     demo.ask(&["members", "add", &fragment.display().to_string()])
@@ -593,6 +615,7 @@ mod sample {
     fn the_commands_of_the_readme_work_as_typed() {
         let lines = twinsite_tests::shell_lines(include_str!("../../../README.md"));
         let aliases: toml::Table = include_str!("../../../.cargo/config.toml").parse().unwrap();
+
         // Expands the aliases that run the program.
         let arguments = |line: &str| {
             let line = line.strip_prefix("cargo ")?;
@@ -606,12 +629,14 @@ mod sample {
                     .to_owned(),
             )
         };
+
         let commands: Vec<_> = lines.filter_map(arguments).collect();
         let mut commands = commands.iter().map(String::as_str);
         let demo = Demo::with(
             &commands.next().unwrap().split(' ').collect::<Vec<_>>(),
             "info",
         );
+
         let run_line = |line: &str, temporary: &Path| {
             let mut command = Command::new(program());
             command
@@ -624,6 +649,7 @@ mod sample {
         let (drills, queries): (Vec<_>, Vec<_>) =
             commands.partition(|line| line.starts_with("drill run"));
         assert!(!drills.is_empty() && !queries.is_empty());
+
         for line in queries {
             assert_ne!(
                 run_line(line, demo.temporary.path()).assert_success().out,
@@ -631,6 +657,7 @@ mod sample {
                 "{line}"
             );
         }
+
         assert_eq!(demo.owner_site(), "sbg");
         drop(demo);
         let temporary = tempfile::tempdir().unwrap();
@@ -679,6 +706,7 @@ mod sample {
             &["help"],
             &[],
         ];
+
         for command in commands {
             let arguments = if command == ["help"] {
                 vec!["help"]
@@ -687,6 +715,7 @@ mod sample {
             };
             let output = run(&arguments);
             assert_eq!(output.code, 0, "{command:?}: {output:?}");
+
             let examples = output
                 .out
                 .split_once("Examples:")
@@ -712,7 +741,8 @@ mod alone {
     #[test]
     fn ctrl_c_cleans_up_completely() {
         let mut demo = Demo::start();
-        let (directory, block) = (demo.directory(), demo.block());
+        let directory = demo.directory();
+        let block = demo.block();
         assert!(
             directory.starts_with(demo.temporary.path()),
             "{}",

@@ -1,4 +1,5 @@
-//! A cluster's years, typed from the manual on hosts with systemd: founding, new hosts, a lost quorum, and a restore.
+//! A cluster's years, typed from the manual on hosts with systemd: founding, new hosts, a lost
+//! quorum, and a restore.
 #![allow(clippy::print_stdout, reason = "a long test prints its progress")]
 
 mod field;
@@ -84,7 +85,8 @@ impl Operator {
 
     fn start_instance(&mut self, port: u16) {
         let line = format!(
-            "twinsite meeting-instance --listen {DESK}:{port} --name web-{port} --announced-file none"
+            "twinsite meeting-instance --listen {DESK}:{port} --name web-{port} \
+             --announced-file none"
         );
         self.field.start(&port.to_string(), &line);
     }
@@ -95,9 +97,11 @@ impl Operator {
         if ["gra-1", "sbg-1"].contains(&name) {
             // The program of the package `redis-server` is a link to this one.
             self.field.host(address).must(&format!(
-                "mkdir -p /var/lib/redis && ln -s /usr/bin/redis-check-rdb /usr/local/bin/redis-server && \
-                 sed 's/10.1.0.1/{address}/; s/CHANGE-ME/{PASSWORD}/' /usr/share/doc/twinsite/examples/redis-twinsite.conf \
-                 > /etc/redis.conf && systemd-run --property=Type=notify /usr/local/bin/redis-server /etc/redis.conf"
+                "mkdir -p /var/lib/redis && ln -s /usr/bin/redis-check-rdb \
+                 /usr/local/bin/redis-server && sed 's/10.1.0.1/{address}/; \
+                 s/CHANGE-ME/{PASSWORD}/' /usr/share/doc/twinsite/examples/redis-twinsite.conf > \
+                 /etc/redis.conf && systemd-run --property=Type=notify \
+                 /usr/local/bin/redis-server /etc/redis.conf"
             ));
         }
     }
@@ -150,15 +154,18 @@ impl Operator {
         ] {
             self.boot(name, address);
         }
+
         self.field.type_in(&format!(
-            "twinsite init --site gra=10.1.0.1 --site sbg=10.2.0.1 --witness wit=10.3.0.1 --service web \
-             --instance gra={DESK}:3001 --instance sbg={DESK}:3002 --floating-ip {FLOATING} --interface eth0 \
-             --https www.example.org --acme-directory https://{DESK}:14000/dir"
+            "twinsite init --site gra=10.1.0.1 --site sbg=10.2.0.1 --witness wit=10.3.0.1 \
+             --service web --instance gra={DESK}:3001 --instance sbg={DESK}:3002 --floating-ip \
+             {FLOATING} --interface eth0 --https www.example.org --acme-directory \
+             https://{DESK}:14000/dir"
         ));
         self.field.type_in(&format!(
             "cat >> meet/cluster.toml <<'END'\n{}\nEND",
             block("[[redis.server]]")
         ));
+
         self.field.type_in(
             &block("> \"$host/credentials/webhook")
                 .replace("THE-URL", &format!("http://{DESK}:9000/")),
@@ -176,13 +183,15 @@ impl Operator {
             .replace("10.1.0.2", address);
         self.field.invite(&command, address);
         self.start(name);
+
         // The other hosts' firewalls still drop the new address.
         let advice = format!("{name} has no vote yet");
         let is_learner = |node: &Value| node["name"] == name && node["votes"] == false;
         retry("the advice about the firewall", SOON, || {
             let output = self.field.host(address).run(&format!(
-                "sed 's/^endpoints.*/endpoints = [\"{address}:7101\"]/' /etc/twinsite/client.toml > /etc/twinsite/own.toml; \
-                 twinsite check --all --client /etc/twinsite/own.toml; rm /etc/twinsite/own.toml"
+                "sed 's/^endpoints.*/endpoints = [\"{address}:7101\"]/' \
+                 /etc/twinsite/client.toml > /etc/twinsite/own.toml; twinsite check --all \
+                 --client /etc/twinsite/own.toml; rm /etc/twinsite/own.toml"
             ));
             output
                 .out
@@ -190,6 +199,7 @@ impl Operator {
                 .then_some(())
                 .ok_or(output.out + &output.err)
         });
+
         assert!(
             self.status()["nodes"]
                 .as_array()
@@ -221,8 +231,9 @@ impl Operator {
 
     fn expect_https(&self) {
         let fetch = format!(
-            "curl --silent --cacert pebble.pem https://{DESK}:15000/roots/0 > root.pem && curl --silent --fail --max-time 2 \
-             --cacert root.pem --resolve www.example.org:443:{FLOATING} https://www.example.org/health"
+            "curl --silent --cacert pebble.pem https://{DESK}:15000/roots/0 > root.pem && curl \
+             --silent --fail --max-time 2 --cacert root.pem --resolve \
+             www.example.org:443:{FLOATING} https://www.example.org/health"
         );
         retry("trusted HTTPS", SOON, || {
             Some(self.field.try_out(&fetch))
@@ -295,6 +306,7 @@ impl Operator {
             "upstream list",
             "check --all",
         ];
+
         for query in queries {
             let output = self.field.type_in(&format!("twinsite {query}"));
             assert!(
@@ -319,6 +331,7 @@ impl Operator {
             }
         });
         self.lose("sbg-2");
+
         let recover = line("twinsite recover --config");
         self.field.host(self.hosts["sbg-1"]).must(&format!(
             "systemctl stop twinsite-node && {recover} && systemctl start twinsite-node"
@@ -411,6 +424,7 @@ fn the_tutorial_works_with_the_package() {
     if require("pebble").is_none() || require("curl").is_none() {
         return;
     }
+
     let mut field = Field::new(root);
     for address in TUTORIAL_HOSTS {
         field.boot(address);

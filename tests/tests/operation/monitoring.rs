@@ -1,4 +1,5 @@
-//! Checks that the alerts and the dashboard query only exported metrics, and that each alert has a runbook.
+//! Checks that the alerts and the dashboard query only exported metrics, and that each alert has a
+//! runbook.
 
 use regex_lite::Regex;
 use serde_json::Value;
@@ -56,6 +57,7 @@ impl Exported {
                 missing.push(found[0].to_owned());
             }
         }
+
         let grouping = Regex::new(r"(?:by|on) \(([a-z_, ]+)\)").unwrap();
         for found in grouping.captures_iter(query) {
             let labels = found[1]
@@ -67,6 +69,7 @@ impl Exported {
                     .map(str::to_owned),
             );
         }
+
         missing
     }
 }
@@ -74,12 +77,14 @@ impl Exported {
 fn scrape(address: SocketAddr) -> String {
     let response = http_get(address, "/metrics").unwrap();
     let (head, page) = response.split_once("\r\n\r\n").unwrap();
+
     // Prometheus 3 rejects a response without this header.
     assert!(
         head.lines()
             .any(|line| line == "content-type: text/plain; version=0.0.4; charset=utf-8"),
         "{head}"
     );
+
     for name in page
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
@@ -89,6 +94,7 @@ fn scrape(address: SocketAddr) -> String {
             "{name} is missing in docs/reference/metrics.md"
         );
     }
+
     page.to_owned()
 }
 
@@ -124,6 +130,7 @@ mod sample {
         let dashboard = dashboard_queries(&serde_json::from_str(DASHBOARD).unwrap());
         assert_eq!(alerts.len(), ALERTS.matches("- alert: ").count());
         assert!(dashboard.len() > 20, "{dashboard:?}");
+
         let shape = ClusterShape {
             https: true,
             managed_redis: true,
@@ -137,12 +144,15 @@ mod sample {
             .iter()
             .map(|node| SocketAddr::new(node.ip, METRICS_PORT))
             .collect();
-        // Nodes read certificates and probe upstreams shortly after their start, so some metrics appear late.
+
+        // Nodes read certificates and probe upstreams shortly after their start, so some metrics
+        // appear late.
         let exported = retry("every queried metric", SOON, || {
             let mut exported = Exported::default();
             for node in &nodes {
                 exported.take(&scrape(*node));
             }
+
             let missing: Vec<_> = alerts
                 .iter()
                 .chain(&dashboard)
@@ -154,6 +164,7 @@ mod sample {
                 Err(format!("{missing:?} not in {:?}", exported.names))
             }
         });
+
         // The check must detect an unknown metric, label and label value.
         assert_eq!(
             exported
@@ -192,6 +203,7 @@ mod sample {
             definition,
             concat!(env!("CARGO_MANIFEST_DIR"), "/../crates"),
         ]);
+
         let names = String::from_utf8(grep.output().unwrap().stdout).unwrap();
         assert!(names.lines().count() > 50, "{names}");
         for name in names.lines() {
@@ -212,6 +224,7 @@ mod rules {
         if require("promtool").is_none() {
             return;
         }
+
         for arguments in [
             ["check", "rules", "alerts.yml"],
             ["test", "rules", "alerts_test.yml"],
@@ -221,6 +234,7 @@ mod rules {
             command.args(arguments).current_dir(DEPLOY);
             run_command(command).assert_success();
         }
+
         let tested = concat!(
             include_str!("../../../deploy/prometheus/alerts_test.yml"),
             include_str!("../../../deploy/prometheus/alerts_day_test.yml")

@@ -23,6 +23,7 @@ fn a_webhook_is_sent_only_to_a_trusted_server() {
             .with_single_cert(vec![server.cert.der().clone()], key)
             .unwrap(),
     );
+
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let node = LoneNode::standard();
     node.write("server.pem", &server.cert.pem());
@@ -34,13 +35,15 @@ fn a_webhook_is_sent_only_to_a_trusted_server() {
         "node.toml",
         &(node.read("node.toml") + "\n[[notify.webhook]]\nurl_file = \"hook\"\n"),
     );
+
     let first_request = std::thread::spawn(move || {
         listener.incoming().find_map(|stream| {
             let tls = StreamOwned::new(
                 ServerConnection::new(Arc::clone(&config)).unwrap(),
                 stream.unwrap(),
             );
-            let (mut tls, mut head) = (BufReader::new(tls), String::new());
+            let mut tls = BufReader::new(tls);
+            let mut head = String::new();
             while tls.read_line(&mut head).ok()? > 2 {}
             tls.get_mut()
                 .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
@@ -48,6 +51,7 @@ fn a_webhook_is_sent_only_to_a_trusted_server() {
             Some((head, tls))
         })
     });
+
     let send = |authorities: &str| {
         let mut command = Command::new(program());
         command
@@ -58,12 +62,14 @@ fn a_webhook_is_sent_only_to_a_trusted_server() {
             .env("SSL_CERT_FILE", node.path(authorities));
         run_command(command)
     };
+
     let untrusted = send("ca.pem");
     let text = format!("{}{}", untrusted.out, untrusted.err);
     assert!(
         untrusted.code == 1 && text.contains("certificate") && !text.contains("secret"),
         "{untrusted:?}"
     );
+
     send("server.pem").assert_success();
     assert!(
         first_request

@@ -1,5 +1,5 @@
-//! The Debian package: built, checked by lintian, and installed in a small Debian container with systemd. It
-//! is then run as an operator would, upgraded, and purged without a trace.
+//! The Debian package: built, checked by lintian, and installed in a small Debian container with
+//! systemd. It is then run as an operator would, upgraded, and purged without a trace.
 
 use super::participant::Participant;
 use std::collections::HashSet;
@@ -65,9 +65,9 @@ key = "credentials/node.key"
 "#;
 
 /// Starts the demo, waits until it serves, moves its address, and ends it.
-const DEMO: &str = "twinsite demo --profile wan > /tmp/demo.log & \
-                    until grep --silent 'All healthy' /tmp/demo.log; do kill -0 $! || exit 1; sleep 0.1; done; \
-                    twinsite switchover --to sbg; moved=$?; kill $!; wait; exit $moved";
+const DEMO: &str = "twinsite demo --profile wan > /tmp/demo.log & until grep --silent 'All healthy' \
+     /tmp/demo.log; do kill -0 $! || exit 1; sleep 0.1; done; twinsite switchover --to sbg; \
+     moved=$?; kill $!; wait; exit $moved";
 
 const SERVICES: [&str; 2] = ["twinsite-guardian", "twinsite-node"];
 /// The service for clusters with a managed Redis.
@@ -75,14 +75,15 @@ const REDIS_ENDPOINT: &str = "twinsite-redis-endpoint";
 /// Limit for `systemd-analyze security`, in tenths.
 const EXPOSURE_MAX: &str = "30";
 /// Lists all files, except those recreated at each boot.
-const FILES: &str = "find / -xdev \\( -path /proc -o -path /run -o -path /tmp -o -path /mnt -o -path /sys -o -path /dev \
-                     -o -path /var/log/journal \\) -prune -o -print | sort";
+const FILES: &str = "find / -xdev \\( -path /proc -o -path /run -o -path /tmp -o -path /mnt -o -path /sys -o \
+     -path /dev -o -path /var/log/journal \\) -prune -o -print | sort";
 
 /// Packages the program under test, once per test run, and copies the package to a folder.
 pub(crate) fn pack(to: &Path) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("package");
     let lock = fs::File::create(folder.with_extension("lock")).unwrap();
     lock.lock().unwrap();
+
     let run = std::env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| std::process::id().to_string());
     let package = folder.join(run + ".deb");
     if !package.exists() {
@@ -93,6 +94,7 @@ pub(crate) fn pack(to: &Path) -> PathBuf {
             .arg(program())
             .arg("--to")
             .arg(&folder);
+
         command
             .env("DPKG_DEB_COMPRESSOR_TYPE", "gzip")
             .env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
@@ -107,6 +109,7 @@ pub(crate) fn pack(to: &Path) -> PathBuf {
         )
         .unwrap();
     }
+
     let copy = to.join("twinsite_test_all.deb");
     fs::copy(package, &copy).map(|_| copy).unwrap()
 }
@@ -122,6 +125,7 @@ fn write_configuration(folder: &Path) {
         .person(Role::Admin, &"eva".parse().unwrap())
         .unwrap();
     fs::create_dir(folder.join("credentials")).unwrap();
+
     for (file, text) in [
         ("cluster.toml", CLUSTER),
         ("client.toml", CLIENT),
@@ -174,10 +178,13 @@ fn the_image_runs_the_demo() {
         .filter(|_| Command::new("buildah").arg("--version").output().is_ok())
     else {
         return skip(
-            "it needs buildah and a Debian root; `cargo xtask accept packages` provides both, as root",
+            "it needs buildah and a Debian root; `cargo xtask accept packages` provides both, \
+             as root",
         );
     };
-    let (context, storage) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+
+    let context = tempfile::tempdir().unwrap();
+    let storage = tempfile::tempdir().unwrap();
     pack(context.path());
     let buildah = |arguments: &[&str]| {
         let mut command = Command::new("buildah");
@@ -195,12 +202,14 @@ fn the_image_runs_the_demo() {
         assert_eq!(output.code, 0, "{arguments:?}: {output:?}");
     };
     buildah(&["from", "--name=base", "scratch"]);
+
     // A small base saves time, because this storage driver copies it for every layer.
     fs::write(
         context.path().join("ignored"),
         "var/cache\nvar/lib\nusr/share\nusr/lib/python3*\n",
     )
     .unwrap();
+
     let root = root.to_str().unwrap();
     buildah(&[
         "add",
@@ -212,6 +221,7 @@ fn the_image_runs_the_demo() {
         "/",
     ]);
     buildah(&["commit", "base", "localhost/base"]);
+
     let recipe = concat!(
         "--file=",
         env!("CARGO_MANIFEST_DIR"),
@@ -239,6 +249,7 @@ fn runs_the_demo_without_the_tools(machine: &DebianContainer) {
 fn installed_without_a_start(machine: &DebianContainer, package: &str) {
     let output = machine.must(&format!("dpkg --install {package}"));
     assert!(output.contains("nothing runs yet"), "{output}");
+
     for service in SERVICES.into_iter().chain([REDIS_ENDPOINT]) {
         assert_eq!(
             machine
@@ -247,6 +258,7 @@ fn installed_without_a_start(machine: &DebianContainer, package: &str) {
                 .trim(),
             "disabled"
         );
+
         // Without a configuration the service stays inactive, and does not fail.
         machine.must(&format!("systemctl start {service}"));
         assert_eq!(
@@ -256,6 +268,7 @@ fn installed_without_a_start(machine: &DebianContainer, package: &str) {
                 .trim(),
             "inactive"
         );
+
         let verified = machine.run(&format!(
             "systemd-analyze verify --man=no {service}.service"
         ));
@@ -263,10 +276,12 @@ fn installed_without_a_start(machine: &DebianContainer, package: &str) {
             verified.code == 0 && verified.err.is_empty(),
             "{verified:?}"
         );
+
         let exposure =
             format!("systemd-analyze security --no-pager --threshold={EXPOSURE_MAX} {service}");
         machine.must(&exposure);
     }
+
     let owners = machine.must("stat --format='%U:%G %a' /etc/twinsite /etc/twinsite/credentials");
     assert_eq!(owners, "root:twinsite 750\nroot:root 700");
 }
@@ -282,9 +297,11 @@ fn configured_and_started(machine: &DebianContainer) {
     ] {
         machine.network(&[&["ip"], arguments].concat());
     }
+
     machine.must("cp --recursive /mnt/*.toml /mnt/credentials /etc/twinsite");
     machine.must("cp /usr/share/doc/twinsite/examples/node.toml /etc/twinsite");
     machine.must("chmod 700 /etc/twinsite/credentials && chmod 600 /etc/twinsite/credentials/*");
+
     // `check` runs as root, and the service does not.
     let closed =
         machine.run("chmod 700 /etc/twinsite && twinsite check --config /etc/twinsite/node.toml");
@@ -292,12 +309,14 @@ fn configured_and_started(machine: &DebianContainer) {
         closed.code == 1 && closed.out.contains("chmod g+rx /etc/twinsite"),
         "{closed:?}"
     );
+
     machine.must("chmod 750 /etc/twinsite && twinsite check --config /etc/twinsite/node.toml");
     machine.must("systemctl enable --now twinsite-guardian twinsite-node");
+
     // A meeting instance runs as another user, and must be able to read its announcement.
     machine.must(
-        "systemd-run --unit=meet --property=DynamicUser=yes twinsite meeting-instance --listen 10.1.0.1:3443 \
-         --name gra-meet-1 --announced-file /run/twinsite/announced/gra-meet-1",
+        "systemd-run --unit=meet --property=DynamicUser=yes twinsite meeting-instance --listen \
+         10.1.0.1:3443 --name gra-meet-1 --announced-file /run/twinsite/announced/gra-meet-1",
     );
     holds_the_address(machine);
     let announced = machine.must("cat /run/twinsite/announced/gra-meet-1");
@@ -319,14 +338,17 @@ fn serves_as_the_local_redis(machine: &DebianContainer) {
             "printf '\\n[redis]\\n{lines}\\n' >> /etc/twinsite/{file}"
         ));
     }
+
     machine.run(&format!("systemctl restart {REDIS_ENDPOINT}"));
     machine.wait(&format!(
         "journalctl --unit {REDIS_ENDPOINT} | grep 'section with `twinsite apply`'"
     ));
     machine.must("twinsite apply /etc/twinsite/cluster.toml --client /etc/twinsite/admin.toml");
     machine.wait(&format!("systemctl restart {REDIS_ENDPOINT}"));
-    let ping = "import socket; s = socket.socket(socket.AF_UNIX); s.connect(\"/run/twinsite-redis/redis.sock\"); \
-                s.send(b\"PING\\r\\n\"); print(s.recv(9))";
+
+    let ping = "import socket; s = socket.socket(socket.AF_UNIX); \
+         s.connect(\"/run/twinsite-redis/redis.sock\"); s.send(b\"PING\\r\\n\"); \
+         print(s.recv(9))";
     for _ in 0..2 {
         machine.must(&format!("systemctl restart {REDIS_ENDPOINT}"));
         let output = machine.must(&format!(
@@ -334,6 +356,7 @@ fn serves_as_the_local_redis(machine: &DebianContainer) {
         ));
         assert!(output.contains("+PONG"), "{output}");
     }
+
     machine.must(&format!(
         "systemctl stop {REDIS_ENDPOINT} && test -d /run/twinsite-redis"
     ));
@@ -362,10 +385,8 @@ fn process(machine: &DebianContainer, service: &str) -> String {
 }
 
 fn survives_a_guardian_crash(machine: &DebianContainer) {
-    let (node, guardian) = (
-        process(machine, "twinsite-node"),
-        process(machine, "twinsite-guardian"),
-    );
+    let node = process(machine, "twinsite-node");
+    let guardian = process(machine, "twinsite-guardian");
     machine.must(&format!("kill -KILL {guardian}"));
     machine.wait(&format!(
         "systemctl is-active twinsite-guardian && \
@@ -397,22 +418,23 @@ fn survives_an_upgrade(machine: &DebianContainer, package: &str) {
 
 /// The client has its own namespace, because the connection of a local client is not kept.
 fn keeps_a_connection_through_a_reload(machine: &DebianContainer) {
-    let (clients, node) = (
-        format!("tw-p{}", std::process::id()),
-        process(machine, "twinsite-node"),
-    );
+    let clients = format!("tw-p{}", std::process::id());
+    let node = process(machine, "twinsite-node");
     let link = format!(
         "ip netns add {clients}; ip link add eth9 up type veth peer name eth0 netns {clients}; ip route add 192.0.2.9 dev eth9
          ip -n {clients} address add 192.0.2.9 dev eth0; ip -n {clients} link set eth0 up; ip -n {clients} route add default dev eth0"
     );
     machine.network(&["sh", "-ec", &link]);
+
     let participant = Participant::join(&clients, "10.1.0.200");
     machine.must("systemctl restart twinsite-guardian && systemctl reload twinsite-node");
     let successor = process(machine, "twinsite-node");
     assert_ne!(successor, node);
+
     std::thread::sleep(Duration::from_secs(25)); // longer than the watchdog's timeout
     assert_eq!(process(machine, "twinsite-node"), successor);
     participant.assert_connected();
+
     // systemd notices the end of a main process that it did not start.
     machine.must(&format!("kill -KILL {successor}"));
     machine.wait(&format!(
@@ -433,14 +455,17 @@ fn removed_and_purged(machine: &DebianContainer, before: &str) {
             "active"
         );
     }
+
     assert_eq!(
         machine.must("nft list tables"),
         "",
         "rules that keep the address off this host"
     );
+
     machine.must("test -e /etc/twinsite/node.toml && test -e /var/lib/twinsite/lives");
     machine.must("dpkg --purge twinsite");
     let after = machine.must(FILES);
+
     // System users remain, because their files may be anywhere. So does dpkg's log.
     let kept = [
         "/etc/group-",

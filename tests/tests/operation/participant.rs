@@ -7,8 +7,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use twinsite_tests::in_namespace;
 
-const UPGRADE: &[u8] = b"GET /socket.io/?roomId=r&peerId=p HTTP/1.1\r\nHost: meet\r\nConnection: Upgrade\r\n\
-    Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+const UPGRADE: &[u8] = b"GET /socket.io/?roomId=r&peerId=p HTTP/1.1\r\n\
+     Host: meet\r\n\
+     Connection: Upgrade\r\n\
+     Upgrade: websocket\r\n\
+     Sec-WebSocket-Version: 13\r\n\
+     Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
+     \r\n";
 
 pub(super) struct Participant {
     stop: mpsc::Sender<()>,
@@ -27,6 +32,7 @@ impl Participant {
             .write_all(UPGRADE)
             .and_then(|()| ping(&mut stream))
             .unwrap();
+
         let (stop, stopped) = mpsc::channel();
         let pings = std::thread::spawn(move || {
             while stopped.recv_timeout(Duration::from_millis(200)) == Err(RecvTimeoutError::Timeout)

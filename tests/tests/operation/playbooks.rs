@@ -1,5 +1,5 @@
-//! The playbooks with the example inventory and cluster: five bare machines become a cluster, which is
-//! upgraded node by node under load.
+//! The playbooks with the example inventory and cluster: five bare machines become a cluster, which
+//! is upgraded node by node under load.
 
 use super::participant::Participant;
 use std::fs;
@@ -65,6 +65,7 @@ impl Network {
         this.on_switch(&["link", "set", "switch", "up"]);
         this.on_switch(&["address", "add", "10.9.9.9/8", "dev", "switch"]);
         this.on_switch(&["route", "add", &format!("{FLOATING}/32"), "dev", "switch"]);
+
         for (name, addresses) in HOSTS {
             let machine = DebianContainer::boot(name, root, shared);
             let init = machine.init().to_string();
@@ -73,6 +74,7 @@ impl Network {
             ]);
             this.on_switch(&["link", "set", name, "master", "switch", "up"]);
             machine.network(&["ip", "link", "set", "eth0", "up"]);
+
             for address in addresses {
                 machine.network(&[
                     "ip",
@@ -83,6 +85,7 @@ impl Network {
                     "eth0",
                 ]);
             }
+
             machine.network(&[
                 "ip",
                 "route",
@@ -149,9 +152,12 @@ fn write_files(shared: &Path) {
     }
     fs::write(shared.join("credentials/ca.pem"), authority.pem()).unwrap();
 
-    // Replaces ssh, whose last two arguments are the host and the command, because the machines run no SSH server.
-    let enter = "#!/bin/sh\nfor argument; do host=$command; command=$argument; done\n\
-                 exec nsenter --target \"$(cat \"$(dirname \"$0\")/$host\")\" --all -- /bin/sh -c \"$command\"\n";
+    // Replaces ssh, whose last two arguments are the host and the command, because the machines run
+    // no SSH server.
+    let enter = "#!/bin/sh\n\
+         for argument; do host=$command; command=$argument; done\n\
+         exec nsenter --target \"$(cat \"$(dirname \"$0\")/$host\")\" --all -- /bin/sh -c \
+         \"$command\"\n";
     fs::write(shared.join("enter"), enter).unwrap();
     fs::set_permissions(shared.join("enter"), fs::Permissions::from_mode(0o755)).unwrap();
 }
@@ -169,12 +175,14 @@ fn play(playbook: &str, shared: &Path) -> CommandOutput {
         "ansible_python_interpreter": "/usr/bin/python3",
         "ansible_user": "root", // a bare machine has no sudo
     });
+
     let mut command = ansible(&["--extra-vars", &variables.to_string(), playbook]);
     command
         .env("HOME", shared)
         .env("ANSIBLE_SSH_ARGS", "")
         .env("ANSIBLE_PIPELINING", "1")
         .stdin(Stdio::null());
+
     let output = command.output().unwrap();
     let result = CommandOutput {
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -212,13 +220,15 @@ fn five_bare_machines_become_a_cluster_and_are_upgraded_while_it_serves() {
     let network = Network::new(&root, shared.path());
     play("site.yml", shared.path());
     for (name, addresses) in HOSTS {
-        // Instances are numbered as in the inventory: two at the first host of a site, one at the second.
+        // Instances are numbered as in the inventory: two at the first host of a site, one at the
+        // second.
         let first = if name.ends_with('1') { 1 } else { 3 };
         for (number, address) in (first..).zip(&addresses[1..]) {
             let instance = format!("{}-meet-{number}", &name[..3]);
             network.machine(name).must(&format!(
-                "systemd-run --unit={instance} --property=DynamicUser=yes twinsite meeting-instance \
-                 --listen {address}:3443 --name {instance} --announced-file /run/twinsite/announced/{instance}"
+                "systemd-run --unit={instance} --property=DynamicUser=yes twinsite \
+                 meeting-instance --listen {address}:3443 --name {instance} --announced-file \
+                 /run/twinsite/announced/{instance}"
             ));
         }
     }
@@ -228,7 +238,8 @@ fn five_bare_machines_become_a_cluster_and_are_upgraded_while_it_serves() {
     witness.wait(&format!("{status} '\"held_by\":\\[{{\"node\"'"));
 
     let done = Arc::new(AtomicBool::new(false));
-    let (over, switch) = (Arc::clone(&done), network.switch.clone());
+    let over = Arc::clone(&done);
+    let switch = network.switch.clone();
     let client = std::thread::spawn(move || {
         in_namespace(&switch, move || {
             let mut answers = Vec::new();

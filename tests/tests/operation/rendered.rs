@@ -28,6 +28,7 @@ fn feed(command: &mut Command, text: &str) -> String {
         .unwrap()
         .write_all(text.as_bytes())
         .unwrap();
+
     let output = child.wait_with_output().unwrap();
     assert!(
         output.status.success(),
@@ -52,6 +53,7 @@ fn a_firewall_is_loaded_and_loaded_again() {
         skip("it needs root, `ip` and `nft`");
         return;
     }
+
     let nft = |arguments: &[&str], text: &str| {
         let mut command = Command::new("ip");
         command
@@ -59,6 +61,7 @@ fn a_firewall_is_loaded_and_loaded_again() {
             .args(arguments);
         feed(&mut command, text)
     };
+
     let mut rules = Vec::new();
     for name in ["gra-1", "gra-meet-1"] {
         let text = rendered("firewall", name);
@@ -68,6 +71,7 @@ fn a_firewall_is_loaded_and_loaded_again() {
         assert_eq!(nft(&["list", "ruleset"], ""), once, "{name}");
         rules.push(once);
     }
+
     nft(&["-f", "-"], &rendered("firewall", "gra-1"));
     let mut quoted = include_str!("../../../HA_SETUP.md").split('`');
     nft(
@@ -77,6 +81,7 @@ fn a_firewall_is_loaded_and_loaded_again() {
             quoted.find(|it| it.starts_with("add element")).unwrap()
         ),
     );
+
     let monitors = nft(&["list", "set", "inet", "twinsite_host", "monitors4"], "");
     netns("delete");
     assert!(
@@ -84,6 +89,7 @@ fn a_firewall_is_loaded_and_loaded_again() {
         "{}",
         rules[0]
     );
+
     let open_to_monitors: Vec<_> = rules[0]
         .lines()
         .filter(|rule| rule.contains("!= @monitors4"))
@@ -106,11 +112,13 @@ fn prometheus_finds_the_nodes() {
     if require("promtool").is_none() {
         return;
     }
+
     let folder = tempfile::tempdir().unwrap();
     let example = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../deploy/example/node.toml")
         .display()
         .to_string();
+
     let output = folder.path().display().to_string();
     let result = run(&[
         "render",
@@ -185,7 +193,8 @@ fn node_reads_the_configuration_of_a_meeting_server() {
     );
 }
 
-/// Writes a `config.js` for the example cluster into a new folder, beside a `config.own.js` with these settings.
+/// Writes a `config.js` for the example cluster into a new folder, beside a `config.own.js` with
+/// these settings.
 fn server_config(has_second_entrance: bool, settings: &str) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
@@ -197,6 +206,7 @@ fn server_config(has_second_entrance: bool, settings: &str) -> tempfile::TempDir
         [example, if has_second_entrance { entrance } else { "" }].concat(),
     )
     .unwrap();
+
     let output = run(&[
         "render",
         "config-js",
@@ -213,12 +223,14 @@ fn server_config(has_second_entrance: bool, settings: &str) -> tempfile::TempDir
     folder
 }
 
-/// The server's folder is neither the working folder nor that of its `config.js`, as with a link to that file.
+/// The server's folder is neither the working folder nor that of its `config.js`, as with a link to
+/// that file.
 #[test]
 fn a_second_entrance_shortens_the_heartbeat_of_both_versions_of_socket_io() {
     let Some(scripts) = twinsite_tests::installed_scripts("socketio") else {
         return;
     };
+
     let handshake = "require(process.argv[2]);
         const server = require('http').createServer().listen(0, '127.0.0.1', async () => {
             const url = `http://127.0.0.1:${server.address().port}/socket.io/?transport=polling&EIO=${process.argv[3]}`;
@@ -226,11 +238,11 @@ fn a_second_entrance_shortens_the_heartbeat_of_both_versions_of_socket_io() {
             process.exit(0);
         });
         require('socket.io')";
+
     let usual = "(server, { cookie: false })";
-    let (short, long) = (
-        r#""pingInterval":1000,"pingTimeout":9000"#,
-        r#""pingInterval":25000,"#,
-    );
+    let short = r#""pingInterval":1000,"pingTimeout":9000"#;
+
+    let long = r#""pingInterval":25000,"#;
     for (has_second_entrance, settings, start, expected) in [
         (false, "shortHeartbeat: 'false'", usual, long),
         (false, "shortHeartbeat: true", usual, short),
@@ -247,10 +259,12 @@ fn a_second_entrance_shortens_the_heartbeat_of_both_versions_of_socket_io() {
                 modules.join("socket.io"),
             )
             .unwrap();
+
             let mut node = Command::new("node");
             std::fs::write(server.path().join("server.js"), [handshake, start].concat()).unwrap();
             node.arg(server.path().join("server.js"))
                 .arg(config.path().join("config.js"));
+
             let opened = feed(node.arg(protocol), "");
             assert!(
                 opened.contains(expected),
@@ -263,7 +277,8 @@ fn a_second_entrance_shortens_the_heartbeat_of_both_versions_of_socket_io() {
 #[test]
 fn a_configuration_that_finds_no_socket_io_loads_with_a_warning() {
     let Some(node) = require("node") else { return };
-    let (config, mut node) = (server_config(true, ""), Command::new(node));
+    let config = server_config(true, "");
+    let mut node = Command::new(node);
     node.current_dir(config.path())
         .args(["-p", "require('./config.js').listeningPort"]);
     let output = twinsite_tests::run_command(node).assert_success();
@@ -276,10 +291,8 @@ fn a_configuration_that_finds_no_socket_io_loads_with_a_warning() {
 #[test]
 fn own_settings_that_need_a_missing_module_stop_the_server() {
     let Some(node) = require("node") else { return };
-    let (config, mut node) = (
-        server_config(false, "tls: require('missing')"),
-        Command::new(node),
-    );
+    let config = server_config(false, "tls: require('missing')");
+    let mut node = Command::new(node);
     node.arg(config.path().join("config.js"))
         .env("COOKIE_SECRET", "a");
     let output = twinsite_tests::run_command(node);
@@ -295,6 +308,7 @@ fn a_man_page_shows_its_examples_as_they_are_typed() {
     if require("groff").is_none() {
         return;
     }
+
     let folder = tempfile::tempdir().unwrap();
     run(&["manual", folder.path().to_str().unwrap()]).assert_success();
     let source = std::fs::read_to_string(folder.path().join("twinsite-init.1")).unwrap();
@@ -305,12 +319,14 @@ fn a_man_page_shows_its_examples_as_they_are_typed() {
     let help = run(&["init", "--help"]).out;
     let (_, examples) = help.split_once("Examples:\n").unwrap();
     let (examples, _) = examples.split_once("\n\n").unwrap();
+
     // The help is wrapped for a terminal, and the page is not.
     let unwrapped = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(
         unwrapped(&page).contains(&unwrapped(examples)),
         "{examples}\n{page}"
     );
+
     let commands = examples
         .lines()
         .filter(|line| line.trim_start().starts_with("twinsite "))

@@ -9,10 +9,8 @@ const SOON: Duration = Duration::from_mins(1);
 
 /// Writes a changed specification, and returns its path.
 fn changed(lab: &TestCluster, change: impl FnOnce(&mut ClusterSpec)) -> String {
-    let (mut spec, path) = (
-        lab.cluster.layout().spec(),
-        lab.cluster.directory().join("changed.toml"),
-    );
+    let mut spec = lab.cluster.layout().spec();
+    let path = lab.cluster.directory().join("changed.toml");
     change(&mut spec);
     std::fs::write(&path, toml::to_string(&spec).unwrap()).unwrap();
     path.display().to_string()

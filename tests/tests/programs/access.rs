@@ -24,8 +24,8 @@ fn error_for(api: &JsonClient<'_>, body: &str, options: &[&str]) -> Value {
     run_command(curl).json()["error"].take()
 }
 
-/// Sends 15 MiB of a body that ends when the child's input is closed. With `-T .`, curl answers the pings of HTTP/2
-/// while it waits for input.
+/// Sends 15 MiB of a body that ends when the child's input is closed. With `-T .`, curl answers the
+/// pings of HTTP/2 while it waits for input.
 fn unfinished_request(api: &JsonClient<'_>, version: &str) -> Child {
     let mut curl = api.curl(CHECK);
     curl.args([
@@ -37,6 +37,7 @@ fn unfinished_request(api: &JsonClient<'_>, version: &str) -> Child {
         "-T",
         ".",
     ]);
+
     let mut child = curl
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
@@ -111,10 +112,8 @@ async fn withdrawal_ends_the_streams_and_the_drill_of_the_holder() {
             .map(drop)
             .ok_or(plan.to_string())
     });
-    let (runner, other) = (
-        channel(&lab, &followers[0]).await,
-        channel(&lab, &followers[1]).await,
-    );
+    let runner = channel(&lab, &followers[0]).await;
+    let other = channel(&lab, &followers[1]).await;
     let request = v1::RunDrillRequest {
         scenario_toml: WAITING_DRILL.to_owned(),
         ..Default::default()

@@ -19,10 +19,8 @@ const RUN_DRILL: &str = "DrillService/RunDrill";
 async fn a_follower_serves_every_call_with_its_safeguards() {
     let lab = cluster().await;
     let (_, followers) = leader_and_followers(&lab);
-    let (api, other) = (
-        JsonClient::at(&lab, &followers[0]),
-        JsonClient::at(&lab, &followers[1]),
-    );
+    let api = JsonClient::at(&lab, &followers[0]);
+    let other = JsonClient::at(&lab, &followers[1]);
     every_node_forwards_in_the_name_of_the_caller(&lab);
     only_a_node_may_name_another_caller(&api).await;
     a_request_id_belongs_to_one_call(&api, &other);
@@ -53,6 +51,7 @@ fn every_node_forwards_in_the_name_of_the_caller(lab: &TestCluster) {
                 .starts_with("admin demo from 127."),
             "{pause}"
         );
+
         assert_eq!(
             api.ok("ClusterService/Explain", json!({}))["explanation"]["by_leader"],
             true
@@ -61,6 +60,7 @@ fn every_node_forwards_in_the_name_of_the_caller(lab: &TestCluster) {
             api.ok("MembershipService/ListMembers", json!({}))["members"][0]["heard"],
             true
         );
+
         api.ok("OperationService/ListOperations", json!({}));
         JsonClient {
             identity: "viewer",
@@ -87,6 +87,7 @@ fn a_request_id_belongs_to_one_call(api: &JsonClient<'_>, other: &JsonClient<'_>
     let mutation = json!({ "request_id": "job-7" });
     let pause = json!({ "mutation": mutation, "reason": "one" });
     assert_eq!(api.ok(PAUSE, pause.clone()), other.ok(PAUSE, pause));
+
     for (method, request) in [
         (PAUSE, json!({ "mutation": mutation, "reason": "two" })),
         (RESUME, json!({ "mutation": mutation })),
@@ -104,7 +105,8 @@ fn a_request_id_belongs_to_one_call(api: &JsonClient<'_>, other: &JsonClient<'_>
 
 fn an_object_has_its_own_revision(api: &JsonClient<'_>) {
     let seen = api.state();
-    let (upstream, ip) = (&seen["upstreams"][0], &seen["floating_ips"][0]);
+    let upstream = &seen["upstreams"][0];
+    let ip = &seen["floating_ips"][0];
     let mutation = json!({
         "expected_spec_revision": seen["spec_revision"],
         "expected_floating_ip_revisions": { ip["name"].as_str().unwrap(): ip["revision"] },
@@ -112,6 +114,7 @@ fn an_object_has_its_own_revision(api: &JsonClient<'_>) {
     });
     api.ok(PAUSE, json!({}));
     api.ok(RESUME, json!({}));
+
     let drained = api.ok(
         DRAIN,
         json!({ "mutation": mutation, "upstream": upstream["name"], "draining": true }),
@@ -133,8 +136,11 @@ fn a_dry_run_changes_nothing(api: &JsonClient<'_>) {
         identity: "viewer",
         ..*api
     };
-    let (before, mut changed, mutation) = (api.state(), spec(api), json!({ "dry_run": true }));
+    let before = api.state();
+    let mut changed = spec(api);
+    let mutation = json!({ "dry_run": true });
     changed["health"]["fall"] = json!(7);
+
     let applied = viewer.ok(
         APPLY,
         json!({ "mutation": mutation, "spec_json": changed.to_string() }),
@@ -149,11 +155,13 @@ fn a_dry_run_changes_nothing(api: &JsonClient<'_>) {
     assert!(
         viewer.ok(SWITCHOVER, json!({ "mutation": mutation }))["plan"]["target_name"].is_string()
     );
+
     viewer.ok(PAUSE, json!({ "mutation": mutation }));
     viewer.ok(
         DRAIN,
         json!({ "mutation": mutation, "upstream": before["upstreams"][0]["name"], "draining": true }),
     );
+
     let leader = api.ok("ClusterService/GetState", json!({}))["health"]["leader"].take();
     viewer.ok(
         "MembershipService/RetireNode",
@@ -163,6 +171,7 @@ fn a_dry_run_changes_nothing(api: &JsonClient<'_>) {
         "MembershipService/TransferLeadership",
         json!({ "dry_run": true, "node": api.node.id.0 }),
     );
+
     viewer.refused(
         "UNKNOWN_UPSTREAM",
         DRAIN,
@@ -173,6 +182,7 @@ fn a_dry_run_changes_nothing(api: &JsonClient<'_>) {
         "OperationService/Abort",
         json!({ "mutation": mutation }),
     );
+
     let after = api.ok("ClusterService/GetState", json!({}));
     assert_eq!(
         (&after["revision"], &after["health"]["leader"]),
@@ -183,15 +193,14 @@ fn a_dry_run_changes_nothing(api: &JsonClient<'_>) {
 fn wrong_requests_get_their_reasons(api: &JsonClient<'_>) {
     let error = api.refused("INVALID_ARGUMENT", PAUSE, json!({ "duration_ms": 0 }));
     assert_eq!(error["metadata"]["field"], "duration_ms");
-    let (room, name) = (
-        "AAAAAAAAAAAAAAAAAAAAAA==",
-        api.state()["upstreams"][0]["name"].take(),
-    );
+    let room = "AAAAAAAAAAAAAAAAAAAAAA==";
+    let name = api.state()["upstreams"][0]["name"].take();
     api.refused(
         "UNKNOWN_ROOM",
         "SessionService/MoveRoom",
         json!({ "room": room, "from": name, "to": name }),
     );
+
     api.refused(
         "UNKNOWN_UPSTREAM",
         "SessionService/MoveRoom",
@@ -201,6 +210,7 @@ fn wrong_requests_get_their_reasons(api: &JsonClient<'_>) {
         api.ok("SessionService/ListPins", json!({}))["pins"],
         json!([])
     );
+
     api.refused("UNKNOWN_SCENARIO", RUN_DRILL, json!({ "scenario": "nope" }));
     let output = api.lab.ask(&["upstream", "drain", "nope", "--json"]);
     let error = &output.json()["error"];
@@ -217,6 +227,7 @@ fn a_move_can_be_awaited(api: &JsonClient<'_>, other: &JsonClient<'_>) {
         json!({ "operation": begun["operation"] }),
     )["operation"]
         .take();
+
     let last = ended["steps"].as_array().unwrap().last().unwrap();
     assert_eq!(
         (&last["step"], &last["finished_ms"]),
@@ -229,6 +240,7 @@ fn a_move_can_be_awaited(api: &JsonClient<'_>, other: &JsonClient<'_>) {
             .to_string()
             .contains("STEP_VERIFY")
     );
+
     let first = api.ok("OperationService/ListOperations", json!({ "page_size": 1 }));
     let second = api.ok(
         "OperationService/ListOperations",
@@ -246,8 +258,10 @@ fn a_drill_is_followed_at_any_node_and_runs_once(api: &JsonClient<'_>, other: &J
             .to_string()
             .contains("leader-handover")
     );
+
     let request =
         json!({ "mutation": { "request_id": "drill-1" }, "scenario_toml": WAITING_DRILL });
+
     // The caller disconnects, and the drill goes on.
     let drill = retry("the drill starts", SOON, || {
         let lines = api.stream(RUN_DRILL, request.clone(), |line| {
@@ -259,6 +273,7 @@ fn a_drill_is_followed_at_any_node_and_runs_once(api: &JsonClient<'_>, other: &J
             .ok_or(format!("{lines:?}"))
     });
     assert!(other.refused("DRILL_RUNNING", RUN_DRILL, request.clone())["retry_after_ms"].is_null());
+
     let abort = std::sync::Once::new();
     let lines = other.stream(
         "DrillService/FollowDrill",
@@ -281,7 +296,8 @@ fn a_drill_is_followed_at_any_node_and_runs_once(api: &JsonClient<'_>, other: &J
 }
 
 fn a_body_may_have_several_lines(api: &JsonClient<'_>) {
-    let (mut changed, body) = (spec(api), "User-agent: *\nDisallow: /\n");
+    let mut changed = spec(api);
+    let body = "User-agent: *\nDisallow: /\n";
     let route = json!({ "name": "robots", "path": "/robots.txt", "respond": { "body": body } });
     changed["route"].as_array_mut().unwrap().insert(0, route);
     api.ok(APPLY, json!({ "spec_json": changed.to_string() }));

@@ -1,4 +1,5 @@
-//! Clients in other languages: the examples of `docs/reference/api.md`, and the sessions in `tests/api-clients`.
+//! Clients in other languages: the examples of `docs/reference/api.md`, and the sessions in
+//! `tests/api-clients`.
 #![allow(clippy::print_stdout, reason = "a test prints what it measured")]
 
 use super::{SOON, cluster, leader_and_followers};
@@ -19,10 +20,8 @@ struct ClientFolder {
 
 impl ClientFolder {
     fn new(lab: &TestCluster, packages: PathBuf) -> Self {
-        let (folder, layout) = (
-            tempfile::tempdir_in(&packages).unwrap(),
-            lab.cluster.layout(),
-        );
+        let folder = tempfile::tempdir_in(&packages).unwrap();
+        let layout = lab.cluster.layout();
         for (from, to) in [
             ("ca.pem", "ca.pem"),
             ("operator.pem", "client.pem"),
@@ -30,6 +29,7 @@ impl ClientFolder {
         ] {
             fs::copy(lab.cluster.directory().join(from), folder.path().join(to)).unwrap();
         }
+
         let nodes: Vec<_> = layout
             .nodes
             .iter()
@@ -44,6 +44,7 @@ impl ClientFolder {
             ),
             ("PYTHONPATH", packages.join("python").display().to_string()),
         ];
+
         Self {
             packages,
             folder,
@@ -245,6 +246,7 @@ mod manual {
             if language == "go" && require("go").is_none() {
                 continue;
             }
+
             let example = MANUAL
                 .split(&format!("```{language}\n"))
                 .nth(1)
@@ -253,6 +255,7 @@ mod manual {
                 .next()
                 .unwrap();
             fs::write(home.file(file), example).unwrap();
+
             let mut command = home.command(interpreter, &home.file(file));
             command.env("GOCACHE", home.packages.join("go-cache"));
             let output = run_command(command).assert_success();

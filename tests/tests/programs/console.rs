@@ -14,14 +14,13 @@ use twinsite_tests::{
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn top_follows_a_move_and_restores_the_terminal() {
     let lab = cluster().await;
-    let (folder, before) = (
-        lab.cluster.directory(),
-        owner(&lab.status().unwrap()).unwrap(),
-    );
+    let folder = lab.cluster.directory();
+    let before = owner(&lab.status().unwrap()).unwrap();
     assert_eq!(
         lab.ask(&["top", "--json"]).assert_success().json()["addresses"][0]["owner_node"],
         before
     );
+
     let line = format!(
         "stty rows 50 cols 100; '{}' top --client client.toml",
         program().display()
@@ -30,6 +29,7 @@ async fn top_follows_a_move_and_restores_the_terminal() {
     terminal
         .args(["--quiet", "--return", "--command", &line, "/dev/null"])
         .current_dir(folder);
+
     let mut terminal = terminal
         .stdin(Stdio::piped())
         .stdout(File::create(folder.join("screen")).unwrap())
@@ -41,6 +41,7 @@ async fn top_follows_a_move_and_restores_the_terminal() {
             screen.contains(text).then_some(()).ok_or(screen)
         });
     };
+
     shows("Served, and ready to fail over");
     lab.ask(&["switchover"]).assert_success();
     shows(&format!(
@@ -68,6 +69,7 @@ mod sample {
             let Some(chromium) = require("chromium") else {
                 return;
             };
+
             let mut lab = cluster().await;
             let folder = lab.cluster.directory();
             let admin = fs::read_to_string(folder.join("client.toml")).unwrap();
@@ -76,6 +78,7 @@ mod sample {
                 admin.replace("operator.", "viewer."),
             )
             .unwrap();
+
             let pid = |name| json!(lab.cluster.pids().of(&TestCluster::node(name)));
             let pids: Map<_, _> = lab
                 .cluster
@@ -89,9 +92,11 @@ mod sample {
             let mut node = Command::new("node");
             node.arg(packages.join("console.mjs"))
                 .arg(setup.to_string());
+
             let output = run_command(node);
             assert_eq!(output.code, 0, "{}{}", output.out, output.err);
             print!("{}", output.out);
+
             // The script ends with a cluster without nodes.
             lab.expect_all_nodes_killed();
             lab.stop().await;

@@ -22,10 +22,8 @@ impl Drop for Daemon {
 
 #[test]
 fn an_edge_node_forwards_only_within_its_own_role() {
-    let (block, home) = (
-        LoopbackBlock::claim().unwrap(),
-        tempfile::tempdir().unwrap(),
-    );
+    let block = LoopbackBlock::claim().unwrap();
+    let home = tempfile::tempdir().unwrap();
     let mut spec = Layout::paired(
         block.number(),
         Profile::Wan,
@@ -34,7 +32,9 @@ fn an_edge_node_forwards_only_within_its_own_role() {
     )
     .spec();
     spec.nodes[1].kind = NodeKind::Edge;
-    let (file, folder) = (home.path().join("any-name.toml"), home.path().join("meet"));
+
+    let file = home.path().join("any-name.toml");
+    let folder = home.path().join("meet");
     fs::write(&file, spec::to_toml(&spec).unwrap()).unwrap();
     let [file_name, folder_name] = [&file, &folder].map(|path| path.to_str().unwrap());
     run(&["init", "--spec", file_name, "--out", folder_name]).assert_success();
@@ -48,6 +48,7 @@ fn an_edge_node_forwards_only_within_its_own_role() {
         folder_name,
     ])
     .assert_success();
+
     let mut daemons = Vec::new();
     for node in &spec.nodes {
         let config = folder.join(format!("hosts/{}/node.toml", node.name));
@@ -58,6 +59,7 @@ fn an_edge_node_forwards_only_within_its_own_role() {
                 .replace("/var/lib/twinsite", "data"),
         )
         .unwrap();
+
         for daemon in ["guardian", "node"]
             .into_iter()
             .filter(|daemon| *daemon == "node" || node.kind.may_own())
@@ -73,6 +75,7 @@ fn an_edge_node_forwards_only_within_its_own_role() {
             ));
         }
     }
+
     let call = |node: usize, method: &str| -> Value {
         let mut curl = Command::new("curl");
         curl.current_dir(folder.join("people/eva"));
@@ -88,6 +91,7 @@ fn an_edge_node_forwards_only_within_its_own_role() {
             "client.key",
             "--json",
         ]);
+
         let body = if method == "ApplySpec" {
             serde_json::json!({ "spec_json": String::from_utf8(spec::to_json(&spec)).unwrap() })
         } else {
@@ -99,6 +103,7 @@ fn an_edge_node_forwards_only_within_its_own_role() {
         ));
         serde_json::from_str(&run_command(curl).out).unwrap_or_default()
     };
+
     let succeeds = |node, method| {
         retry(method, SOON, || {
             let response = call(node, method);
@@ -107,6 +112,7 @@ fn an_edge_node_forwards_only_within_its_own_role() {
     };
     succeeds(1, "Pause");
     succeeds(4, "ApplySpec");
+
     let error = call(1, "ApplySpec")["error"].take();
     assert!(
         error["reason"] == "NOT_LEADER" && error["metadata"]["leader_api"].is_string(),

@@ -40,7 +40,8 @@ fn events(lines: &[Value]) -> Vec<&Value> {
 
 fn filters_select_events_with_names(api: &JsonClient<'_>) {
     let before = api.state();
-    let (from, ip) = (&before["revision"], &before["floating_ips"][0]["name"]);
+    let from = &before["revision"];
+    let ip = &before["floating_ips"][0]["name"];
     api.ok("MaintenanceService/Pause", json!({}));
     api.ok("MaintenanceService/Resume", json!({}));
     api.lab.ask(&["switchover"]).assert_success();
@@ -116,6 +117,7 @@ fn a_revision_of_another_history_is_rejected(api: &JsonClient<'_>) {
         (&error["code"], &error["metadata"]["generation"]),
         (&json!("OUT_OF_RANGE"), &json!("1"))
     );
+
     api.refused(
         "UNKNOWN_REVISION",
         WATCH,
@@ -137,12 +139,14 @@ async fn a_slow_reader_gets_its_reason(api: &JsonClient<'_>) {
         .await
         .unwrap()
         .into_inner();
+
     // These changes fill the buffers of the connection, and then the watcher's queue.
     let writer = api.lab.client(std::slice::from_ref(api.node));
     for _ in 0..60 {
         writer.pause(None, &"x".repeat(20_000)).await.unwrap();
     }
     writer.resume().await.unwrap();
+
     // The limit is a time without reading, so no condition can be awaited.
     tokio::time::sleep(Duration::from_secs(13)).await;
     let end = loop {
@@ -179,6 +183,7 @@ async fn a_lost_quorum_is_reported(
         .map(|node| TestCluster::node(&node.name))
         .collect();
     lab.cluster.kill_all(&victims).await.unwrap();
+
     let lost_at = Instant::now();
     let at_leader = JsonClient::at(lab, leader);
     at_leader.refused("NO_QUORUM", "ClusterService/Explain", json!({}));
@@ -187,6 +192,7 @@ async fn a_lost_quorum_is_reported(
         "OperationService/Switchover",
         json!({ "move": { "plan_only": true } }),
     );
+
     let end = loop {
         assert!(lost_at.elapsed() < SOON, "the watch stays open");
         if let Err(status) = open.message().await {
@@ -194,6 +200,7 @@ async fn a_lost_quorum_is_reported(
         }
     };
     assert_eq!(end.reason, ErrorReason::NoQuorum);
+
     let local = json!({ "consistency": "CONSISTENCY_LOCAL" });
     for node in [leader, &followers[0]] {
         let api = JsonClient::at(lab, node);
@@ -215,9 +222,12 @@ async fn a_lost_quorum_is_reported(
             api.ok("ClusterService/Explain", local.clone())["explanation"]["failover"]["possible"],
             false
         );
+
         let mut health = tonic::client::Grpc::new(channel(lab, node).await);
         health.ready().await.unwrap();
-        // A bookmark has the form of the response: the status is its first field, and 2 is NOT_SERVING.
+
+        // A bookmark has the form of the response: the status is its first field, and 2 is
+        // NOT_SERVING.
         let codec = tonic_prost::ProstCodec::<(), v1::Bookmark>::default();
         let checked = health
             .unary(
@@ -249,20 +259,23 @@ fn usage(pid: u32) -> (u64, u64) {
 
 /// Makes one change a second. Prints the leader's use of resources, and returns the revisions.
 async fn measure_changes(lab: &TestCluster, leader: &NodeLayout, label: &str) -> Vec<u64> {
-    let (client, pid) = (
-        lab.client(std::slice::from_ref(leader)),
-        lab.cluster
-            .pids()
-            .of(&TestCluster::node(&leader.name))
-            .unwrap(),
-    );
-    let (mut revisions, mut second) = (Vec::new(), tokio::time::interval(Duration::from_secs(1)));
+    let client = lab.client(std::slice::from_ref(leader));
+    let pid = lab
+        .cluster
+        .pids()
+        .of(&TestCluster::node(&leader.name))
+        .unwrap();
+    let mut revisions = Vec::new();
+    let mut second = tokio::time::interval(Duration::from_secs(1));
     second.tick().await;
-    let (began, (_, used_before)) = (Instant::now(), usage(pid));
+
+    let began = Instant::now();
+    let (_, used_before) = usage(pid);
     for _ in 0..count("TWINSITE_WATCH_SECONDS", 3) {
         revisions.push(client.pause(None, label).await.unwrap().0);
         second.tick().await;
     }
+
     let (memory, used) = usage(pid);
     let share = (used - used_before) as f64 / began.elapsed().as_secs_f64() / 10.0;
     println!(
@@ -283,6 +296,7 @@ mod alone {
         let (leader, _) = leader_and_followers(&lab);
         measure_changes(&lab, &leader, "without watchers").await;
         let mut watchers = JoinSet::new();
+
         // Each node has 20 connections with 10 watches.
         for node in lab.cluster.layout().nodes.iter().cycle().take(100) {
             let mut client = ClusterServiceClient::new(channel(&lab, node).await);
@@ -305,6 +319,7 @@ mod alone {
                 });
             }
         }
+
         let made = measure_changes(&lab, &leader, "with 1,000 watchers").await;
         let seen = tokio::time::timeout(SOON, watchers.join_all())
             .await

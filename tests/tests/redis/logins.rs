@@ -1,5 +1,5 @@
-//! Logged-in users of a realistic server (express-session, connect-redis, node-redis without an error
-//! listener). Its Redis is killed, frozen, restarted, switched and cut off.
+//! Logged-in users of a realistic server (express-session, connect-redis, node-redis without an
+//! error listener). Its Redis is killed, frozen, restarted, switched and cut off.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -37,6 +37,7 @@ impl LoginServer {
         BufReader::new(process.stdout.take().unwrap())
             .read_line(&mut line)
             .unwrap();
+
         let port: u16 = line
             .trim()
             .strip_prefix("listening ")
@@ -74,7 +75,10 @@ fn visit(address: SocketAddr, stop: &AtomicBool) -> Visits {
         .get_ref()
         .set_read_timeout(Some(time_limit(REDIS_COMMAND_TIMEOUT * 4)))
         .unwrap();
-    let (mut seen, mut cookie) = (Visits::default(), String::new());
+
+    let mut seen = Visits::default();
+    let mut cookie = String::new();
+
     while !stop.load(Ordering::Relaxed) {
         let began = Instant::now();
         write!(
@@ -82,12 +86,14 @@ fn visit(address: SocketAddr, stop: &AtomicBool) -> Visits {
             "GET /visit HTTP/1.1\r\nHost: meet\r\nCookie: {cookie}\r\n\r\n"
         )
         .unwrap();
+
         let (status, set, body) = read_response(&mut stream);
         seen.longest = seen.longest.max(began.elapsed());
         if status != 200 {
             seen.errors += 1;
             continue;
         }
+
         cookie = set.unwrap_or(cookie);
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
         let number = body["visits"].as_u64().unwrap();
@@ -102,22 +108,27 @@ fn visit(address: SocketAddr, stop: &AtomicBool) -> Visits {
         seen.confirmed.push((Instant::now(), number));
         std::thread::sleep(PAUSE);
     }
+
     seen
 }
 
 /// Reads a response: status, cookie and body.
 fn read_response(stream: &mut BufReader<TcpStream>) -> (u16, Option<String>, Vec<u8>) {
-    let (mut status, mut cookie, mut length) = (0, None, 0);
+    let mut status = 0;
+    let mut cookie = None;
+    let mut length = 0;
     loop {
         let mut line = String::new();
         assert!(
             stream.read_line(&mut line).unwrap() > 0,
             "the server has ended"
         );
+
         let line = line.trim_end();
         if line.is_empty() {
             break;
         }
+
         match line.split_once(": ") {
             None => status = line.split(' ').nth(1).unwrap().parse().unwrap(),
             Some((name, value)) if name.eq_ignore_ascii_case("set-cookie") => {
@@ -129,6 +140,7 @@ fn read_response(stream: &mut BufReader<TcpStream>) -> (u16, Option<String>, Vec
             Some(_) => {}
         }
     }
+
     let mut body = vec![0; length];
     stream.read_exact(&mut body).unwrap();
     (status, cookie, body)
@@ -146,6 +158,7 @@ enum RedisFault {
 async fn inject(lab: &mut TestCluster, fault: RedisFault) {
     let primary = lab.redis_pair();
     let server = ProcessName::ManagedRedis(primary.clone());
+
     match fault {
         RedisFault::Killed => {
             lab.cluster.kill(&server).await.unwrap();
@@ -182,6 +195,7 @@ async fn inject(lab: &mut TestCluster, fault: RedisFault) {
             }
         }
     }
+
     lab.start_missing();
     lab.redis_pair();
 }
@@ -194,9 +208,11 @@ async fn logins_survive_every_redis_fault() {
     let Some(mut lab) = TestCluster::start_with_managed_redis().await else {
         return;
     };
+
     lab.redis_pair();
     // Use a host without a Redis server, like most hosts.
     let mut logins = LoginServer::start(&programs, lab.endpoint("sbg-2"));
+
     for round in 0..count("TWINSITE_ROUNDS", 1) {
         for fault in [
             RedisFault::Killed,
@@ -211,13 +227,12 @@ async fn logins_survive_every_redis_fault() {
                     .unwrap()
                     .clone()
             };
-            let (before, stop) = (
-                moves(&lab).last().cloned(),
-                Arc::new(AtomicBool::new(false)),
-            );
+            let before = moves(&lab).last().cloned();
+            let stop = Arc::new(AtomicBool::new(false));
             let sim_clients: Vec<_> = (0..if is_strict() { VISITORS } else { VISITORS / 4 })
                 .map(|_| {
-                    let (address, stop) = (logins.address, Arc::clone(&stop));
+                    let address = logins.address;
+                    let stop = Arc::clone(&stop);
                     std::thread::spawn(move || visit(address, &stop))
                 })
                 .collect();
@@ -265,14 +280,14 @@ async fn logins_survive_every_redis_fault() {
             if matches!(fault, RedisFault::Restarted | RedisFault::Exchanged) {
                 assert_eq!(forgotten.len(), 0, "{fault:?}: {new:?}");
             }
-            let (confirmed, errors) = (
-                seen.iter()
-                    .map(|visits| visits.confirmed.len())
-                    .sum::<usize>(),
-                seen.iter().map(|visits| visits.errors).sum::<usize>(),
-            );
+            let confirmed = seen
+                .iter()
+                .map(|visits| visits.confirmed.len())
+                .sum::<usize>();
+            let errors = seen.iter().map(|visits| visits.errors).sum::<usize>();
             println!(
-                "round {round}, {fault:?}: {confirmed} visits, {} forgotten, {errors} errors, longest {longest:?}",
+                "round {round}, {fault:?}: {confirmed} visits, {} forgotten, {errors} errors, \
+                 longest {longest:?}",
                 forgotten.len()
             );
         }

@@ -1,5 +1,6 @@
-//! The managed Redis, through the hosts' endpoints, while servers are killed, frozen, switched and cut off.
-//! No command hangs, every lost write is reported, and two servers are never used concurrently.
+//! The managed Redis, through the hosts' endpoints, while servers are killed, frozen, switched and
+//! cut off. No command hangs, every lost write is reported, and two servers are never used
+//! concurrently.
 
 use parking_lot::Mutex;
 use std::net::SocketAddr;
@@ -63,6 +64,7 @@ impl Clients {
             errors: Arc::default(),
             threads: Vec::new(),
         };
+
         for (number, endpoint) in layout
             .nodes
             .iter()
@@ -84,19 +86,16 @@ impl Clients {
 
     /// Starts a writer, which returns its longest command latency.
     fn writer(&self, number: usize, endpoint: SocketAddr) -> JoinHandle<Duration> {
-        let (stop, written, errors) = (
-            Arc::clone(&self.stop),
-            Arc::clone(&self.written),
-            Arc::clone(&self.errors),
-        );
+        let stop = Arc::clone(&self.stop);
+        let written = Arc::clone(&self.written);
+
+        let errors = Arc::clone(&self.errors);
         std::thread::spawn(move || {
-            let (mut client, mut longest) =
-                (RedisClient::connect(endpoint).unwrap(), Duration::ZERO);
+            let mut client = RedisClient::connect(endpoint).unwrap();
+            let mut longest = Duration::ZERO;
             while !stop.load(Ordering::Relaxed) {
-                let (key, began) = (
-                    format!("sess:{number}:{}", SEQUENCE.fetch_add(1, Ordering::Relaxed)),
-                    Instant::now(),
-                );
+                let key = format!("sess:{number}:{}", SEQUENCE.fetch_add(1, Ordering::Relaxed));
+                let began = Instant::now();
                 let answer = ask(&mut client, &["SET", &key, "{}", "EX", "3600"]);
                 longest = longest.max(began.elapsed());
                 if answer == "+OK" {
@@ -116,14 +115,12 @@ impl Clients {
     }
 
     fn reader(&self, endpoint: SocketAddr) -> JoinHandle<Duration> {
-        let (stop, written, missed) = (
-            Arc::clone(&self.stop),
-            Arc::clone(&self.written),
-            Arc::clone(&self.missed),
-        );
+        let stop = Arc::clone(&self.stop);
+        let written = Arc::clone(&self.written);
+        let missed = Arc::clone(&self.missed);
         std::thread::spawn(move || {
-            let (mut client, mut longest) =
-                (RedisClient::connect(endpoint).unwrap(), Duration::ZERO);
+            let mut client = RedisClient::connect(endpoint).unwrap();
+            let mut longest = Duration::ZERO;
             while !stop.load(Ordering::Relaxed) {
                 let newest = written.lock().last().map(|written| written.key.clone());
                 if let Some(key) = newest {
@@ -140,8 +137,8 @@ impl Clients {
         })
     }
 
-    /// Stops the clients, reads back every write, and returns the number lost. Asserts that the changes of
-    /// primary reported those losses.
+    /// Stops the clients, reads back every write, and returns the number lost. Asserts that the
+    /// changes of primary reported those losses.
     fn end(self, lab: &TestCluster, endpoint: SocketAddr) -> usize {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads {
@@ -151,9 +148,11 @@ impl Clients {
                 "a command took {longest:?}"
             );
         }
+
         let written = self.written.lock().clone();
         let mut client = RedisClient::connect(endpoint).unwrap();
-        let (mut lost, mut kept) = (Vec::new(), Vec::new());
+        let mut lost = Vec::new();
+        let mut kept = Vec::new();
         for write in written {
             let found = loop {
                 let answer = ask(&mut client, &["GET", &write.key]);
@@ -167,11 +166,13 @@ impl Clients {
                 lost.push(write)
             }
         }
+
         assert!(
             kept.len() > 100,
             "hardly anything was written: {}",
             kept.len()
         );
+
         let shown = lab.ask(&["redis", "show", "--json"]).json();
         let last = lost.iter().map(|write| write.acknowledged).max();
         let late = |window| {
@@ -179,6 +180,7 @@ impl Clients {
                 .filter(|write| last.unwrap() - write.acknowledged <= window)
                 .count()
         };
+
         let moves = shown["moves"].as_array().unwrap();
         let admitted = moves
             .iter()
@@ -189,6 +191,7 @@ impl Clients {
             "{} are lost, {admitted} admitted: {lost:?} {shown:#}",
             lost.len()
         );
+
         for missed in self.missed.lock().iter() {
             let was_kept = kept.iter().find(|write| write.key == missed.key);
             assert!(
@@ -196,7 +199,9 @@ impl Clients {
                 "{missed:?} is there, so another server was asked than the one that had it"
             );
         }
-        // A server loses only its last writes. A lost write after another server's kept write shows that both were in use.
+
+        // A server loses only its last writes. A lost write after another server's kept write shows
+        // that both were in use.
         for (first, write) in lost
             .iter()
             .flat_map(|first| kept.iter().map(move |write| (first, write)))
@@ -210,6 +215,7 @@ impl Clients {
                 "two servers were used concurrently: {first:?}, {write:?}, {later:?}"
             );
         }
+
         lost.len()
     }
 }
@@ -226,6 +232,7 @@ async fn an_isolated_site_stops_using_its_redis_before_failover() {
     let Some(lab) = TestCluster::start_with_managed_redis().await else {
         return;
     };
+
     for _ in 0..count("TWINSITE_ROUNDS", 1) {
         let primary = lab.redis_pair();
         let layout = lab.cluster.layout();
@@ -238,6 +245,7 @@ async fn an_isolated_site_stops_using_its_redis_before_failover() {
         cut_off(&lab, &site, false);
         lab.wait("every node", SOON, twinsite_tests::all_are_reporting);
         assert_ne!(lab.redis_pair(), primary, "the other site went on");
+
         clients.wait_for_writes();
         let errors = clients.errors.load(Ordering::Relaxed);
         let lost = clients.end(&lab, lab.endpoint("sbg-2"));
@@ -250,6 +258,7 @@ async fn a_planned_redis_switch_loses_no_write() {
     let Some(lab) = TestCluster::start_with_managed_redis().await else {
         return;
     };
+
     for _ in 0..count("TWINSITE_ROUNDS", 1) {
         let primary = lab.redis_pair();
         let servers: Vec<_> = lab
@@ -258,6 +267,7 @@ async fn a_planned_redis_switch_loses_no_write() {
             .managed_servers()
             .map(|(node, _)| node.name.clone())
             .collect();
+
         let other = servers.iter().find(|server| **server != primary).unwrap();
         let clients = Clients::start(&lab);
         clients.wait_for_writes();
@@ -267,6 +277,7 @@ async fn a_planned_redis_switch_loses_no_write() {
         clients.wait_for_writes();
         assert_eq!(clients.errors.load(Ordering::Relaxed), 0);
         assert_eq!(clients.end(&lab, lab.endpoint("gra-2")), 0);
+
         let shown = lab.ask(&["redis", "show", "--json"]).json();
         assert_eq!(shown["primary"]["node"], other.as_str());
         let last = shown["moves"].as_array().unwrap().last().unwrap().clone();
@@ -275,6 +286,7 @@ async fn a_planned_redis_switch_loses_no_write() {
             (Some(primary.as_str()), true),
             "{last}"
         );
+
         println!(
             "{primary} to {other}: {} ms",
             last["ended_ms"].as_u64().unwrap() - last["began_ms"].as_u64().unwrap()
@@ -287,6 +299,7 @@ async fn a_new_leader_waits_for_the_reports_of_a_distant_target() {
     let Some(lab) = TestCluster::start_with_managed_redis_and(Profile::Wan).await else {
         return;
     };
+
     let primary = lab.redis_pair();
     let site = lab.cluster.layout().node(&primary).unwrap().site.clone();
     let (target, far) = lab
@@ -296,6 +309,7 @@ async fn a_new_leader_waits_for_the_reports_of_a_distant_target() {
         .find(|(node, _)| node.site != site)
         .map(|(node, _)| (node.name.clone(), node.site.clone()))
         .unwrap();
+
     let shape = wan::LinkShape {
         delay: Duration::from_millis(80),
         ..wan::LinkShape::default()
@@ -334,6 +348,7 @@ async fn an_endpoint_without_its_node_never_uses_a_second_primary_redis() {
     let Some(mut lab) = TestCluster::start_with_managed_redis().await else {
         return;
     };
+
     for round in 0..count("TWINSITE_ROUNDS", 1) {
         let primary = lab.redis_pair();
         let site = lab.cluster.layout().node(&primary).unwrap().site.clone();
@@ -384,6 +399,7 @@ async fn a_switchover_without_redis_needs_an_override() {
     let Some(mut lab) = TestCluster::start_with_managed_redis().await else {
         return;
     };
+
     lab.redis_pair();
     let servers = ["gra-1", "sbg-1"].map(|node| ProcessName::ManagedRedis(node.parse().unwrap()));
     lab.cluster.kill_all(&servers).await.unwrap();
@@ -391,6 +407,7 @@ async fn a_switchover_without_redis_needs_an_override() {
     wait_until("the plan objects", SOON, || {
         lab.ask(&["switchover", "--plan"]).out.contains(warning)
     });
+
     let refused = lab.ask(&["switchover"]);
     assert!(
         refused.code == 1 && refused.err.contains(warning),
@@ -398,6 +415,7 @@ async fn a_switchover_without_redis_needs_an_override() {
         refused.code,
         refused.err
     );
+
     let forced = ["switchover", "--override", "target-reaches-store", "--plan"];
     let plan = lab.ask(&forced).assert_success().out;
     assert!(
@@ -508,7 +526,9 @@ fn fill_disk(server: &mut RedisClient) {
     assert_eq!(server.receive().unwrap(), "dir");
     let folder = Path::new(&server.receive().unwrap()).join("appendonlydir");
     ask_until(server, &["INFO"], "aof_rewrite_in_progress:0");
-    // A rewrite opens the file with the next number. Files with smaller numbers are never opened again.
+
+    // A rewrite opens the file with the next number. Files with smaller numbers are never opened
+    // again.
     for number in 1..10 {
         let file = folder.join(format!("appendonly.aof.{number}.incr.aof"));
         if !file.exists() {
@@ -523,6 +543,7 @@ fn wait_for_warning(lab: &TestCluster, node: &NodeName, text: &str) {
     wait_until(&line, SOON, || {
         lab.ask(&["redis", "show"]).out.contains(&line)
     });
+
     let has_alarm = |host: &NodeName| {
         let log = std::fs::read_to_string(lab.cluster.log(&TestCluster::node(host))).unwrap();
         log.lines()
@@ -556,10 +577,8 @@ async fn full_memory_raises_an_alarm_and_a_full_disk_changes_the_primary() {
         return;
     };
     let primary = lab.redis_pair();
-    let (mut direct, mut client) = (
-        server(&lab, &primary),
-        RedisClient::connect(lab.endpoint("gra-2")).unwrap(),
-    );
+    let mut direct = server(&lab, &primary);
+    let mut client = RedisClient::connect(lab.endpoint("gra-2")).unwrap();
     let changes = || {
         lab.ask(&["redis", "show", "--json"]).json()["moves"]
             .as_array()
@@ -599,7 +618,8 @@ async fn full_memory_raises_an_alarm_and_a_full_disk_changes_the_primary() {
     );
 }
 
-/// Starts a cluster whose primary is not at the owner's site. Returns it with the owner and the primary's node.
+/// Starts a cluster whose primary is not at the owner's site. Returns it with the owner and the
+/// primary's node.
 async fn start_apart() -> Option<(TestCluster, NodeLayout, NodeLayout)> {
     let lab = TestCluster::start_with_managed_redis_and(Profile::Wan).await?;
     let layout = lab.cluster.layout();
@@ -611,6 +631,7 @@ async fn start_apart() -> Option<(TestCluster, NodeLayout, NodeLayout)> {
         .unwrap()
         .0
         .clone();
+
     lab.redis_pair();
     lab.ask(&["redis", "switch", far.name.as_str()])
         .assert_success();
@@ -714,7 +735,8 @@ async fn a_cut_loses_no_key_to_an_empty_replica() {
     });
 
     cut_between(&lab, &owner.site, &far.site);
-    let (began, mut has_alarm) = (Instant::now(), false);
+    let began = Instant::now();
+    let mut has_alarm = false;
     let choice =
         format!("stop that primary and discard its data with `twinsite redis switch {near}`");
     retry("an alarm or a takeover", CUT + SOON, || {
@@ -750,6 +772,7 @@ mod sample {
         let Some(mut lab) = TestCluster::start_with_managed_redis().await else {
             return;
         };
+
         for round in 0..count("TWINSITE_ROUNDS", 1) {
             for fault in ["kill", "freeze", "node"] {
                 let primary = lab.redis_pair();
@@ -762,6 +785,7 @@ mod sample {
                     "freeze" => lab.cluster.freeze(&server).unwrap(),
                     _ => lab.cluster.kill(&node).await.unwrap(),
                 }
+
                 lab.wait_for_other_primary(&primary);
                 clients.wait_for_writes();
                 if fault == "freeze" {
@@ -770,10 +794,12 @@ mod sample {
                 lab.start_missing();
                 lab.redis_pair();
                 clients.wait_for_writes();
+
                 let errors = clients.errors.load(Ordering::Relaxed);
                 let lost = clients.end(&lab, lab.endpoint("sbg-2"));
                 println!(
-                    "round {round}, {fault} of the Redis beside {primary}: {lost} writes lost, {errors} errors"
+                    "round {round}, {fault} of the Redis beside {primary}: {lost} writes lost, \
+                     {errors} errors"
                 );
                 assert_eq!(
                     errors, 0,

@@ -1,4 +1,5 @@
-//! Real client libraries at the Redis endpoint, while its servers change and fail. The programs are in `tests/redis-clients`.
+//! Real client libraries at the Redis endpoint, while its servers change and fail. The programs are
+//! in `tests/redis-clients`.
 #![allow(clippy::print_stdout, reason = "the tests print what they measured")]
 
 use super::sentinel::{free_port, redis};
@@ -40,13 +41,15 @@ impl Program {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let (output, (sender, lines)) = (BufReader::new(child.stdout.take().unwrap()), channel());
+        let output = BufReader::new(child.stdout.take().unwrap());
+        let (sender, lines) = channel();
         std::thread::spawn(move || {
             output
                 .lines()
                 .map_while(Result::ok)
                 .try_for_each(|line| sender.send(line))
         });
+
         Self {
             name: name.to_owned(),
             child,
@@ -93,7 +96,8 @@ fn check(
     })
 }
 
-/// Returns the folder with the programs and their packages. Records the test as skipped if a prerequisite is missing.
+/// Returns the folder with the programs and their packages. Records the test as skipped if a
+/// prerequisite is missing.
 fn installed() -> Option<PathBuf> {
     require("redis-server")?;
     installed_scripts("redis-clients")
@@ -142,13 +146,16 @@ fn node_logins(folder: &Path, library: &str, address: SocketAddr, versions: &[&s
     command
 }
 
-/// Returns, for each library, the versions of connect-redis with which it logs in and out directly at Redis.
+/// Returns, for each library, the versions of connect-redis with which it logs in and out directly
+/// at Redis.
 fn working_pairs(folder: &Path) -> Vec<Vec<&'static str>> {
-    let (port, data) = (free_port(), tempfile::tempdir().unwrap());
+    let port = free_port();
+    let data = tempfile::tempdir().unwrap();
     let _server = redis(
         &["--save", "", "--dir", data.path().to_str().unwrap()],
         port,
     );
+
     let probe = |library| {
         Program::start(
             library,
@@ -161,6 +168,7 @@ fn working_pairs(folder: &Path) -> Vec<Vec<&'static str>> {
             .env("PROBE", "1"),
         )
     };
+
     let mut programs = LIBRARIES.map(probe);
     let results = ["visit", "visit", "logout", "visit"].map(|command| ask(&mut programs, command));
     let works = |library: usize, version: usize| {
@@ -169,6 +177,7 @@ fn working_pairs(folder: &Path) -> Vec<Vec<&'static str>> {
             .map(|step| &step[library][version])
             .eq(&[1, 2, 0, 1].map(Value::from))
     };
+
     let versions = |library| {
         (0..)
             .zip(CONNECT_REDIS)
@@ -296,20 +305,24 @@ async fn socketio_adapters_a_rate_limiter_and_a_job_queue_outlive_a_change_of_pr
                 .args(&endpoints),
         )
     };
+
     let adapters = [
         "pubsub redis-4",
         "pubsub redis-6",
         "pubsub ioredis-6",
         "streams redis-6",
     ];
+
     let mut programs = adapters.map(|words| start(&format!("adapter.mjs {words}")));
     let mut jobs = [start("jobs.mjs")];
+
     for change in ["none", "planned", "crash"] {
         ask(&mut programs, "start");
         // A crash may lose the newest jobs.
         if change != "crash" {
             ask(&mut jobs, "start");
         }
+
         match change {
             "planned" => switch_primary(&cluster),
             "crash" => {
@@ -326,6 +339,7 @@ async fn socketio_adapters_a_rate_limiter_and_a_job_queue_outlive_a_change_of_pr
             }
             _ => {}
         }
+
         assert!(ask(&mut jobs, "report")[0].as_u64() >= Some(2), "{change}");
         for (report, program) in ask(&mut programs, "report").iter().zip(&programs) {
             println!("{}, {change}: {report}", program.name);
@@ -337,6 +351,7 @@ async fn socketio_adapters_a_rate_limiter_and_a_job_queue_outlive_a_change_of_pr
                 "{}, {change}",
                 program.name
             );
+
             // A command with an unknown outcome may have counted. Only a crash may lose counts.
             assert!(
                 counted <= consumed + failed && (counted >= consumed || change == "crash"),

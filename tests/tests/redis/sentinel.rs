@@ -68,7 +68,8 @@ fn the_endpoint_follows_the_sentinels() {
     lone.write(
         "sentinel.conf",
         &format!(
-            "sentinel monitor meet 127.0.0.1 {first} 1\nsentinel down-after-milliseconds meet 2000\n\
+            "sentinel monitor meet 127.0.0.1 {first} 1\n\
+             sentinel down-after-milliseconds meet 2000\n\
              sentinel failover-timeout meet 5000\n"
         ),
     );
@@ -125,15 +126,23 @@ fn sentinels_and_servers_may_need_tls_and_different_passwords() {
     if require("redis-server").is_none() {
         return;
     }
+
     let lone = LoneNode::standard();
     let certificate = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     lone.write("redis.pem", &certificate.cert.pem());
     lone.write("redis.key", &certificate.signing_key.serialize_pem());
+
     let [primary, sentinel, listen] = [(); 3].map(|()| free_port());
     let start = |name: &str, port: u16, rest: &str, mode: &[&str]| {
-        let tls = "port 0\nbind 127.0.0.1\ntls-cert-file redis.pem\ntls-key-file redis.key\ntls-ca-cert-file redis.pem\n\
-            tls-auth-clients no\ntls-replication yes";
+        let tls = "port 0\n\
+             bind 127.0.0.1\n\
+             tls-cert-file redis.pem\n\
+             tls-key-file redis.key\n\
+             tls-ca-cert-file redis.pem\n\
+             tls-auth-clients no\n\
+             tls-replication yes";
         lone.write(name, &format!("{tls}\ntls-port {port}\n{rest}\n"));
+
         let mut command = Command::new("redis-server");
         ChildGuard(
             command
@@ -145,33 +154,49 @@ fn sentinels_and_servers_may_need_tls_and_different_passwords() {
                 .unwrap(),
         )
     };
+
     let _primary = start(
         "primary.conf",
         primary,
         "requirepass of-servers\nsave \"\"",
         &[],
     );
+
     let monitor = format!(
-        "requirepass of-sentinels\nsentinel monitor meet 127.0.0.1 {primary} 1\nsentinel auth-pass meet of-servers"
+        "requirepass of-sentinels\n\
+         sentinel monitor meet 127.0.0.1 {primary} 1\n\
+         sentinel auth-pass meet of-servers"
     );
     let _sentinel = start("sentinel.conf", sentinel, &monitor, &["--sentinel"]);
     lone.write("server.password", "of-servers\n");
     lone.write("sentinel.password", "wrong\n");
+
     let spec = format!(
-        "[redis]\ntimeout = '1s'\n[redis.sentinel]\nname = 'meet'\naddresses = ['127.0.0.1:{sentinel}']"
+        "[redis]\n\
+         timeout = '1s'\n\
+         [redis.sentinel]\n\
+         name = 'meet'\n\
+         addresses = ['127.0.0.1:{sentinel}']"
     );
     lone.write(
         "cluster.toml",
         &format!("{}\n{spec}\n", lone.read("cluster.toml")),
     );
+
     let host = format!(
-        "[redis]\nlisten = '127.0.0.1:{listen}'\nsentinel_tls = true\nsentinel_password_file = 'sentinel.password'\n\
-         [sessions]\npassword_file = 'server.password'\nca_file = 'redis.pem'"
+        "[redis]\n\
+         listen = '127.0.0.1:{listen}'\n\
+         sentinel_tls = true\n\
+         sentinel_password_file = 'sentinel.password'\n\
+         [sessions]\n\
+         password_file = 'server.password'\n\
+         ca_file = 'redis.pem'"
     );
     lone.write(
         "node.toml",
         &format!("{}\n{host}\n", lone.read("node.toml")),
     );
+
     let _endpoint = ChildGuard(lone.spawn("redis-endpoint"));
     let write = || {
         RedisClient::connect(([127, 0, 0, 1], listen).into())

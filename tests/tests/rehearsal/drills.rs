@@ -115,6 +115,7 @@ fn descendants(of: u32) -> Vec<ProcessIdentity> {
         found.extend(all.iter().filter(|pid| parent(**pid) == Some(one)));
         looked += 1;
     }
+
     found
         .into_iter()
         .skip(1)
@@ -274,6 +275,7 @@ fn xml_is_right(file: &Path, passed: bool) {
                   assert int(suite.get('tests')) == len(cases) > 8, len(cases)\n\
                   assert int(suite.get('failures')) == len(failed)\n\
                   print('failed' if failed else 'passed')";
+
     let parsed = Command::new("python3")
         .args(["-c", script])
         .arg(file)
@@ -282,6 +284,7 @@ fn xml_is_right(file: &Path, passed: bool) {
         skip("python3 is not installed");
         return;
     };
+
     let stdout = String::from_utf8_lossy(&parsed.stdout);
     assert_eq!(
         stdout.trim(),
@@ -290,13 +293,14 @@ fn xml_is_right(file: &Path, passed: bool) {
     );
 }
 
-/// A guardian that thaws with its node finds the lease expired and kills the node. A drill restarts it
-/// without an explicit step, as a real host's supervisor would.
+/// A guardian that thaws with its node finds the lease expired and kills the node. A drill restarts
+/// it without an explicit step, as a real host's supervisor would.
 #[test]
 fn a_node_killed_by_its_guardian_is_restarted() {
     if !lab_is_possible() {
         return;
     }
+
     let reports = Reports::new();
     let file = reports.path().join("frozen.toml");
     let text = "version = 1\nname = \"frozen\"\ndescription = \"Its guardian wakes with it\"\n\
@@ -307,6 +311,7 @@ fn a_node_killed_by_its_guardian_is_restarted() {
                 [[step]]\ndo.wait = { until = \"healthy\", within = \"30s\" }\n\
                 [expect]\nowner = \"changed\"\n";
     fs::write(&file, text).unwrap();
+
     let output = reports.ask(&[
         "run",
         file.to_str().unwrap(),
@@ -317,6 +322,7 @@ fn a_node_killed_by_its_guardian_is_restarted() {
     ]);
     let report = output.json();
     assert_drill_holds(&report);
+
     let timeline = report["runs"][0]["timeline"].as_array().unwrap();
     let started = timeline.iter().any(|entry| {
         entry["what"]
@@ -335,11 +341,13 @@ fn scenario_errors_name_line_and_key() {
     let text = "version = 1\nname = \"wrong\"\ndescription = \"\"\n\
                 [[step]]\ndo.kill = { nodes = \"victims\" }\n[topology]\nnodes_per_site = 9\n";
     fs::write(&wrong, text).unwrap();
+
     let broken = folder.path().join("broken.toml");
     fs::write(&broken, "version = 1\n[load]\nhttp_pause = 3\n").unwrap();
     let files = [&right, &wrong, &broken].map(|path| path.to_str().unwrap());
     let output = run(&[&["drill", "check"], &files[..]].concat());
     assert_eq!(output.code, 2, "{output:?}");
+
     for line in [
         "site-loss.toml: right: `site-loss`, 2 steps",
         "wrong.toml:7:1: nodes_per_site: 9: use 1 to 8",
@@ -348,6 +356,7 @@ fn scenario_errors_name_line_and_key() {
     ] {
         assert!(output.out.contains(line), "{line}: {output:?}");
     }
+
     let output = run(&[&["drill", "check", "--json"], &files[..]].concat());
     assert_eq!(output.code, 2, "{output:?}");
     let found = output.json();
@@ -363,6 +372,7 @@ fn scenario_errors_name_line_and_key() {
         (&7.into(), &"nodes_per_site".into())
     );
     assert_eq!(run(&["drill", "check", files[0]]).code, 0);
+
     // `drill run` reports the same errors before it starts any process.
     let refused = run(&[
         "drill",
@@ -393,6 +403,7 @@ fn built_in_and_random_scenarios_can_be_printed() {
         names.contains(&"site-loss") && names.len() > 30,
         "{names:?}"
     );
+
     let schema = run(&["schema", "scenario"]).json();
     assert_eq!(schema["properties"]["version"]["const"], 1, "{schema:#}");
     let drawn = |seed: &str| {
@@ -413,10 +424,12 @@ fn built_in_and_random_scenarios_can_be_printed() {
     let text = drawn("7");
     assert_eq!(text, drawn("7"));
     assert_ne!(text, drawn("8"));
+
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("drawn.toml");
     fs::write(&file, text).unwrap();
     assert_eq!(run(&["drill", "check", file.to_str().unwrap()]).code, 0);
+
     let refused = run(&["drill", "random", "--minutes", "999"]);
     assert!(
         refused.code == 2 && refused.err.contains("use 1 to 45"),
@@ -498,7 +511,8 @@ fn ctrl_c_aborts_cleanly_and_a_second_one_exits() {
 mod alone {
     use super::*;
 
-    /// Clusters that run as root have a higher priority. They can stall this drill's owner, which its guardian then kills.
+    /// Clusters that run as root have a higher priority. They can stall this drill's owner, which
+    /// its guardian then kills.
     #[test]
     fn without_root_the_error_gives_the_remedy() {
         let folder = tempfile::tempdir().unwrap();
@@ -507,6 +521,7 @@ mod alone {
         for path in [folder.path(), &own] {
             fs::set_permissions(path, fs::Permissions::from_mode(0o777)).unwrap();
         }
+
         let without_root = |arguments: &[&str]| {
             let mut command = Command::new(&own);
             command
@@ -519,6 +534,7 @@ mod alone {
             }
             run_command(command)
         };
+
         without_root(&["host-cut"]).assert_one_line(&[
             "`host-cut`",
             "needs root",
@@ -530,6 +546,7 @@ mod alone {
             "sudo",
             "--no-lab",
         ]);
+
         let output = without_root(&["site-isolated", "--embedded", "--profile", "wan", "--json"]);
         assert_drill_holds(&output.json());
         assert_eq!(output.json()["origin"], "loopback", "{output:?}");
@@ -547,13 +564,16 @@ mod alone {
         if !lab_is_possible() {
             return;
         }
+
         let reports = Reports::new();
         let scenario = slow_scenario(reports.path(), "disk_mib = 32\n[guards]\nnetwork = \"lab\"");
         let mut running = reports.begin(&[scenario.to_str().unwrap(), "--embedded"]);
         running.wait_for("kill -9");
+
         let pid = running.child.id();
         let processes = descendants(pid);
         assert!(processes.len() > 10 && lab_namespaces(pid).len() >= 12);
+
         let mounts = || {
             let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
             let ours = |line: &&str| line.starts_with(&format!("twinsite-lab-{pid}-"));
@@ -564,6 +584,7 @@ mod alone {
                 .collect::<Vec<_>>()
         };
         let folder = PathBuf::from(mounts()[0].split(' ').nth(1).unwrap());
+
         // The folder may be on a disk or in memory.
         let is_ours = |path: &&Path| {
             path.file_name()
@@ -579,6 +600,7 @@ mod alone {
                 .map(|incarnation| format!("{incarnation:?}"))
                 .collect()
         });
+
         gone("namespaces", || lab_namespaces(pid));
         gone("mounts", mounts);
         gone("files", || {
@@ -593,6 +615,7 @@ mod alone {
             Vec::<Value>::new(),
             "no step is half done"
         );
+
         // Its claim is now stale.
         reports.ask(&["abort"]).assert_one_line(&["no drill runs"]);
     }
@@ -602,6 +625,7 @@ mod alone {
         if !lab_is_possible() {
             return;
         }
+
         let reports = Reports::new();
         let output = reports.ask(&[
             "run",
@@ -611,6 +635,7 @@ mod alone {
             "wan",
             "--json",
         ]);
+
         let report = output.json();
         assert_drill_holds(&report);
         assert_eq!(output.code == 0, report["verdict"] == "pass", "{output:?}");

@@ -17,15 +17,18 @@ fn an_address_moves_between_hosts() {
     if !lab_is_possible() {
         return;
     }
+
     let report = run_drill("site-isolated", &["--lab", "--embedded"]);
     let run = &report["runs"][0];
     assert_ne!(run["owner_before"], run["owner_after"], "{report:#}");
+
     // Every serving host was probed, and both owners answered in turn.
     let hosts = run["answering"]["hosts"].as_array().unwrap();
     assert!(
         hosts.iter().all(|host| host["probes"].as_u64() > Some(100)),
         "{report:#}"
     );
+
     for owner in [&run["owner_before"], &run["owner_after"]] {
         let owner = owner.as_str().unwrap().split(' ').next().unwrap();
         let host = hosts.iter().find(|host| host["node"] == owner).unwrap();
@@ -39,11 +42,13 @@ fn the_nft_program_is_not_needed() {
     if !lab_is_possible() {
         return;
     }
+
     let folder = tempfile::tempdir().unwrap();
     for needed in ["ip", "bridge", "sh", "cat"] {
         let Some(found) = require(needed) else { return };
         std::os::unix::fs::symlink(found, folder.path().join(needed)).unwrap();
     }
+
     let mut command = Command::new(program());
     command.args([
         "demo",
@@ -56,9 +61,11 @@ fn the_nft_program_is_not_needed() {
         &profile().to_string(),
     ]);
     command.env("PATH", folder.path());
+
     let output = run_command(command);
     let report = output.json();
     assert_drill_holds(&report);
+
     let run = &report["runs"][0];
     assert!(
         run["owner_after"].is_string() && run["owner_before"] != run["owner_after"],
@@ -78,10 +85,12 @@ fn compared(system: &str, cause: &str) -> serde_json::Value {
         cause,
     ]);
     assert_eq!(output.code, 0, "{output:?}");
+
     let comparison = output.json();
     let [cell] = &comparison["cells"].as_array().unwrap()[..] else {
         panic!("{comparison:#}")
     };
+
     assert_eq!(
         cell["trials"].as_array().unwrap().len(),
         1,
@@ -90,13 +99,15 @@ fn compared(system: &str, cause: &str) -> serde_json::Value {
     cell.clone()
 }
 
-/// Runs `cargo xtask bench failover`'s comparison once for each kind of system. A killed keepalived leaves
-/// its address behind, and the audit for two answering hosts must detect that in a foreign system.
+/// Runs `cargo xtask bench failover`'s comparison once for each kind of system. A killed keepalived
+/// leaves its address behind, and the audit for two answering hosts must detect that in a foreign
+/// system.
 #[test]
 fn the_comparison_detects_two_answering_hosts() {
     if !lab_is_possible() {
         return;
     }
+
     let moved = compared("twinsite-wan", "planned");
     assert_eq!(moved["two_hosts_ms"]["max"], 0, "{moved:#}");
     assert!(moved["failed_requests"] == 0 || !is_strict(), "{moved:#}");
@@ -104,9 +115,11 @@ fn the_comparison_detects_two_answering_hosts() {
         moved["trials"][0]["after"][0], moved["trials"][0]["before"],
         "{moved:#}"
     );
+
     if require("keepalived").is_none() {
         return;
     }
+
     let killed = compared("keepalived-100ms", "killed");
     // The overlap lasts from the takeover until the repair, in a fault of six seconds.
     assert!(
@@ -130,11 +143,13 @@ mod alone {
         if !lab_is_possible() {
             return;
         }
+
         let mut first = Command::new(program());
         first
             .args(["demo", "--lab", "--embedded"])
             .stdout(Stdio::null())
             .stderr(Stdio::null());
+
         let mut first = first.spawn().unwrap();
         wait_until("all namespaces", SOON, || {
             lab_namespaces(first.id()).len() >= 12
@@ -145,11 +160,13 @@ mod alone {
             !lab_namespaces(first.id()).is_empty(),
             "no process was there to remove them"
         );
+
         run_drill("owner-killed", &["--lab", "--embedded"]);
         assert_eq!(lab_namespaces(first.id()), Vec::<String>::new());
         let names = fs::read_dir("/run/netns")
             .unwrap()
             .filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+
         // Labs of live processes belong to other tests.
         let is_left = |name: &String| {
             let pid = name

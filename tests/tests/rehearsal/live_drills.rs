@@ -1,4 +1,5 @@
-//! Drills on a live cluster: a round trip, refusals, manual and automatic aborts, and a runner that dies.
+//! Drills on a live cluster: a round trip, refusals, manual and automatic aborts, and a runner that
+//! dies.
 
 use serde_json::Value;
 use std::fs;
@@ -48,7 +49,8 @@ fn is_well(status: &Value) -> bool {
         && status["floating_ips"][0]["agree"] == true
 }
 
-/// Runs a drill. Retries while it is refused for a transient reason, such as an alarm just after start-up.
+/// Runs a drill. Retries while it is refused for a transient reason, such as an alarm just after
+/// start-up.
 fn run(lab: &TestCluster, arguments: &[&str]) -> CommandOutput {
     let deadline = Instant::now() + SOON;
     loop {

@@ -1,4 +1,5 @@
-//! `twinsite lab` end to end: persistent labs are created, inspected, entered, broken and shut down.
+//! `twinsite lab` end to end: persistent labs are created, inspected, entered, broken and shut
+//! down.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -96,6 +97,7 @@ fn assert_gone(name: &str, pid: u32, lived: &[ProcessIdentity]) {
         .collect();
     assert!(alive.is_empty(), "{alive:?}");
     assert_eq!(ProcessState::of(pid), ProcessState::Gone);
+
     for path in [
         Path::new(ROOT).join(name),
         Path::new(ROOT).join(format!("{name}.log")),
@@ -110,7 +112,8 @@ fn a_lab_is_created_inspected_entered_broken_and_removed() {
         return;
     }
     let lab = Lab::up("whole", &[], &[]);
-    let (name, pid) = (lab.name.clone(), supervisor_pid(&lab));
+    let name = lab.name.clone();
+    let pid = supervisor_pid(&lab);
     let status = lab_status(&lab);
     assert_eq!(
         (&status["state"], &status["pid"]),
@@ -261,16 +264,19 @@ fn it_is_entered(lab: &Lab) {
         output.out.contains("10.88.2.2/17") && output.out.contains(&format!("{} sbg-2", lab.name)),
         "{output:?}"
     );
+
     let output = there("clients", "twinsite status --json");
     assert_eq!(
         (output.code, &output.json()["cluster"]),
         (0, &Value::from(lab.name.as_str())),
         "{output:?}"
     );
+
     let mut shell = Command::new(program());
     shell
         .args(["lab", "shell", "--name", &lab.name, "redis"])
         .env("SHELL", "/bin/sh");
+
     let mut shell = shell
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -282,6 +288,7 @@ fn it_is_entered(lab: &Lab) {
         .unwrap()
         .write_all(b"echo \"$PS1\"; exit 3\n")
         .unwrap();
+
     let output = shell.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(3));
     let prompt = String::from_utf8(output.stdout).unwrap();
@@ -412,6 +419,7 @@ fn invalid_control_requests_are_refused(lab: &Lab) {
         fs::metadata(&control).unwrap().permissions().mode() & 0o777,
         0o600
     );
+
     let long = vec![b'{'; 1_000_000];
     let nonsense: [&[u8]; 5] = [
         b"\n",
@@ -420,6 +428,7 @@ fn invalid_control_requests_are_refused(lab: &Lab) {
         b"{\"version\":1,\"wish\":{\"process\":{\"name\":\"gra-1\",\"act\":\"explode\"}}}\n",
         &long,
     ];
+
     for bytes in nonsense {
         let mut stream = UnixStream::connect(&control).unwrap();
         stream.set_read_timeout(Some(SOON)).unwrap();
@@ -487,11 +496,14 @@ fn two_labs_and_a_demo_do_not_touch_each_other() {
     if !lab_is_possible() {
         return;
     }
+
     let small = ["--nodes-per-site", "1", "--instances-per-site", "1"];
-    let (one, two) = (Lab::up("one", &small, &[]), Lab::up("two", &small, &[]));
+    let one = Lab::up("one", &small, &[]);
+    let two = Lab::up("two", &small, &[]);
     one.done("link", &["gra", "sbg", "--delay", "10ms"]);
     assert_eq!(link(&lab_status(&one), "gra", "sbg")["delay"], "10ms");
     assert_eq!(link(&lab_status(&two), "gra", "sbg")["delay"], "0s");
+
     let mut demo = Command::new(program());
     demo.args(["demo", "--lab", "--embedded", "--profile", "wan"])
         .stdin(Stdio::null());
@@ -500,6 +512,7 @@ fn two_labs_and_a_demo_do_not_touch_each_other() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
+
     let mut introduction = String::new();
     let mut out = BufReader::new(demo.stdout.take().unwrap());
     while !introduction.contains("Ctrl-C ends everything") {
@@ -509,15 +522,18 @@ fn two_labs_and_a_demo_do_not_touch_each_other() {
             "{introduction}"
         );
     }
+
     for lab in [&one, &two] {
         assert_whole(lab);
         assert_eq!(lab.ask(&["status", "--json"]).json()["cluster"], *lab.name);
     }
+
     let lived = process_ids(&one);
     assert!(one.done("down", &[]).contains("is down"));
     assert_gone(&one.name, supervisor_pid(&one), &lived);
     assert_whole(&two);
     assert!(!lab_namespaces(demo.id()).is_empty(), "the demo goes on");
+
     kill_process(Pid::from_child(&demo), Signal::INT).unwrap();
     drop(out.read_to_string(&mut introduction));
     assert!(demo.wait().unwrap().success());
@@ -533,6 +549,7 @@ fn without_root_the_error_gives_the_remedy() {
     for path in [folder.path(), &own] {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
+
     let commands: [&[&str]; 6] = [
         &["up"],
         &["status"],
@@ -541,6 +558,7 @@ fn without_root_the_error_gives_the_remedy() {
         &["link", "--heal", "--all"],
         &["kill", "gra-1"],
     ];
+
     for arguments in commands {
         let mut command = Command::new(&own);
         command.arg("lab").args(arguments).current_dir("/");
@@ -565,7 +583,9 @@ mod alone {
             &["--nodes-per-site", "1", "--instances-per-site", "1"],
             &[],
         );
-        let (name, pid, lived) = (lab.name.clone(), supervisor_pid(&lab), process_ids(&lab));
+        let name = lab.name.clone();
+        let pid = supervisor_pid(&lab);
+        let lived = process_ids(&lab);
         kill_process(
             Pid::from_raw(i32::try_from(pid).unwrap()).unwrap(),
             Signal::KILL,

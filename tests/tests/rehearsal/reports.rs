@@ -1,4 +1,5 @@
-//! Every surviving node automatically reports an unplanned failover, which also enters the failover statistics.
+//! Every surviving node automatically reports an unplanned failover, which also enters the failover
+//! statistics.
 
 use serde_json::Value;
 use std::fs;
@@ -105,6 +106,7 @@ async fn survivors_report_a_failover_but_not_a_planned_move() {
                 .contains(victim.as_str()),
             "{node}: {report:#}"
         );
+
         let run = &report["runs"][0];
         assert!(
             run["phases_ms"]["fence"].is_u64() && run["phases_ms"]["observe"].is_u64(),
@@ -117,6 +119,7 @@ async fn survivors_report_a_failover_but_not_a_planned_move() {
                 .starts_with(victim.as_str()),
             "{node}: {run:#}"
         );
+
         let sources: Vec<_> = run["timeline"]
             .as_array()
             .unwrap()
@@ -127,11 +130,13 @@ async fn survivors_report_a_failover_but_not_a_planned_move() {
             sources.contains(&&Value::from("cluster")),
             "{node}: {run:#}"
         );
+
         let html = page(&folder);
         assert!(
             html.contains("it happened") && html.contains("<svg"),
             "{node}: a page with a picture"
         );
+
         let planned = reports(&lab, node)
             .into_iter()
             .find(|(_, report)| report["scenario"] == "switchover");

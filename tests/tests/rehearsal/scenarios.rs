@@ -1,5 +1,5 @@
-//! One shipped scenario of each kind, run once. `cargo xtask accept` repeats all of them, and judges their times.
-//! The modules `drills`, `lab` and `rooms` run further ones.
+//! One shipped scenario of each kind, run once. `cargo xtask accept` repeats all of them, and
+//! judges their times. The modules `drills`, `lab` and `rooms` run further ones.
 
 use twinsite_tests::{lab_is_possible, require, run_drill};
 
@@ -52,7 +52,8 @@ mod sample {
     }
 }
 
-/// `maintenance` allows no loss. The pause of `node_paused` ends only 200 ms before the guardian may act.
+/// `maintenance` allows no loss. The pause of `node_paused` ends only 200 ms before the guardian
+/// may act.
 mod alone {
     use super::run;
 

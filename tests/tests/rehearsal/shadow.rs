@@ -1,4 +1,5 @@
-//! `twinsite shadow` runs beside an existing service, reports how a cluster would have acted, and makes no changes.
+//! `twinsite shadow` runs beside an existing service, reports how a cluster would have acted, and
+//! makes no changes.
 
 use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -52,16 +53,26 @@ async fn reports_hypothetical_moves_and_a_final_comparison() {
     let folder = tempfile::tempdir().unwrap();
     let block = LoopbackBlock::claim().unwrap();
     let address = |port| SocketAddr::from((Ipv4Addr::new(127, block.number(), 1, 1), port));
-    let (gra, sbg, public) = (address(3001), address(3002), address(3003));
+    let gra = address(3001);
+    let sbg = address(3002);
+    let public = address(3003);
     let nodes = (1..=5).map(|id| {
         let (site, kind) = match id {
             1 | 2 => ("gra", "proxy"),
             3 | 4 => ("sbg", "proxy"),
             _ => ("wit", "witness"),
         };
-        let (peer, api) = (address(7100 + id), address(7200 + id));
+
+        let peer = address(7100 + id);
+        let api = address(7200 + id);
         format!(
-            "[[node]]\nid = {id}\nname = \"{site}-{id}\"\nsite = \"{site}\"\nkind = \"{kind}\"\npeer = \"{peer}\"\napi = \"{api}\"\n"
+            "[[node]]\n\
+             id = {id}\n\
+             name = \"{site}-{id}\"\n\
+             site = \"{site}\"\n\
+             kind = \"{kind}\"\n\
+             peer = \"{peer}\"\n\
+             api = \"{api}\"\n"
         )
     });
     let profile = twinsite_tests::profile();
@@ -102,11 +113,9 @@ timeout = "900ms"
     );
     let file = folder.path().join("cluster.toml");
     std::fs::write(&file, spec).unwrap();
-    let (at_gra, _at_sbg, today) = (
-        service(gra).await,
-        service(sbg).await,
-        service(public).await,
-    );
+    let at_gra = service(gra).await;
+    let _at_sbg = service(sbg).await;
+    let today = service(public).await;
 
     let mut program = Command::new(twinsite_tests::program());
     program

@@ -20,6 +20,7 @@ fn twenty_seeds_pass_with_the_same_trace_in_every_process() {
         .json()
     });
     assert_eq!(one["trace"].as_str().unwrap(), other["trace"]);
+
     // Scripts may read the counter by its former name.
     let count = |who: &str| {
         one["counts"][format!("hosts that {who} did not reach")]

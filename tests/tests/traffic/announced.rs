@@ -11,7 +11,8 @@ use twinsite_lab::layout::METRICS_PORT;
 use twinsite_tests::{CommandOutput, LoneNode, profile, require, retry, run};
 
 const SOON: Duration = Duration::from_secs(30);
-/// A stand-in for the meeting server: loads `config.js` the same way, and reads it for each transport.
+/// A stand-in for the meeting server: loads `config.js` the same way, and reads it for each
+/// transport.
 const SERVER: &str = r"
 const config = { cookieName: 'edumeet.sid', mediasoup: { webRtcTransport: { listenIps: [ { announcedIp: null } ] } } };
 Object.assign(config, require('./config.js'));
@@ -34,26 +35,37 @@ struct Site {
 }
 
 impl Site {
-    /// Starts the server that reads a rendered configuration, unless `restart` gives a command that manages another one.
+    /// Starts the server that reads a rendered configuration, unless `restart` gives a command that
+    /// manages another one.
     fn start(media_port: u16, restart: Option<&str>) -> Self {
         let files = LoneNode::single(profile());
-        // The server binds its last media port on all addresses, so each test needs a range of its own.
+        // The server binds its last media port on all addresses, so each test needs a range of its
+        // own.
         let media = format!("\n[media]\nports = \"{media_port}-{}\"\n", media_port + 999);
         files.write("cluster.toml", &(files.read("cluster.toml") + &media));
+
         let place = &files.layout.nodes[0];
         let endpoint = SocketAddr::new(place.ip, 7103);
         let instance = files.layout.instances[0].name.to_string();
         let more = format!(
-            "\n[announce]\nlisten = \"{endpoint}\"\n\n[[instance]]\nupstream = \"{instance}\"\nannounced_file = \"announced\"\n"
+            "\n\
+             [announce]\n\
+             listen = \"{endpoint}\"\n\n\
+             [[instance]]\n\
+             upstream = \"{instance}\"\n\
+             announced_file = \"announced\"\n"
         );
+
         let more = restart.map_or(more.clone(), |command| {
             format!("{more}restart = \"{command}\"\n")
         });
         let metrics = format!("\n[metrics]\nlisten = \"{}:{METRICS_PORT}\"\n", place.ip);
         files.write("node.toml", &(files.read("node.toml") + &metrics + &more));
+
         let config = files.path("node.toml").display().to_string();
         let rendered = run(&["render", "config-js", &instance, "--config", &config]);
         assert_eq!(rendered.code, 0, "{rendered:?}");
+
         files.write("config.js", &rendered.out);
         files.write("server.js", SERVER);
         let mut server = Command::new("node");
@@ -63,10 +75,12 @@ impl Site {
             .env("COOKIE_SECRET", "a secret")
             .stdin(Stdio::null());
         server.stderr(File::create(files.path("server.log")).unwrap());
+
         let mut processes = vec![files.spawn("guardian"), files.spawn("node")];
         if restart.is_none() {
             processes.push(server.spawn().unwrap());
         }
+
         Self {
             files,
             processes,
@@ -149,9 +163,11 @@ fn get(from: SocketAddr, path: &str, accept: &str) -> Option<String> {
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: a\r\nAccept: {accept}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).ok()?;
+
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
     let (head, body) = answer.split_once("\r\n\r\n")?;
+
     // Node sends chunked responses.
     let body = if head.to_lowercase().contains("chunked") {
         body.lines().nth(1).unwrap_or_default().to_owned()
@@ -168,10 +184,8 @@ fn an_address_changes_in_a_running_server() {
     }
     let site = Site::start(20_000, None);
     let layout = &site.files.layout;
-    let (floating, own) = (
-        layout.floating.ip().to_string(),
-        layout.site_address(&layout.sites[0]).to_string(),
-    );
+    let floating = layout.floating.ip().to_string();
+    let own = layout.site_address(&layout.sites[0]).to_string();
     let first = site.announces(&floating);
     assert_eq!(
         (
@@ -249,18 +263,19 @@ fn a_server_without_live_updates_is_restarted() {
     if require("node").is_none() {
         return;
     }
+
     let folder = tempfile::tempdir().unwrap();
     // The node needs the script's path before the site's folder exists.
     let link = folder.path().join("site");
     let site = Site::start(21_000, Some(&format!("sh {}/restart.sh", link.display())));
     std::os::unix::fs::symlink(site.files.folder.path(), &link).unwrap();
+
     let layout = &site.files.layout;
-    let (floating, own) = (
-        layout.floating.ip().to_string(),
-        layout.site_address(&layout.sites[0]).to_string(),
-    );
+    let floating = layout.floating.ip().to_string();
+    let own = layout.site_address(&layout.sites[0]).to_string();
     let address = layout.instances[0].address;
     site.files.write("simple.js", SIMPLE_SERVER);
+
     let restart = RESTART
         .replace("HOST", &address.ip().to_string())
         .replace("PORT", &address.port().to_string());
@@ -275,11 +290,13 @@ fn a_server_without_live_updates_is_restarted() {
             .unwrap()
             .success()
     );
+
     let first = site.announces(&floating);
     site.until("its initial address is committed", || {
         site.recorded(&floating)
     });
     site.announce_own();
+
     let second = site.announces(&own);
     assert_ne!(first["pid"], second["pid"]);
     site.until("the change is agreed on", || site.recorded(&own));
@@ -290,6 +307,7 @@ fn an_invalid_announcement_is_shown_verbatim() {
     if require("node").is_none() {
         return;
     }
+
     let site = Site::start(22_000, None);
     let floating = site.files.layout.floating.ip().to_string();
     let announce = |text: &str| {
@@ -300,6 +318,7 @@ fn an_invalid_announcement_is_shown_verbatim() {
     };
     announce(&floating);
     site.until("the address is recorded", || site.recorded(&floating));
+
     for (text, shown) in [
         (
             "meet.exmaple.org",
@@ -314,6 +333,7 @@ fn an_invalid_announcement_is_shown_verbatim() {
         });
         assert_eq!(site.recorded(&floating), None);
     }
+
     let metrics = SocketAddr::new(site.endpoint.ip(), METRICS_PORT);
     site.until("the alarm", || {
         get(metrics, "/metrics", "*/*")

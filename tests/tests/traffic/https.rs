@@ -38,6 +38,7 @@ fn ask(to: SocketAddr, config: &Arc<ClientConfig>) -> io::Result<(HandshakeKind,
     tls.write_all(
         b"GET /.well-known/twinsite HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n",
     )?;
+
     let mut answer = String::new();
     tls.read_to_string(&mut answer)?;
     let kind = tls
@@ -97,7 +98,8 @@ async fn a_session_is_resumed_with_the_node_that_took_over() {
     lab.start_missing();
 
     // An invalid certificate is ignored, and a new one is served without a restart.
-    let (chain, key) = (root.join("tls.pem"), root.join("tls.key"));
+    let chain = root.join("tls.pem");
+    let key = root.join("tls.key");
     fs::write(&chain, "nonsense").unwrap();
     let holder = owner(&lab.status().unwrap()).unwrap();
     let holder = lab
@@ -112,7 +114,8 @@ async fn a_session_is_resumed_with_the_node_that_took_over() {
         metric(metrics, refused).is_some_and(|count| count >= 1.0)
     });
     ask_until_answered(at, &trusting(&root.join("ca.pem")));
-    // An expired certificate serves no client. Every node reports that before clients are moved to it.
+    // An expired certificate serves no client. Every node reports that before clients are moved to
+    // it.
     let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
     params.not_after = rcgen::date_time_ymd(2025, 4, 1);

@@ -1,4 +1,5 @@
-//! Media through a floating IP reaches the instance that owns the port, on any host and through any owner.
+//! Media through a floating IP reaches the instance that owns the port, on any host and through any
+//! owner.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -22,7 +23,8 @@ impl Cluster {
             .assert_success();
     }
 
-    /// Responds on an instance's ports with its name: to clients, and to the nodes' probes as config.js would.
+    /// Responds on an instance's ports with its name: to clients, and to the nodes' probes as
+    /// config.js would.
     fn receive_media(&self, upstream: &UpstreamName, ports: [u16; 2]) {
         for port in ports {
             let name = upstream.to_string();
@@ -50,6 +52,7 @@ impl Cluster {
                 .set_read_timeout(Some(Duration::from_millis(300)))
                 .unwrap();
             socket.send(b"who").ok()?;
+
             let mut buffer = [0; 256];
             let length = socket.recv(&mut buffer).ok()?;
             Some(
@@ -69,6 +72,7 @@ impl Cluster {
                 self.answer(to).as_deref() == Some(upstream.as_str())
             });
         }
+
         let owner = self.0.owner();
         let site = owner.split('-').next().unwrap().to_owned();
         let all = plan.iter().count() as u64;
@@ -110,7 +114,8 @@ fn media_reaches_its_instance_before_and_after_a_move() {
         upstream.address = instance.address.to_string();
     }
     let before = to_toml(&spec).unwrap();
-    let (floating, plan) = (spec.floating_ips[0].address, MediaPlan::of(&spec).unwrap());
+    let floating = spec.floating_ips[0].address;
+    let plan = MediaPlan::of(&spec).unwrap();
     for (upstream, ports) in plan.iter() {
         cluster.receive_media(upstream, [ports.media().first(), ports.probe()]);
     }

@@ -1,4 +1,5 @@
-//! A single node with more clients than it can serve or has descriptors for. Its one upstream is slow.
+//! A single node with more clients than it can serve or has descriptors for. Its one upstream is
+//! slow.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -60,10 +61,13 @@ impl Node {
             "connections_max = 10000",
             &format!("connections_max = {connections_max}"),
         );
-        let (place, layout) = (&files.layout.nodes[0], &files.layout);
+
+        let place = &files.layout.nodes[0];
+        let layout = &files.layout;
         let metrics = SocketAddr::new(place.ip, METRICS_PORT);
         let text = files.read("node.toml") + &format!("\n[metrics]\nlisten = \"{metrics}\"\n");
         files.write("node.toml", &text);
+
         let own = layout.own_http(place);
         let guardian = files.spawn("guardian");
         let mut node = Command::new("sh");
@@ -73,6 +77,7 @@ impl Node {
             .arg(files.path("node.toml"))
             .env("RUST_LOG", "warn,openraft=error");
         node.stderr(File::create(files.path("node.log")).unwrap());
+
         let node = node.spawn().unwrap();
         let this = Self {
             files,
@@ -193,7 +198,8 @@ async fn work_slowly(listener: TcpListener) {
 
 /// Reads an HTTP head, with any data that arrives with it.
 async fn read_head(stream: &mut TcpStream) -> Option<Vec<u8>> {
-    let (mut head, mut bytes) = (Vec::new(), [0; 4_096]);
+    let mut head = Vec::new();
+    let mut bytes = [0; 4_096];
     while !head.windows(4).any(|end| end == b"\r\n\r\n") {
         let read = stream
             .read(&mut bytes)
@@ -217,6 +223,7 @@ async fn ask_on(stream: &mut TcpStream) -> (ClientOutcome, String) {
         stream.write_all(REQUEST).await.ok()?;
         read_head(stream).await
     };
+
     match timeout(CLIENT_TIMEOUT, exchange).await {
         Ok(Some(head)) => {
             let head = String::from_utf8_lossy(&head).into_owned();
@@ -242,12 +249,16 @@ async fn ask(to: SocketAddr, from: IpAddr) -> (ClientOutcome, String) {
 /// Starts new clients at a fixed rate, regardless of the response times.
 async fn storm(node: &Node, per_second: usize, lasts: Duration) -> Vec<(ClientOutcome, Duration)> {
     const TICKS: usize = 200;
+
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / TICKS as u32);
-    let (began, mut clients, mut sent) = (Instant::now(), JoinSet::new(), 0);
+    let began = Instant::now();
+    let mut clients = JoinSet::new();
+    let mut sent = 0;
     while began.elapsed() < lasts {
         ticks.tick().await;
         for _ in 0..per_second / TICKS {
-            let (to, from) = (node.own, node.client(sent));
+            let to = node.own;
+            let from = node.client(sent);
             sent += 1;
             clients.spawn(async move {
                 let requested_at = Instant::now();
@@ -255,6 +266,7 @@ async fn storm(node: &Node, per_second: usize, lasts: Duration) -> Vec<(ClientOu
             });
         }
     }
+
     clients.join_all().await
 }
 
@@ -266,6 +278,7 @@ fn waited(of: &[(ClientOutcome, Duration)], wanted: ClientOutcome) -> (usize, Du
         .map(|(_, took)| *took)
         .collect();
     times.sort_unstable();
+
     let at = |percent| {
         times
             .get(times.len() * percent / 100)
@@ -293,11 +306,13 @@ fn note(numbers: &Value) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn clients_leave_descriptors_to_the_node() {
     const DESCRIPTORS: u64 = 400;
+
     let node = Node::start(DESCRIPTORS, 10_000).await;
     let mut held = Vec::new();
     for number in 0..DESCRIPTORS as usize * 2 {
         held.push(connect(node.own, node.client(number)).await);
     }
+
     // A quarter is reserved for the node, and a client needs two.
     let clients = (DESCRIPTORS - DESCRIPTORS / 4) / 2;
     node.until(
@@ -305,6 +320,7 @@ async fn clients_leave_descriptors_to_the_node() {
         async || (node.metric("twinsite_proxy_open_connections") - clients as f64).abs() < 0.5,
     )
     .await;
+
     let (got, head) = ask(node.own, node.client(1)).await;
     assert_eq!(got, ClientOutcome::Answer(503), "{head}");
     assert!(
@@ -322,6 +338,7 @@ async fn clients_leave_descriptors_to_the_node() {
         "gra-1",
         "an operator is answered"
     );
+
     let log = node.log();
     assert_eq!(
         log.matches("no descriptors left for clients").count(),
@@ -334,6 +351,7 @@ async fn clients_leave_descriptors_to_the_node() {
         )),
         "{log}"
     );
+
     drop(held);
     node.until("there is room again", async || {
         ask(node.own, node.client(1)).await.0 == ClientOutcome::Answer(200)
@@ -341,7 +359,8 @@ async fn clients_leave_descriptors_to_the_node() {
     .await;
 }
 
-/// With no descriptor left the node does not spin, and it recovers when descriptors are available again.
+/// With no descriptor left the node does not spin, and it recovers when descriptors are available
+/// again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn clients_wait_when_no_descriptor_is_left() {
     let mut node = Node::start(400, 10_000).await;
@@ -350,6 +369,7 @@ async fn clients_wait_when_no_descriptor_is_left() {
         ask(floating, node.client(1)).await.0 == ClientOutcome::Answer(200)
     })
     .await;
+
     let token = node.status().json()["floating_ips"][0]["held_by"].clone();
     let open = fs::read_dir(format!("/proc/{}/fd", node.process.id()))
         .unwrap()
@@ -358,6 +378,7 @@ async fn clients_wait_when_no_descriptor_is_left() {
         current: Some(open),
         maximum: Some(400),
     });
+
     let place = &node.files.layout.nodes[0];
     let ports =
         [PEER_PORT, API_PORT, METRICS_PORT, HTTP_PORT].map(|port| SocketAddr::new(place.ip, port));
@@ -367,18 +388,21 @@ async fn clients_wait_when_no_descriptor_is_left() {
             waiting.push(connect(to, node.client(number)).await);
         }
     }
+
     let busy = node.busy_for(Duration::from_secs(2)).await;
     assert!(
         busy < Duration::from_millis(400),
         "{busy:?} in two idle seconds"
     );
     assert!(node.process.try_wait().unwrap().is_none(), "{}", node.log());
+
     let log = node.log();
     assert!(
         log.contains("raise LimitNOFILE")
             && log.matches("cannot accept").count() <= ports.len() + 1,
         "{log}"
     );
+
     node.set_descriptors(usual);
     drop(waiting);
     for to in [node.own, floating] {
@@ -387,6 +411,7 @@ async fn clients_wait_when_no_descriptor_is_left() {
         })
         .await;
     }
+
     assert!(node.metric("twinsite_accept_failures_total{at=\"api\"}") > 0.0);
     assert_eq!(
         node.status().json()["floating_ips"][0]["held_by"],
@@ -399,7 +424,8 @@ async fn clients_wait_when_no_descriptor_is_left() {
 mod alone {
     use super::*;
 
-    /// Resource use stays within its limits, admitted clients are served as usual, and the others are rejected quickly.
+    /// Resource use stays within its limits, admitted clients are served as usual, and the others
+    /// are rejected quickly.
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn tenfold_overload_is_shed() {
         const ROOM: u32 = 20;
@@ -412,10 +438,8 @@ mod alone {
         let capacity = ROOM as usize * 1_000 / WORK.as_millis() as usize;
         let before = node.memory("VmRSS");
         let all = storm(&node, 10 * capacity, Duration::from_secs(seconds as u64)).await;
-        let ((good, good_50, good_99), (rejected, rejected_50, rejected_99)) = (
-            waited(&all, ClientOutcome::Answer(200)),
-            waited(&all, ClientOutcome::Answer(503)),
-        );
+        let (good, good_50, good_99) = waited(&all, ClientOutcome::Answer(200));
+        let (rejected, rejected_50, rejected_99) = waited(&all, ClientOutcome::Answer(503));
         let grown = node.memory("VmHWM") - before;
         let ms = |time: Duration| time.as_secs_f64() * 1e3;
         let numbers = json!({

@@ -1,4 +1,5 @@
-//! A hundred participants in twenty rooms, from a hundred addresses, through every node: each room on one instance.
+//! A hundred participants in twenty rooms, from a hundred addresses, through every node: each room
+//! on one instance.
 
 use twinsite_tests::{count, require, run, run_drill};
 

@@ -1,5 +1,5 @@
-//! Real Socket.IO clients and instances in a lab, when the owner's host is silently disconnected. All clients
-//! soon return to their rooms, because the next owner resets their dead connections.
+//! Real Socket.IO clients and instances in a lab, when the owner's host is silently disconnected.
+//! All clients soon return to their rooms, because the next owner resets their dead connections.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -78,6 +78,7 @@ impl Service {
             &options,
             &[("TWINSITE_TICKLE_ACKS", tickle_acks)],
         );
+
         let shape = ClusterShape {
             nodes_per_site: 1,
             instances_per_site: 2,
@@ -107,6 +108,7 @@ impl Service {
             "--rooms",
             &ROOMS.to_string(),
         ]);
+
         // Balancing by client address alone would spread one room over several instances.
         let from: Vec<_> = (0..PARTICIPANTS)
             .map(|n| self.layout.client(n).to_string())
@@ -116,6 +118,7 @@ impl Service {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
+
         let mut child = command.spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let events = Arc::new(Mutex::new(Vec::new()));
@@ -164,6 +167,7 @@ impl Participants {
     fn sync_message(&mut self) {
         let since = now_ms();
         let deadline = Instant::now() + SOON;
+
         loop {
             // A volatile message sent during a transport upgrade is lost.
             self.child.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
@@ -177,12 +181,14 @@ impl Participants {
                     _ => None,
                 })
                 .collect();
+
             let mates =
                 |peer: usize| (0..PARTICIPANTS).filter(move |other| other % ROOMS == peer % ROOMS);
             let mut missing = (0..PARTICIPANTS)
                 .flat_map(|peer| mates(peer).map(move |from| (peer, from)))
                 .filter(|pair| !heard.contains(pair));
             let Some(first) = missing.next() else { return };
+
             assert!(
                 Instant::now() < deadline,
                 "{first:?}: missing links; {:#?}",
@@ -218,8 +224,8 @@ fn returns(events: &[Event], cut: u64) -> BTreeMap<usize, u64> {
     returns
 }
 
-/// Returns the rooms with participants on two instances in overlapping periods. A period lasts from the
-/// connect to the last message received there.
+/// Returns the rooms with participants on two instances in overlapping periods. A period lasts from
+/// the connect to the last message received there.
 fn split_rooms(events: &[Event]) -> BTreeSet<usize> {
     let mut stays: Vec<(usize, usize, &str, u64, u64)> = Vec::new();
     for event in events {
@@ -232,6 +238,7 @@ fn split_rooms(events: &[Event]) -> BTreeSet<usize> {
             None => stays.push((event.room, event.peer, instance, event.at_ms, event.at_ms)),
         }
     }
+
     let pairs = stays
         .iter()
         .flat_map(|one| stays.iter().map(move |other| (one, other)));
@@ -241,7 +248,8 @@ fn split_rooms(events: &[Event]) -> BTreeSet<usize> {
     split.map(|(one, _)| one.0).collect()
 }
 
-/// Disconnects the owner's host. Returns each participant's time without its room, sorted, in milliseconds.
+/// Disconnects the owner's host. Returns each participant's time without its room, sorted, in
+/// milliseconds.
 fn lost_host(programs: &SocketIo, tickle_acks: &str) -> Vec<u64> {
     let service = Service::start(programs, tickle_acks);
     let lost = service.lab.owner();
@@ -288,14 +296,13 @@ fn lost_host(programs: &SocketIo, tickle_acks: &str) -> Vec<u64> {
         .map(|back| back - cut)
         .collect();
     without.sort_unstable();
-    let (median, p95, max) = (
-        percentile(&without, 50),
-        percentile(&without, 95),
-        percentile(&without, 100),
-    );
+    let median = percentile(&without, 50);
+    let p95 = percentile(&without, 95);
+    let max = percentile(&without, 100);
     let reasons: BTreeSet<_> = reasons.values().collect();
     println!(
-        "tickle ACKs {tickle_acks}: without a room for {median} ms (median), {p95} ms (p95), {max} ms (longest); {reasons:?}"
+        "tickle ACKs {tickle_acks}: without a room for {median} ms (median), {p95} ms (p95), \
+         {max} ms (longest); {reasons:?}"
     );
     without
 }
@@ -320,7 +327,8 @@ fn participants_of_a_lost_host_are_soon_back_in_their_rooms() {
     );
 }
 
-/// A client that only listens keeps a dead connection for 20 to 45 s, until the server's ping is overdue.
+/// A client that only listens keeps a dead connection for 20 to 45 s, until the server's ping is
+/// overdue.
 #[test]
 fn without_tickle_acks_participants_wait_for_their_timeout() {
     let Some(programs) = programs() else { return };

@@ -15,7 +15,8 @@ use twinsite_tests::{
 
 const SOON: Duration = Duration::from_secs(40);
 
-/// A node with one upstream, which always passes its probes. The node ejects it after one failed request.
+/// A node with one upstream, which always passes its probes. The node ejects it after one failed
+/// request.
 struct Service {
     files: LoneNode,
     processes: [Child; 2],
@@ -32,12 +33,14 @@ impl Service {
             "[[route]]",
             &format!("[[route]]\n{route}\n\n[[route]]"),
         );
+
         let mut spec: toml::Table = files.read("cluster.toml").parse().unwrap();
         spec["health"]
             .as_table_mut()
             .unwrap()
             .insert("eject_after".to_owned(), 1.into());
         files.write("cluster.toml", &spec.to_string());
+
         let listener = TcpListener::bind(files.layout.instances[0].address).unwrap();
         let is_broken = Arc::<AtomicBool>::default();
         let breaks = Arc::clone(&is_broken);
@@ -47,6 +50,7 @@ impl Service {
                 std::thread::spawn(move || respond(&stream, &breaks));
             }
         });
+
         let processes = ["node", "guardian"].map(|command| files.spawn(command));
         let this = Self {
             files,
@@ -106,9 +110,16 @@ fn failing_requests_and_a_missing_root_raise_alarms_until_the_repair() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("app").display().to_string();
     let service = Service::start(&format!(
-        "name = 'shop'\npath = '/shop'\neject_status = ['5xx']\n\n[[route]]\nname = 'app'\npath = '/app/*'\nfiles.root = '{root}'"
+        "name = 'shop'\n\
+         path = '/shop'\n\
+         eject_status = ['5xx']\n\n\
+         [[route]]\n\
+         name = 'app'\n\
+         path = '/app/*'\n\
+         files.root = '{root}'"
     ));
     service.is_broken.store(true, Ordering::Relaxed);
+
     let upstream = &service.files.layout.instances[0].name;
     let cause = format!("route shop get 5xx responses from upstream {upstream}");
     let status = service.wait("both alarms and the ejection", |status| {
@@ -119,6 +130,7 @@ fn failing_requests_and_a_missing_root_raise_alarms_until_the_repair() {
                 .contains("good (ejected")
     });
     assert_eq!(status["upstreams"][0]["verdict"], "healthy");
+
     service.is_broken.store(false, Ordering::Relaxed);
     fs::create_dir(&root).unwrap();
     service.wait("the end of both alarms", |status| {
@@ -137,6 +149,7 @@ fn a_node_without_upstreams_is_a_ready_candidate() {
             .unwrap(),
     );
     files.write("cluster.toml", &spec.to_string());
+
     let processes = ["node", "guardian"].map(|command| files.spawn(command));
     let service = Service {
         files,
@@ -168,6 +181,7 @@ fn used_up_ports_raise_an_alarm_and_change_no_vote() {
     if !lab_is_possible() {
         return;
     }
+
     let namespace = Namespace(format!("twinsite-ports-{}", std::process::id()));
     for arguments in [
         &["netns", "add", &namespace.0][..],
@@ -181,6 +195,7 @@ fn used_up_ports_raise_an_alarm_and_change_no_vote() {
                 .success()
         );
     }
+
     in_namespace(&namespace.0, || {
         fs::write("/proc/sys/net/ipv4/ip_local_port_range", "50000 50099").unwrap();
         fs::write("/proc/sys/net/ipv4/tcp_max_tw_buckets", "0").unwrap();

@@ -1,11 +1,13 @@
 //! The host's side of an address that a provider may route to it.
 //!
-//! Every possible owner always has the address, and serves all traffic that arrives. No second host can
-//! answer, because the provider sends packets to one server only. A move thus takes only as long as the
-//! provider's change, and a restart interrupts service only while it lasts. An owner without lease or quorum
-//! keeps serving the clients that still reach it. Only the claim to hold the address follows the lease.
+//! Every possible owner always has the address, and serves all traffic that arrives. No second host
+//! can answer, because the provider sends packets to one server only. A move thus takes only as
+//! long as the provider's change, and a restart interrupts service only while it lasts. An owner
+//! without lease or quorum keeps serving the clients that still reach it. Only the claim to hold
+//! the address follows the lease.
 //!
-//! The host's network configuration assigns the address, or this program adds it to an interface and leaves it there.
+//! The host's network configuration assigns the address, or this program adds it to an interface
+//! and leaves it there.
 
 use crate::clock::Lease;
 use crate::netlink;
@@ -48,7 +50,8 @@ pub enum Admission {
 pub struct ServePermit(Arc<State>);
 
 impl ServePermit {
-    /// The newest token under which this host has held the address; generation and epoch zero if it never did.
+    /// The newest token under which this host has held the address; generation and epoch zero if it
+    /// never did.
     pub fn token(&self) -> Token {
         self.0
             .lease()
@@ -141,9 +144,9 @@ pub struct RoutedAddress {
 }
 
 impl RoutedAddress {
-    /// Starts to serve as far as `admission` allows; it is polled several times a second. `interface`
-    /// receives the address if the host lacks it (needs `CAP_NET_ADMIN`). `accepted` creates the connection
-    /// handler.
+    /// Starts to serve as far as `admission` allows; it is polled several times a second.
+    /// `interface` receives the address if the host lacks it (needs `CAP_NET_ADMIN`). `accepted`
+    /// creates the connection handler.
     pub fn start(
         ip: &FloatingIpName,
         address: IpAddr,
@@ -163,6 +166,7 @@ impl RoutedAddress {
             failure: Mutex::new(Some("the address has not been checked yet".to_owned())),
             closed_port: Mutex::default(),
         });
+
         let acceptor = accepted(ServePermit(Arc::clone(&state)));
         let stop = CancellationToken::new();
         let address_listeners = AddressListeners {
@@ -201,6 +205,7 @@ impl AddressListeners {
                 self.state
                     .set_error(served.err().map(|error| error.to_string()));
             }
+
             looks = looks.wrapping_add(1);
             tokio::select! {
                 biased;
@@ -209,6 +214,7 @@ impl AddressListeners {
                 () = sleep(LOOK_EVERY) => {}
             }
         }
+
         self.close().await;
         self.state
             .admission
@@ -225,6 +231,7 @@ impl AddressListeners {
         // The netlink request may block briefly.
         let there = tokio::task::spawn_blocking(move || state.ensure_assigned()).await;
         there.unwrap_or(Ok(()))?; // the process is shutting down
+
         let addresses = self.state.addresses().clone();
         let opened = self
             .listening
@@ -265,6 +272,7 @@ impl AddressProvider for RoutedAddress {
                 None => *lease = Some(Lease::new(token, until)),
             }
         }
+
         let first = self.state.addresses().first().copied();
         let address = first.unwrap_or_else(|| SocketAddr::new(self.state.address, 0));
         let held = failure.map_or(Ok(()), |why| {

@@ -13,8 +13,8 @@ pub fn boot_now() -> BootTime {
     BootTime(Duration::new(seconds, nanos))
 }
 
-/// The lease for one token, shared by all code that answers under it. One atomic load and one clock read
-/// decide whether a byte may be sent. A frozen process that resumes finds its lease expired.
+/// The lease for one token, shared by all code that answers under it. One atomic load and one clock
+/// read decide whether a byte may be sent. A frozen process that resumes finds its lease expired.
 #[derive(Debug, Clone)]
 pub struct Lease(Arc<Inner>);
 

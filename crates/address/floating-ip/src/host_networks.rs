@@ -20,7 +20,8 @@ pub fn host_networks() -> Vec<(IpAddr, Cidr)> {
         .collect()
 }
 
-/// Returns the source address that the kernel chooses for a distant host, in each family that has a route. It sends no packet.
+/// Returns the source address that the kernel chooses for a distant host, in each family that has a
+/// route. It sends no packet.
 pub fn public_addresses() -> Vec<IpAddr> {
     let source = |distant: IpAddr| {
         let any = if distant.is_ipv4() {

@@ -16,16 +16,19 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Length of the accept queue, which `net.core.somaxconn` limits. After a failover all clients come together.
+/// Length of the accept queue, which `net.core.somaxconn` limits. After a failover all clients come
+/// together.
 const BACKLOG: u32 = 16_384;
-/// Connections that are accepted before other tasks get their turn. On a busy thread, a turn comes only every few milliseconds.
+/// Connections that are accepted before other tasks get their turn. On a busy thread, a turn comes
+/// only every few milliseconds.
 const BATCH: u32 = 256;
 /// An interface index that is never in use, because the kernel counts up from one.
 const NO_INTERFACE: Option<NonZeroU32> = NonZeroU32::new(i32::MAX.unsigned_abs());
 /// Time allowed for handshakes in progress to finish. On loopback they take microseconds.
 const HANDSHAKES_END: Duration = Duration::from_millis(2);
-/// Socket filter that drops the first packet of a connection, so that handshakes in progress still finish. It
-/// reads the TCP flags; a filter's data begins at the TCP header (`tcp_filter` in `net/ipv4/tcp_ipv4.c`).
+/// Socket filter that drops the first packet of a connection, so that handshakes in progress still
+/// finish. It reads the TCP flags; a filter's data begins at the TCP header (`tcp_filter` in
+/// `net/ipv4/tcp_ipv4.c`).
 const NO_NEW_CONNECTIONS: [SockFilter; 5] = {
     const FLAGS_AT: u32 = 13;
     const SYN: u32 = 0x02;
@@ -60,8 +63,8 @@ pub(crate) struct ActiveListener {
 }
 
 impl ActiveListener {
-    /// Listens, and passes connections to `acceptor`. Accepts on its runtime or else on `runtime`, to keep load off
-    /// the caller's runtime, which holds the address.
+    /// Listens, and passes connections to `acceptor`. Accepts on its runtime or else on `runtime`,
+    /// to keep load off the caller's runtime, which holds the address.
     pub(crate) fn start(
         address: SocketAddr,
         acceptor: Arc<dyn ConnectionAcceptor>,
@@ -80,6 +83,7 @@ impl ActiveListener {
             stop.clone()
                 .run_until_cancelled_owned(Arc::clone(&listener).accept()),
         );
+
         Ok(Self {
             address,
             listener,
@@ -103,22 +107,23 @@ impl ActiveListener {
 
     /// Closes the listener without resetting queued connections.
     ///
-    /// Closing a listener resets the connections in its queue, so new ones are refused first. The socket is
-    /// bound to a nonexistent interface, so the kernel finds no listener for a SYN (`compute_score` in
-    /// `net/ipv4/inet_hashtables.c`). Then the queue is drained with direct `accept` calls, because the
-    /// runtime may not know of those connections yet.
+    /// Closing a listener resets the connections in its queue, so new ones are refused first. The
+    /// socket is bound to a nonexistent interface, so the kernel finds no listener for a SYN
+    /// (`compute_score` in `net/ipv4/inet_hashtables.c`). Then the queue is drained with direct
+    /// `accept` calls, because the runtime may not know of those connections yet.
     pub(crate) async fn stop(self) {
         if let Err(error) =
             SockRef::from(&self.listener.socket).bind_device_by_index_v4(NO_INTERFACE)
         {
-            // Needs CAP_NET_RAW before Linux 5.7. Only clients that connect in the next microseconds are reset.
+            // Needs CAP_NET_RAW before Linux 5.7. Only clients that connect in the next
+            // microseconds are reset.
             tracing::debug!(%error, "listener cannot refuse new connections before closing");
         }
         drop(self.drain_queue().await);
     }
 
-    /// Drops new SYNs instead of refusing them, like a blocked host. The client's kernel retries a second later, and
-    /// reaches the new owner.
+    /// Drops new SYNs instead of refusing them, like a blocked host. The client's kernel retries a
+    /// second later, and reaches the new owner.
     pub(crate) fn ignore_new_clients(&self) {
         if let Err(error) = SockRef::from(&self.listener.socket).attach_filter(&NO_NEW_CONNECTIONS)
         {
@@ -152,11 +157,13 @@ impl Listener {
             Type::STREAM.nonblocking(),
             None,
         )?;
+
         // An earlier holder's connections in TIME_WAIT must not prevent the bind.
         socket.set_reuse_address(true)?;
         acceptor.configure(socket.as_fd())?;
         socket.bind(&address.into())?;
         socket.listen(BACKLOG.cast_signed())?;
+
         #[allow(
             deprecated,
             reason = "it is sound for a socket that owns its descriptor, and its successor is unsafe"
@@ -184,7 +191,8 @@ impl Listener {
                         warned = Some(Instant::now());
                         tracing::warn!(
                             %error,
-                            "cannot accept on a floating IP; if too many files are open, raise LimitNOFILE of the node's unit"
+                            "cannot accept on a floating IP; if too many files are open, raise \
+                             LimitNOFILE of the node's unit"
                         );
                     }
                     tokio::time::sleep(EXHAUSTED_PAUSE).await;
@@ -193,7 +201,8 @@ impl Listener {
         }
     }
 
-    /// Accepts up to `limit` connections. tokio's listener would register each socket, only to remove it again.
+    /// Accepts up to `limit` connections. tokio's listener would register each socket, only to
+    /// remove it again.
     fn accept_queued(&self, limit: u32) -> io::Result<()> {
         for _ in 0..limit {
             match acceptfrom_with(&self.socket, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC) {
@@ -278,6 +287,7 @@ mod tests {
         if !rustix::process::geteuid().is_root() {
             return twinsite_test_support::skip("only root can destroy sockets");
         }
+
         let listeners = [(); 2].map(|()| TcpListener::bind("127.44.6.3:0").unwrap());
         let [dead, other] = listeners
             .each_ref()
@@ -286,6 +296,7 @@ mod tests {
         queued
             .set_read_timeout(Some(Duration::from_secs(30)))
             .unwrap();
+
         assert_eq!(crate::abort_listeners(&[dead]).unwrap(), 1);
         assert_eq!(
             queued.peek(&mut [0]).unwrap_err().kind(),

@@ -1,8 +1,9 @@
-//! Floating IPs in one machine's loopback range. Every node could listen on any of them, so a lock is needed.
+//! Floating IPs in one machine's loopback range. Every node could listen on any of them, so a lock
+//! is needed.
 //!
-//! `SO_REUSEPORT` would let two processes share the port, including a frozen one. A holder therefore binds an
-//! abstract Unix socket named after the address before it listens. The kernel grants that name to one
-//! process, and frees it when the process exits.
+//! `SO_REUSEPORT` would let two processes share the port, including a frozen one. A holder
+//! therefore binds an abstract Unix socket named after the address before it listens. The kernel
+//! grants that name to one process, and frees it when the process exits.
 
 mod address_lock;
 mod kernel;
@@ -43,7 +44,8 @@ struct State {
     /// Socket addresses to serve.
     addresses: Vec<SocketAddr>,
     lease: Option<Lease>,
-    /// Locks, held while any connection may still respond, even on a port closed since. Released last.
+    /// Locks, held while any connection may still respond, even on a port closed since. Released
+    /// last.
     exclusions: BTreeMap<SocketAddr, AddressLock>,
     listening: PortListeners,
     /// Socket addresses that had a listener and are not yet confirmed as closed.
@@ -65,7 +67,8 @@ impl State {
 }
 
 impl Loopback {
-    /// Creates an address that is not held yet. `accepted` creates the connection handler for a lease.
+    /// Creates an address that is not held yet. `accepted` creates the connection handler for a
+    /// lease.
     pub fn new(
         ip: IpAddr,
         ports: &[u16],
@@ -105,12 +108,14 @@ impl Loopback {
         result.map(|()| Vec::new())
     }
 
-    /// Opens missing ports while the others keep serving. Returns the listeners that are no longer wanted.
+    /// Opens missing ports while the others keep serving. Returns the listeners that are no longer
+    /// wanted.
     fn follow_ports(&self, state: &mut State) -> Result<Vec<ActiveListener>, AddressProviderError> {
         if state.listening.are_at(&state.addresses) {
             state.listening.note(None);
             return Ok(Vec::new());
         }
+
         let excluded = state.acquire_locks();
         let State {
             addresses,
@@ -123,6 +128,7 @@ impl Loopback {
         else {
             return Ok(Vec::new());
         };
+
         let ours: Vec<_> = addresses
             .iter()
             .copied()
@@ -162,6 +168,7 @@ impl Loopback {
     async fn wait_until_closed(&self) -> Result<(), AddressProviderError> {
         let deadline = tokio::time::Instant::now() + GONE_TIMEOUT;
         let opened = self.state().opened.clone();
+
         loop {
             let mut left = None;
             for address in &opened {
@@ -177,6 +184,7 @@ impl Loopback {
                     break;
                 }
             }
+
             match left {
                 None => {
                     self.state().opened.clear();
@@ -250,7 +258,8 @@ impl AddressProvider for Loopback {
             if let Some(lease) = self.state().lease.take() {
                 lease.end();
             }
-            // Without the locks this node held no port, and any listener belongs to another process.
+            // Without the locks this node held no port, and any listener belongs to another
+            // process.
             if !self.state().exclusions.is_empty() {
                 self.wait_until_closed().await?;
                 self.state().exclusions.clear();

@@ -1,20 +1,20 @@
 //! Floating IPs on an interface of this host, in a network that several hosts share.
 //!
-//! Any host could add the address to its interface. So each host's kernel blocks the address when the lease
-//! expires, regardless of the state of the process. Three layers enforce this:
+//! Any host could add the address to its interface. So each host's kernel blocks the address when
+//! the lease expires, regardless of the state of the process. Three layers enforce this:
 //!
-//! 1. An element in a packet filter set, with a sub-second timeout. It is refreshed many times a second
-//!    during the lease (milliseconds).
-//! 2. A wall-clock deadline in the next rule, extended before it would end a window. It covers a stall
-//!    between checking the lease and writing the element (milliseconds).
-//! 3. The lifetime of the address (one or two seconds, or longer on an idle processor). It covers a flush of the
-//!    packet filter, if at least 2.1 s of the lease remain.
+//! 1. An element in a packet filter set, with a sub-second timeout. It is refreshed many times a
+//!    second during the lease (milliseconds).
+//! 2. A wall-clock deadline in the next rule, extended before it would end a window. It covers a
+//!    stall between checking the lease and writing the element (milliseconds).
+//! 3. The lifetime of the address (one or two seconds, or longer on an idle processor). It covers a
+//!    flush of the packet filter, if at least 2.1 s of the lease remain.
 //!
-//! A blocked ("dark") address is not on the interface. The rules drop packets from and to it, ARP with it as
-//! the sender, advertisements, and duplicate address detection.
+//! A blocked ("dark") address is not on the interface. The rules drop packets from and to it, ARP
+//! with it as the sender, advertisements, and duplicate address detection.
 //!
-//! Assumption: the monotonic clocks of all hosts run at the same rate, within the drift bound. A hypervisor
-//! that pauses a guest stops that clock too.
+//! Assumption: the monotonic clocks of all hosts run at the same rate, within the drift bound. A
+//! hypervisor that pauses a guest stops that clock too.
 
 mod address;
 mod connection_tracking;
@@ -70,7 +70,8 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
 
-/// Handshakes get this fraction of the remaining lease. The handover of all connections needs the rest.
+/// Handshakes get this fraction of the remaining lease. The handover of all connections needs the
+/// rest.
 const HANDSHAKE_LEASE_DIVISOR: u32 = 8;
 
 /// One floating IP on an interface, with its ports.
@@ -99,13 +100,13 @@ struct State {
 }
 
 impl Netlink {
-    /// Creates an address that is not held yet. The host is not changed before the first hold, because
-    /// another holder in this process may still be releasing it. The first hold blocks and removes any
-    /// leftovers of an earlier incarnation.
+    /// Creates an address that is not held yet. The host is not changed before the first hold,
+    /// because another holder in this process may still be releasing it. The first hold blocks and
+    /// removes any leftovers of an earlier incarnation.
     ///
-    /// `accepted` creates the connection handler for a lease. `earlier` returns the connections that were
-    /// open under tokens older than the given one. Their clients get tickle ACKs once the address is
-    /// unblocked (`tickle.rs`).
+    /// `accepted` creates the connection handler for a lease. `earlier` returns the connections
+    /// that were open under tokens older than the given one. Their clients get tickle ACKs once the
+    /// address is unblocked (`tickle.rs`).
     ///
     /// Needs `CAP_NET_ADMIN` for the rules and the address, `CAP_NET_RAW` for announcements, and
     /// `CAP_NET_BIND_SERVICE` for ports below 1024.
@@ -130,8 +131,8 @@ impl Netlink {
         }
     }
 
-    /// Enables only some layers, for the tests that prove each one necessary and sufficient. clippy.toml
-    /// forbids any other use.
+    /// Enables only some layers, for the tests that prove each one necessary and sufficient.
+    /// clippy.toml forbids any other use.
     #[doc(hidden)]
     #[must_use]
     pub fn with_layers_only(mut self, layers: &[Layer]) -> Self {
@@ -153,10 +154,12 @@ impl Netlink {
         {
             return Ok(Arc::clone(context));
         }
+
         let started =
             FirewallRefresher::start(self.place.clone(), self.layers, Arc::clone(&self.earlier))
                 .map_err(|error| self.refused(&error));
         state.not_taken = started.as_ref().err().map(ToString::to_string);
+
         let context = Arc::new(started?);
         state.context = Some(Arc::clone(&context));
         Ok(context)
@@ -190,10 +193,12 @@ impl Netlink {
                 .error()
                 .map_or(Ok(()), |why| Err(self.refused(&io::Error::other(why))));
         }
+
         // Listeners of another lease would keep serving under that lease.
         self.stop_listening().await;
         self.state().deaf.clear();
         let lease = Lease::new(token, until);
+
         // Store the lease first, so that `end` can end it during the setup.
         self.state().lease = Some(lease.clone());
         let result = self.activate(&context, lease).await;
@@ -205,6 +210,7 @@ impl Netlink {
                 lease.end();
             }
         }
+
         result
     }
 
@@ -216,6 +222,7 @@ impl Netlink {
                 state.listening.note(None);
                 return Ok(());
             }
+
             let State {
                 addresses,
                 lease: Some(lease),
@@ -228,6 +235,7 @@ impl Netlink {
             listening.open(addresses, &(self.accepted)(lease.clone()), &self.runtime)?;
             listening.take_others(addresses)
         };
+
         for listening in unwanted {
             listening.stop().await;
         }
@@ -243,6 +251,7 @@ impl Netlink {
             .prepare(lease.clone())
             .await
             .map_err(|error| self.refused(&error))?;
+
         // Listen before unblocking, so that the first client is not refused.
         let acceptor = (self.accepted)(lease.clone());
         {
@@ -254,6 +263,7 @@ impl Netlink {
             } = &mut *state;
             listening.open(addresses, &acceptor, &self.runtime)?;
         }
+
         context
             .unblock(lease)
             .await
@@ -265,6 +275,7 @@ impl Netlink {
         listening
             .iter()
             .for_each(ActiveListener::ignore_new_clients);
+
         let until = self
             .state()
             .lease
@@ -347,10 +358,16 @@ impl AddressProvider for Netlink {
     fn close(&self) -> ProviderFuture<'_, ()> {
         Box::pin(async move {
             if let Some(context) = self.started().filter(|_| self.is_over()) {
-                // Connections that close now must not send packets, because another host may already answer.
+                // Connections that close now must not send packets, because another host may
+                // already answer.
                 if let Err(error) = context.block().await {
-                    tracing::error!(ip = %self.place.address, %error, "blocking a floating IP failed; waiting for its window to expire");
-                    tokio::time::sleep(UNBLOCK_WINDOW_MAX).await; // the kernel blocks the address after this time
+                    tracing::error!(
+                        ip = %self.place.address,
+                        %error,
+                        "blocking a floating IP failed; waiting for its window to expire"
+                    );
+                    // the kernel blocks the address after this time
+                    tokio::time::sleep(UNBLOCK_WINDOW_MAX).await;
                 }
             }
             self.stop_listening().await;
@@ -363,6 +380,7 @@ impl AddressProvider for Netlink {
             if let Some(lease) = self.state().lease.take() {
                 lease.end();
             }
+
             let removed = match self.started() {
                 Some(context) if context.has_ended() => {
                     fence::firewall_refresher::clear(&self.place)
@@ -388,6 +406,7 @@ impl AddressProvider for Netlink {
             .as_ref()
             .and_then(|context| context.error())
             .or_else(|| state.not_taken.clone());
+
         let is_held = |lease: &&Lease| answers && error.is_none() && lease.holds();
         let attached = state.lease.as_ref().filter(is_held).map(Lease::token);
         let foreign_host = state
@@ -412,8 +431,8 @@ impl Drop for Netlink {
     }
 }
 
-/// Prepares this host to hold the address: installs the blocking rules and removes leftovers of an earlier
-/// incarnation. The error names the missing interface, capability or nftables support.
+/// Prepares this host to hold the address: installs the blocking rules and removes leftovers of an
+/// earlier incarnation. The error names the missing interface, capability or nftables support.
 ///
 /// Leaves the rules to [`install_rules`] if the address may have to share its tables.
 pub fn take_over(
@@ -423,7 +442,8 @@ pub fn take_over(
 ) -> Result<(), AddressProviderError> {
     let place = binding(name, ip, interface);
     let prepare = || {
-        // Check this first, because without announcements clients would stay with the earlier owner.
+        // Check this first, because without announcements clients would stay with the earlier
+        // owner.
         neighbours::announce::check_permission(ip)?;
         if RuleSet::of_this_namespace()?
             .lock()
@@ -435,13 +455,15 @@ pub fn take_over(
         fence::firewall_refresher::clear(&place)
     };
     prepare().map_err(|error| refused(&place, &error))?;
-    // A crash can leave thousands, which would delay the next hold. That hold repeats this, and reports a failure.
+
+    // A crash can leave thousands, which would delay the next hold. That hold repeats this, and
+    // reports a failure.
     drop(fence::stale_sockets::destroy_connections(ip));
     Ok(())
 }
 
-/// Installs the blocking rules ahead of the first hold, which then takes less time. Skips a name under which this
-/// process has installed rules, and an address that the host has.
+/// Installs the blocking rules ahead of the first hold, which then takes less time. Skips a name
+/// under which this process has installed rules, and an address that the host has.
 pub fn install_rules(
     name: &FloatingIpName,
     ip: IpAddr,
@@ -481,7 +503,8 @@ pub(crate) fn ensure_assigned(
     })
 }
 
-/// Removes a routed address that this program may have added to an interface. Other assignments of it stay.
+/// Removes a routed address that this program may have added to an interface. Other assignments of
+/// it stay.
 pub fn remove_routed(ip: IpAddr, interface: &InterfaceName) -> io::Result<()> {
     AddressHandle::open(ip, interface.as_str())?.remove()
 }
@@ -507,10 +530,12 @@ fn if_missing(
             then(&mut address)
         }
     };
+
     look().map_err(|error: io::Error| {
         let why = match error.raw_os_error().map(Errno::from_raw_os_error) {
             Some(Errno::PERM | Errno::ACCESS) => {
-                "not allowed: give this program CAP_NET_ADMIN, or add the address to the host's network configuration"
+                "not allowed: give this program CAP_NET_ADMIN, or add the address to the host's \
+                 network configuration"
                     .to_owned()
             }
             Some(Errno::NODEV) => {
@@ -518,7 +543,12 @@ fn if_missing(
             }
             _ => error.to_string(),
         };
-        AddressProviderError::Interface { ip, interface: interface.to_string(), why }
+
+        AddressProviderError::Interface {
+            ip,
+            interface: interface.to_string(),
+            why,
+        }
     })
 }
 
@@ -563,11 +593,14 @@ fn refused(place: &InterfaceBinding, error: &io::Error) -> AddressProviderError 
         }
         Some(Errno::OPNOTSUPP | Errno::AFNOSUPPORT | Errno::PROTONOSUPPORT) => {
             format!(
-                "this kernel has no nftables ({error}), which is needed to block the address: load the module `nf_tables` (CONFIG_NF_TABLES, CONFIG_NF_TABLES_INET); the program `nft` is not needed"
+                "this kernel has no nftables ({error}), which is needed to block the address: \
+                 load the module `nf_tables` (CONFIG_NF_TABLES, CONFIG_NF_TABLES_INET); the \
+                 program `nft` is not needed"
             )
         }
         _ => error.to_string(),
     };
+
     AddressProviderError::Interface {
         ip: *address,
         interface: interface.clone(),
@@ -587,7 +620,9 @@ mod tests {
             interface: "eth0".to_owned(),
         };
         let describe = |errno: Errno| refused(&place, &errno.into()).to_string();
-        // Without `nfnetlink` the socket cannot be opened, and without `nf_tables` the batch is rejected.
+
+        // Without `nfnetlink` the socket cannot be opened, and without `nf_tables` the batch is
+        // rejected.
         for errno in [Errno::PROTONOSUPPORT, Errno::OPNOTSUPP, Errno::AFNOSUPPORT] {
             let message = describe(errno);
             assert!(
@@ -596,6 +631,7 @@ mod tests {
             );
             assert!(message.contains("load the module `nf_tables`"), "{message}");
         }
+
         assert!(
             describe(Errno::PERM).contains("CAP_NET_ADMIN and CAP_NET_RAW"),
             "{}",

@@ -1,4 +1,5 @@
-//! The listeners on the ports of one address. Ports can be added and removed while the others serve.
+//! The listeners on the ports of one address. Ports can be added and removed while the others
+//! serve.
 
 use crate::listen::ActiveListener;
 use crate::provider::{AddressProviderError, ConnectionAcceptor};
@@ -23,8 +24,8 @@ pub(crate) struct PortListeners {
 }
 
 impl PortListeners {
-    /// Opens the addresses that are not open yet. Fails only if none of them is open afterwards, so that one
-    /// busy port does not disable the rest.
+    /// Opens the addresses that are not open yet. Fails only if none of them is open afterwards, so
+    /// that one busy port does not disable the rest.
     pub(crate) fn open(
         &mut self,
         addresses: &[SocketAddr],
@@ -46,6 +47,7 @@ impl PortListeners {
                 Err(refused) => error = error.or(Some(refused)),
             }
         }
+
         let is_served = self
             .open
             .iter()
@@ -65,7 +67,8 @@ impl PortListeners {
         {
             tracing::error!(
                 %error,
-                "cannot open a port of a floating IP on this host; its other ports are served; `ss -ltnp` shows which program uses the port"
+                "cannot open a port of a floating IP on this host; its other ports are served; \
+                 `ss -ltnp` shows which program uses the port"
             );
         }
         self.error = error;

@@ -1,7 +1,7 @@
 //! The interface for holding a floating IP.
 //!
-//! The trait is level-triggered: each call states the wanted state, may be repeated at any time, and checks
-//! the actual state itself. It has three implementations:
+//! The trait is level-triggered: each call states the wanted state, may be repeated at any time,
+//! and checks the actual state itself. It has three implementations:
 //!
 //! | provider | attach | fencing | detach |
 //! |---|---|---|---|
@@ -22,7 +22,8 @@ use twinsite_model::{BootTime, HardwareAddress, Token};
 pub enum Fencing {
     /// The kernel blocks the old holder automatically when the deadline passes.
     KernelDeadline,
-    /// A second holder cannot start while the first one's process lives. The guardian kills a hung process.
+    /// A second holder cannot start while the first one's process lives. The guardian kills a hung
+    /// process.
     ExclusiveByGuardian,
     /// The network routes to one server only, so the old holder's packets do not arrive.
     RoutedToOne,
@@ -62,7 +63,9 @@ pub enum AddressProviderError {
     },
     /// A routed address is on no interface of this host.
     #[error(
-        "{0} is on no interface of this host, so its traffic would be lost: add it to the network configuration (temporarily: `ip address add {0} dev lo`), or set `interface = \"lo\"` in its [[floating_ip]]"
+        "{0} is on no interface of this host, so its traffic would be lost: add it to the \
+         network configuration (temporarily: `ip address add {0} dev lo`), or set `interface = \
+         \"lo\"` in its [[floating_ip]]"
     )]
     Absent(IpAddr),
     /// A listener remains after the release.
@@ -82,7 +85,8 @@ pub trait ConnectionAcceptor: Send + Sync + 'static {
     /// Takes a client connection. The stream is non-blocking.
     fn accept(&self, stream: TcpStream, client: SocketAddr, server: SocketAddr);
 
-    /// Returns the runtime that serves connections. A new listener accepts there, which saves a wake-up.
+    /// Returns the runtime that serves connections. A new listener accepts there, which saves a
+    /// wake-up.
     fn runtime(&self) -> Option<Handle> {
         None
     }
@@ -101,23 +105,26 @@ pub trait AddressProvider: Send + Sync {
     /// How this provider keeps two nodes from answering at the same instant.
     fn fencing(&self) -> Fencing;
 
-    /// Answers for the address under this token, until `until` at most. Called for every grant, and cheap if
-    /// no change is needed.
+    /// Answers for the address under this token, until `until` at most. Called for every grant, and
+    /// cheap if no change is needed.
     fn hold(
         &self,
         token: Token,
         until: BootTime,
     ) -> ProviderFuture<'_, Result<(), AddressProviderError>>;
 
-    /// Sets the exact ports to serve. Open listeners change with the next [`Self::hold`], which touches neither the address nor
-    /// its other ports. Connections at a closed port continue until they end.
+    /// Sets the exact ports to serve. Open listeners change with the next [`Self::hold`], which
+    /// touches neither the address nor its other ports. Connections at a closed port continue until
+    /// they end.
     fn set_ports(&self, ports: &[u16]);
 
-    /// Stops all sending under this token immediately, regardless of its lease and of operations in progress.
+    /// Stops all sending under this token immediately, regardless of its lease and of operations in
+    /// progress.
     fn end(&self, token: Token);
 
-    /// Like [`Self::end`], but completes only when this host cannot answer beside another owner, even if the process
-    /// then hangs. Connections may still be open, and the time does not depend on their number.
+    /// Like [`Self::end`], but completes only when this host cannot answer beside another owner,
+    /// even if the process then hangs. Connections may still be open, and the time does not depend
+    /// on their number.
     ///
     /// The default suits a provider whose lock or route excludes a second owner.
     fn fence(&self, token: Token) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
@@ -135,7 +142,8 @@ pub trait AddressProvider: Send + Sync {
     /// Stops accepting connections. Accepted ones continue.
     fn close(&self) -> ProviderFuture<'_, ()>;
 
-    /// Releases the address and verifies that it is gone. Call this after all accepted connections are closed.
+    /// Releases the address and verifies that it is gone. Call this after all accepted connections
+    /// are closed.
     fn release(&self) -> ProviderFuture<'_, Result<(), AddressProviderError>>;
 
     /// Returns the actual state of the address.

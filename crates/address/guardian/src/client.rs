@@ -21,7 +21,8 @@ const IDLE_BEAT: Duration = Duration::from_millis(100);
 const BEAT_MIN: Duration = Duration::from_millis(2);
 /// Heartbeats per slack. The guardian treats half a slack of silence as a hang.
 const BEATS_IN_SLACK: u32 = 5;
-/// Lowest descriptor of the connection. It is above the node's devices, and below the usual limit on open files.
+/// Lowest descriptor of the connection. It is above the node's devices, and below the usual limit
+/// on open files.
 const HIGH_DESCRIPTOR: i32 = 1_000;
 
 /// A held address, its lease deadline, and the lease's slack.
@@ -34,12 +35,14 @@ pub struct GuardianClient {
     _task: DropGuard,
 }
 
-/// A connection to a guardian that watches this process but has not yet received its held addresses.
+/// A connection to a guardian that watches this process but has not yet received its held
+/// addresses.
 #[derive(Debug)]
 pub struct GuardianConnection(UnixStream);
 
 impl GuardianConnection {
-    /// Sends the addresses that this process already holds. The guardian may know them, or may have been restarted.
+    /// Sends the addresses that this process already holds. The guardian may know them, or may have
+    /// been restarted.
     pub fn begin(
         self,
         holds: impl IntoIterator<Item = LeasedAddress>,
@@ -50,6 +53,7 @@ impl GuardianConnection {
             held: Mutex::default(),
             lost,
         });
+
         {
             let mut held = line.held();
             for (holding, until, slack) in holds {
@@ -65,6 +69,7 @@ impl GuardianConnection {
             }
             line.send(&held, &Frame::Complete)?;
         }
+
         let stop = CancellationToken::new();
         tokio::spawn(send_heartbeats(Arc::clone(&line), stop.clone()));
         Ok(GuardianClient {
@@ -77,7 +82,8 @@ impl GuardianConnection {
 #[derive(Debug)]
 struct ClientState {
     stream: UnixStream,
-    /// The token and slack of each held address. Locked while a frame is written, so that frames never interleave.
+    /// The token and slack of each held address. Locked while a frame is written, so that frames
+    /// never interleave.
     held: Mutex<BTreeMap<FloatingIpName, (Token, Duration)>>,
     lost: CancellationToken,
 }
@@ -88,7 +94,8 @@ impl GuardianClient {
         Self::dial(data, incarnation).await?.begin([])
     }
 
-    /// Connects to the guardian of this data directory, sends the incarnation, and waits for the acknowledgement.
+    /// Connects to the guardian of this data directory, sends the incarnation, and waits for the
+    /// acknowledgement.
     pub async fn dial(
         data: &Path,
         incarnation: Incarnation,
@@ -110,8 +117,8 @@ impl GuardianClient {
         }
     }
 
-    /// Reports that an address is held until `until`. Call this before listening on the address, so that the
-    /// guardian knows of every holder that could hang.
+    /// Reports that an address is held until `until`. Call this before listening on the address, so
+    /// that the guardian knows of every holder that could hang.
     pub fn holding(
         &self,
         holding: HeldAddress,
@@ -154,7 +161,8 @@ impl ClientState {
         self.held.lock()
     }
 
-    /// Writes a whole frame or abandons the connection, because a partial frame would corrupt the stream.
+    /// Writes a whole frame or abandons the connection, because a partial frame would corrupt the
+    /// stream.
     fn send<T>(&self, _whole: &MutexGuard<'_, T>, frame: &Frame) -> Result<(), GuardianError> {
         let bytes = encode(frame);
         match self.stream.try_write(&bytes) {
@@ -167,7 +175,8 @@ impl ClientState {
     }
 }
 
-/// An exit closes the highest descriptors first. So the guardian notices a crash before the slow close of a device.
+/// An exit closes the highest descriptors first. So the guardian notices a crash before the slow
+/// close of a device.
 fn with_high_descriptor(stream: UnixStream) -> io::Result<UnixStream> {
     match rustix::io::fcntl_dupfd_cloexec(&stream, HIGH_DESCRIPTOR) {
         Ok(high) => UnixStream::from_std(high.into()),
@@ -190,6 +199,7 @@ async fn send_heartbeats(line: Arc<ClientState>, stop: CancellationToken) {
             }
             () = tokio::time::sleep(every) => {}
         }
+
         let held = line.held();
         if line.send(&held, &Frame::Alive).is_err() {
             return;

@@ -9,7 +9,8 @@ use std::path::PathBuf;
 pub enum GuardianError {
     /// No process listens on the socket.
     #[error(
-        "no guardian answers at {path}: {source}; start `twinsite guardian` with the same configuration"
+        "no guardian answers at {path}: {source}; start `twinsite guardian` with the same \
+         configuration"
     )]
     Absent {
         /// The socket.

@@ -18,7 +18,8 @@ const KILL_AGAIN: Duration = Duration::from_millis(5);
 const FLAGS: usize = 9;
 const THREADS: usize = 20;
 const START_TIME: usize = 22;
-/// The flag of a thread that has left its last system call, and never returns to its program (`include/linux/sched.h`).
+/// The flag of a thread that has left its last system call, and never returns to its program
+/// (`include/linux/sched.h`).
 const PF_EXITING: u64 = 4;
 
 /// A process, identified by a pidfd, which is immune to PID reuse.
@@ -39,14 +40,16 @@ impl Process {
             .and_then(Pid::from_raw)
             .ok_or(io::ErrorKind::NotFound)?;
         let process = Self::open(pid)?;
-        // The PID may have been reused before the pidfd was opened. If the connection is still open, the peer
-        // is alive and its PID was not reused.
+
+        // The PID may have been reused before the pidfd was opened. If the connection is still
+        // open, the peer is alive and its PID was not reused.
         if poll_now(stream, PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR)? {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
                 "the process exited immediately",
             ));
         }
+
         Ok(process)
     }
 
@@ -72,8 +75,11 @@ impl Process {
             // The process has exited, so the start time may belong to another one.
             return Err(io::ErrorKind::NotFound.into());
         }
+
         let exited = CancellationToken::new();
-        let (waits_for, exit_signal) = (Arc::clone(&pidfd), exited.clone());
+        let waits_for = Arc::clone(&pidfd);
+        let exit_signal = exited.clone();
+
         // A dedicated thread, so that other work in this process cannot delay the notification.
         std::thread::Builder::new()
             .name("exit".to_owned())
@@ -95,7 +101,8 @@ impl Process {
         self.exited.cancelled().await;
     }
 
-    /// Whether no thread of the process will ever run its program again. The kernel may still be closing its sockets.
+    /// Whether no thread of the process will ever run its program again. The kernel may still be
+    /// closing its sockets.
     pub(super) fn is_exiting(&self) -> bool {
         is_exiting(Path::new(&format!("/proc/{}", self.pid)))
     }
@@ -112,6 +119,7 @@ impl Process {
                 }
                 Err(_) => {}
             }
+
             tokio::select! {
                 () = self.exited() => return,
                 () = tokio::time::sleep(KILL_AGAIN) => {}
@@ -143,6 +151,7 @@ fn is_exiting(process: &Path) -> bool {
     if !has_flag(process) {
         return false;
     }
+
     let threads = std::fs::read_dir(process.join("task"))
         .into_iter()
         .flatten()
@@ -151,7 +160,9 @@ fn is_exiting(process: &Path) -> bool {
         .map(|thread| thread.path())
         .filter(|thread| has_flag(thread))
         .collect();
-    // A list can miss threads while others end. These threads exist before and after the count, so it has no other.
+
+    // A list can miss threads while others end. These threads exist before and after the count, so
+    // it has no other.
     stat_field(process, THREADS).is_ok_and(|count| count == exiting.len() as u64)
         && exiting.iter().all(|thread| has_flag(thread))
 }
@@ -193,9 +204,11 @@ mod tests {
             Process::recorded(number, started + 1).unwrap().is_none(),
             "a later process of that number"
         );
+
         let process = Process::recorded(number, started).unwrap().unwrap();
         assert_eq!((process.pid, process.started), (number, started));
         assert!(!process.is_exiting());
+
         pidfd_send_signal(&process.pidfd, Signal::STOP).unwrap();
         assert!(!process.is_exiting(), "a frozen process may continue");
         process.kill().await;

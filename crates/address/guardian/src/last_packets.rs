@@ -1,4 +1,5 @@
-//! The sockets of an exiting node. The kernel closes them one by one, and then needs tens of milliseconds for its devices.
+//! The sockets of an exiting node. The kernel closes them one by one, and then needs tens of
+//! milliseconds for its devices.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,14 +11,16 @@ use twinsite_floating_ip::{abort_listeners, open_connections};
 /// Time in which an exit closes a client's and an upstream's socket.
 const CLOSE_TIME: Duration = Duration::from_micros(20);
 
-/// Closes the listeners. The exit closes them last, and until then they would accept clients that never get a response.
+/// Closes the listeners. The exit closes them last, and until then they would accept clients that
+/// never get a response.
 pub(super) async fn refuse_clients(listeners: Arc<[SocketAddr]>) {
     if let Ok(Err(error)) = spawn_blocking(move || abort_listeners(&listeners)).await {
         tracing::debug!(%error, "closing the listeners of an exiting node failed");
     }
 }
 
-/// Waits until no connection of these listeners is open. Kept connections do not count, because they use a relay.
+/// Waits until no connection of these listeners is open. Kept connections do not count, because
+/// they use a relay.
 pub(super) async fn connections_closed(listeners: Arc<[SocketAddr]>) -> io::Result<()> {
     loop {
         let addresses = listeners.iter().map(SocketAddr::ip).collect();
@@ -55,6 +58,7 @@ mod tests {
                 .is_err(),
             "its client still waits"
         );
+
         own.shutdown(Shutdown::Write).unwrap();
         timeout(Duration::from_mins(1), closed)
             .await

@@ -31,7 +31,8 @@ pub struct HeldAddress {
     pub ip: FloatingIpName,
     /// The socket addresses that must be free after a release.
     pub addresses: Vec<SocketAddr>,
-    /// The interface that carries the address, if any. The address must be removed from it when the holder exits.
+    /// The interface that carries the address, if any. The address must be removed from it when the
+    /// holder exits.
     pub interface: Option<InterfaceName>,
     pub token: Token,
 }

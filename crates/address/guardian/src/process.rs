@@ -1,4 +1,5 @@
-//! The guardian's side: watches the node process, kills it in time if it hangs, and reports the tokens that ended with it.
+//! The guardian's side: watches the node process, kills it in time if it hangs, and reports the
+//! tokens that ended with it.
 
 use super::exit::Process;
 use super::last_packets::{connections_closed, refuse_clients};
@@ -31,20 +32,23 @@ const FREE_EVERY: Duration = Duration::from_millis(1);
 const FREE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between attempts to remove an address.
 const CLEAR_EVERY: Duration = Duration::from_millis(100);
-/// Number of addresses that are removed concurrently. Each thread is costly, because its whole stack is locked in memory.
+/// Number of addresses that are removed concurrently. Each thread is costly, because its whole
+/// stack is locked in memory.
 const CLEAR_THREADS: usize = 2;
-/// Time for a process watched by an earlier guardian to connect to this one. The node retries every few tens
-/// of milliseconds.
+/// Time for a process watched by an earlier guardian to connect to this one. The node retries every
+/// few tens of milliseconds.
 const FOUND_AGAIN_TIMEOUT: Duration = Duration::from_millis(250);
-/// A recorded process that has not reported by then counts as hung. It may hold an address that the earlier
-/// guardian never recorded.
+/// A recorded process that has not reported by then counts as hung. It may hold an address that the
+/// earlier guardian never recorded.
 const HEARD_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between records of extended leases, for each further held address. A record has all addresses, and each is renewed
-/// several times a second. An outdated deadline is earlier, so a later guardian only acts sooner.
+/// Pause between records of extended leases, for each further held address. A record has all
+/// addresses, and each is renewed several times a second. An outdated deadline is earlier, so a
+/// later guardian only acts sooner.
 const RECORD_PAUSE_PER_ADDRESS: Duration = Duration::from_millis(1);
 /// Timeout for a write of the record, where the guardian waits for one.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
-/// Silence after which the guardian checks whether a holder is exiting. It is longer than the pause between heartbeats.
+/// Silence after which the guardian checks whether a holder is exiting. It is longer than the pause
+/// between heartbeats.
 const EXIT_CHECK: Duration = Duration::from_millis(25);
 /// Timeout for the `Hello` frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -82,12 +86,14 @@ pub async fn run(
         incarnations: IncarnationRegistry::default(),
         record,
     };
+
     let mut watching: JoinSet<()> = JoinSet::new();
     for recorded in before {
         // Register before the process can connect.
         let registration = context.incarnations.register(recorded.incarnation);
         watching.spawn(log_failure(resume(recorded, registration, context.clone())));
     }
+
     let listener = listen(&config.data)?;
     context.releases.guarding();
     tracing::info!(data = %config.data.display(), "guarding");
@@ -104,6 +110,7 @@ pub async fn run(
             },
             accepted = listener.accept() => accepted,
         };
+
         match accepted {
             Ok((stream, _)) => drop(watching.spawn(log_failure(guard(stream, context.clone())))),
             Err(error) => {
@@ -121,8 +128,8 @@ async fn log_failure(watch: impl Future<Output = io::Result<()>>) {
     }
 }
 
-/// Locks memory and exempts this process from the OOM killer. Both need a capability; without it the guardian
-/// runs unprotected.
+/// Locks memory and exempts this process from the OOM killer. Both need a capability; without it
+/// the guardian runs unprotected.
 fn protect_this_process() {
     if let Err(error) =
         rustix::mm::mlockall(rustix::mm::MlockAllFlags::CURRENT | rustix::mm::MlockAllFlags::FUTURE)
@@ -130,7 +137,10 @@ fn protect_this_process() {
         tracing::info!(%error, "memory is not locked (needs CAP_IPC_LOCK)");
     }
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "-1000") {
-        tracing::info!(%error, "no protection from the out-of-memory killer (needs CAP_SYS_RESOURCE)");
+        tracing::info!(
+            %error,
+            "no protection from the out-of-memory killer (needs CAP_SYS_RESOURCE)"
+        );
     }
 }
 
@@ -147,6 +157,7 @@ fn lock(data: &Path) -> Result<File, GuardianError> {
         path,
         source,
     })?;
+
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
         Err(_) => Err(GuardianError::AlreadyGuarded {
@@ -167,6 +178,7 @@ fn listen(data: &Path) -> Result<UnixListener, GuardianError> {
         }
         _ => {} // left by an earlier guardian, which the lock proves has exited
     }
+
     let listener = UnixListener::bind(&path).map_err(failed("listen on"))?;
     std::fs::set_permissions(&path, Permissions::from_mode(0o600)).map_err(failed("protect"))?;
     Ok(listener)
@@ -251,12 +263,15 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
     let Some(Frame::Hello { incarnation }) = hello else {
         return Err(io::ErrorKind::InvalidData.into());
     };
+
     let mut registration = context.incarnations.register(incarnation);
     let mut watched = registration.inherit().await;
     watched.alive(boot_now());
     watched.reconnected();
+
     // Once recorded, the process is known to any later guardian and may acquire addresses.
-    let (pid, started) = (process.pid, process.started);
+    let pid = process.pid;
+    let started = process.started;
     let is_new = !context.record.has(incarnation);
     context.record.put(ProcessRecord {
         incarnation,
@@ -264,6 +279,7 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
         started,
         held: watched.held(),
     });
+
     // A known process may hold addresses, so its watch must not wait for the disk.
     if is_new
         && timeout(RECORD_TIMEOUT, context.record.flush())
@@ -278,6 +294,7 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
             "the data directory does not complete a write",
         ));
     }
+
     line.acknowledge()?;
     tracing::info!(%incarnation, "a node is guarded");
     Watch {
@@ -307,7 +324,11 @@ async fn resume(
         held,
     } = known;
     let Some(process) = Process::recorded(pid, started)? else {
-        tracing::info!(%incarnation, held = held.len(), "node process exited while no guardian was running");
+        tracing::info!(
+            %incarnation,
+            held = held.len(),
+            "node process exited while no guardian was running"
+        );
         context
             .incarnations
             .unregister(incarnation, registration.number);
@@ -319,6 +340,7 @@ async fn resume(
         .await;
         return Ok(());
     };
+
     tracing::info!(%incarnation, held = held.len(), "a node is guarded again");
     let watched = WatchedProcess::recorded(held, boot_now(), FOUND_AGAIN_TIMEOUT, HEARD_TIMEOUT);
     Watch {
@@ -356,6 +378,7 @@ impl Watch {
                 .watched
                 .next_check_in(boot_now())
                 .map(|quiet| quiet.min(EXIT_CHECK));
+
             tokio::select! {
                 biased;
                 Ok(successor) = &mut self.registration.successor => {
@@ -366,7 +389,8 @@ impl Watch {
                 () = self.process.exited() => break,
                 frame = next(&mut self.line) => match frame {
                     Ok(Some(frame)) => self.take(frame),
-                    // The process closed the connection. It may be exiting, and is watched until it has.
+                    // The process closed the connection. It may be exiting, and is watched until it
+                    // has.
                     Ok(None) | Err(_) => {
                         self.line = None;
                         if self.has_crashed() {
@@ -380,6 +404,7 @@ impl Watch {
                     }
                 }
             }
+
             // Read pending frames before deciding, because the guardian itself may have been slow.
             self.read_all();
             if self.watched.must_kill(boot_now()) {
@@ -388,10 +413,12 @@ impl Watch {
                 break;
             }
         }
+
         self.read_all();
         self.context
             .incarnations
             .unregister(incarnation, self.registration.number);
+
         let held = self.watched.into_held();
         tracing::info!(%incarnation, held = held.len(), "the node's process has ended");
         release(held, incarnation, &self.context).await;
@@ -406,8 +433,9 @@ impl Watch {
         self.watched.can_be_blocked()
     }
 
-    /// Waits until the exit has closed the clients' connections, or the kernel has blocked the addresses.
-    /// An earlier block would leave the newest clients waiting, because no node knows them.
+    /// Waits until the exit has closed the clients' connections, or the kernel has blocked the
+    /// addresses. An earlier block would leave the newest clients waiting, because no node knows
+    /// them.
     async fn wait_for_last_packets(&self) {
         let listeners: Arc<[_]> = self
             .watched
@@ -447,8 +475,10 @@ impl Watch {
             Frame::Complete => self.watched.complete(),
             Frame::Alive | Frame::Hello { .. } => return,
         }
-        let (incarnation, pid, started) =
-            (self.incarnation, self.process.pid, self.process.started);
+
+        let incarnation = self.incarnation;
+        let pid = self.process.pid;
+        let started = self.process.started;
         let held = self.watched.held();
         let further = u32::try_from(held.len().saturating_sub(1)).unwrap_or(u32::MAX);
         self.next_record = Instant::now() + RECORD_PAUSE_PER_ADDRESS * further;
@@ -469,9 +499,11 @@ async fn next(line: &mut Option<FrameReader>) -> io::Result<Option<Frame>> {
     }
 }
 
-/// Reports each address of an exited process as soon as it is free. The addresses are checked concurrently.
+/// Reports each address of an exited process as soon as it is free. The addresses are checked
+/// concurrently.
 async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, context: &GuardianContext) {
-    let (mut freed, threads) = (Vec::new(), Arc::new(Semaphore::new(CLEAR_THREADS)));
+    let mut freed = Vec::new();
+    let threads = Arc::new(Semaphore::new(CLEAR_THREADS));
     for HeldAddress {
         ip,
         addresses,
@@ -479,7 +511,8 @@ async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, context: &Gua
         token,
     } in held
     {
-        let (releases, threads) = (Arc::clone(&context.releases), Arc::clone(&threads));
+        let releases = Arc::clone(&context.releases);
+        let threads = Arc::clone(&threads);
         freed.push(async move {
             match interface {
                 None => all_free(&addresses).await,
@@ -492,11 +525,13 @@ async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, context: &Gua
             });
         });
     }
+
     futures_util::future::join_all(freed).await;
     context.record.remove(incarnation);
 }
 
-/// Removes an abandoned address from its interface. The kernel already blocks its traffic, or will in a moment.
+/// Removes an abandoned address from its interface. The kernel already blocks its traffic, or will
+/// in a moment.
 async fn cleared(
     ip: &FloatingIpName,
     addresses: &[SocketAddr],
@@ -506,23 +541,31 @@ async fn cleared(
     let Some(address) = addresses.first().map(SocketAddr::ip) else {
         return;
     };
+
     let mut last_error = None;
     loop {
-        let (name, interface) = (ip.clone(), interface.clone());
+        let name = ip.clone();
+        let interface = interface.clone();
         let thread = threads.acquire().await;
+
         // The call may block in the kernel, and other processes must be watched meanwhile.
         let cleared = tokio::task::spawn_blocking(move || {
             twinsite_floating_ip::clear(&name, address, &interface)
         })
         .await;
         drop(thread);
+
         let error = match cleared {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error.to_string(),
             Err(error) => error.to_string(),
         };
         if last_error.as_ref() != Some(&error) {
-            tracing::error!(%ip, %error, "the node's process is gone, but removing its address failed: not released");
+            tracing::error!(
+                %ip,
+                %error,
+                "the node's process is gone, but removing its address failed: not released"
+            );
         }
         last_error = Some(error);
         sleep(CLEAR_EVERY).await;
@@ -547,7 +590,11 @@ async fn all_free(addresses: &[SocketAddr]) {
         .find_map(|address| Some((address, not_free(*address)?)))
     {
         if !warned && Instant::now() >= warn_at {
-            tracing::error!(address = %taken, %why, "the node's process is gone, but its address is still in use: not released");
+            tracing::error!(
+                address = %taken,
+                %why,
+                "the node's process is gone, but its address is still in use: not released"
+            );
             warned = true;
         }
         sleep(if warned { FREE_TIMEOUT } else { FREE_EVERY }).await;
@@ -579,7 +626,8 @@ impl FrameReader {
 
     /// Returns a frame that has already arrived.
     fn ready(&mut self) -> io::Result<Option<Frame>> {
-        // `try_read` would miss bytes that the runtime has not noticed yet. `next` reports any error.
+        // `try_read` would miss bytes that the runtime has not noticed yet. `next` reports any
+        // error.
         drop(self.fill(|stream, bytes| Ok(rustix::io::read(stream, bytes)?)));
         self.decoded()
     }

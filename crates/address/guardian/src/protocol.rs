@@ -8,7 +8,8 @@ use twinsite_model::{BootTime, FloatingIpName, Incarnation, InterfaceName, Token
 /// The largest frame, in bytes. Frames hold a name, a few addresses and numbers.
 pub(super) const FRAME_BYTES_MAX: usize = 16 * 1024;
 
-/// The guardian's only message, sent once per connection: the process is watched, and recorded for the next guardian.
+/// The guardian's only message, sent once per connection: the process is watched, and recorded for
+/// the next guardian.
 pub(super) const WATCHED: u8 = 1;
 
 /// A frame sent by the node.
@@ -71,6 +72,7 @@ fn nanos(duration: Duration) -> u64 {
 /// Encodes a frame with its length prefix.
 pub(super) fn encode(frame: &Frame) -> Vec<u8> {
     use prost::Message;
+
     let wire = match frame {
         Frame::Hello { incarnation } => Wire {
             kind: HELLO,
@@ -112,6 +114,7 @@ pub(super) fn encode(frame: &Frame) -> Vec<u8> {
             ..Wire::default()
         },
     };
+
     let body = wire.encode_to_vec();
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
     let mut bytes = length.to_le_bytes().to_vec();
@@ -124,6 +127,7 @@ pub(super) fn decode(buffer: &mut Vec<u8>) -> Result<Option<Frame>, BadFrame> {
     let Some((head, rest)) = buffer.split_first_chunk::<4>() else {
         return Ok(None);
     };
+
     let length = u32::from_le_bytes(*head) as usize;
     if length > FRAME_BYTES_MAX {
         return Err(BadFrame);
@@ -131,6 +135,7 @@ pub(super) fn decode(buffer: &mut Vec<u8>) -> Result<Option<Frame>, BadFrame> {
     let Some(body) = rest.get(..length) else {
         return Ok(None);
     };
+
     let frame = frame(body)?;
     buffer.drain(..4 + length);
     Ok(Some(frame))
@@ -138,8 +143,10 @@ pub(super) fn decode(buffer: &mut Vec<u8>) -> Result<Option<Frame>, BadFrame> {
 
 fn frame(body: &[u8]) -> Result<Frame, BadFrame> {
     use prost::Message;
+
     let wire = Wire::decode(body).map_err(|_| BadFrame)?;
     let token = Token::new(wire.generation, wire.epoch);
+
     Ok(match wire.kind {
         HELLO => Frame::Hello {
             incarnation: Incarnation(wire.incarnation),
@@ -156,6 +163,7 @@ fn frame(body: &[u8]) -> Result<Frame, BadFrame> {
                 .map(InterfaceName::new)
                 .transpose()
                 .map_err(|_| BadFrame)?;
+
             Frame::Holding {
                 holding: HeldAddress {
                     ip,
@@ -192,6 +200,7 @@ mod tests {
             interface: None,
             token: Token::new(1, 7),
         };
+
         let frames = [
             Frame::Hello {
                 incarnation: Incarnation(9),
@@ -208,14 +217,17 @@ mod tests {
             Frame::Alive,
             Frame::Complete,
         ];
+
         let bytes: Vec<u8> = frames.iter().flat_map(encode).collect();
-        let (mut buffer, mut read) = (Vec::new(), Vec::new());
+        let mut buffer = Vec::new();
+        let mut read = Vec::new();
         for byte in bytes {
             buffer.push(byte);
             while let Some(frame) = decode(&mut buffer).unwrap() {
                 read.push(frame);
             }
         }
+
         assert_eq!(read, frames);
         assert!(buffer.is_empty());
         assert_eq!(decode(&mut vec![0xff; 8]), Err(BadFrame));
@@ -235,10 +247,9 @@ mod tests {
             interface,
             token,
         };
-        let (until, slack) = (
-            BootTime(Duration::from_secs(1_000)),
-            Duration::from_millis(20),
-        );
+
+        let until = BootTime(Duration::from_secs(1_000));
+        let slack = Duration::from_millis(20);
         let frames = [
             Frame::Hello {
                 incarnation: Incarnation(9),

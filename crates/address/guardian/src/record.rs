@@ -1,11 +1,12 @@
 //! The guardian's record for its successor: the watched processes and their addresses.
 //!
-//! A guardian may be killed and restarted while its node hangs. The hung node cannot reconnect, so the new
-//! guardian needs the record. The file is not synced, because it only has to outlive the guardian. After a
-//! reboot (a new boot ID) no process is left to watch.
+//! A guardian may be killed and restarted while its node hangs. The hung node cannot reconnect, so
+//! the new guardian needs the record. The file is not synced, because it only has to outlive the
+//! guardian. After a reboot (a new boot ID) no process is left to watch.
 //!
-//! A separate thread writes the file, so that a blocked file system cannot stop the guardian. An outdated record is safe:
-//! its deadlines are earlier, and a later guardian kills a recorded process that does not report.
+//! A separate thread writes the file, so that a blocked file system cannot stop the guardian. An
+//! outdated record is safe: its deadlines are earlier, and a later guardian kills a recorded
+//! process that does not report.
 
 use super::LeasedAddress;
 use super::protocol::{Frame, decode, encode};
@@ -93,6 +94,7 @@ impl Record {
             .to_owned();
         let mut bytes = Vec::new();
         (&file).take(BYTES_MAX).read_to_end(&mut bytes)?;
+
         let incarnations = match read(&bytes) {
             Some((written_at, incarnations)) if written_at == boot => incarnations,
             Some(_) => Vec::new(),
@@ -102,6 +104,7 @@ impl Record {
                 Vec::new()
             }
         };
+
         // A single write, so that a kill cannot leave a partial record.
         Ok((
             Self::start(boot, &incarnations, move |bytes| {
@@ -124,7 +127,9 @@ impl Record {
             version: 0,
             incarnations,
         });
-        let ((wake, woken), (done, written)) = (sync_channel(1), watch::channel(0));
+
+        let (wake, woken) = sync_channel(1);
+        let (done, written) = watch::channel(0);
         thread::Builder::new()
             .name("record".to_owned())
             .stack_size(STACK_BYTES)
@@ -142,6 +147,7 @@ impl Record {
                     done.send_replace(version);
                 }
             })?;
+
         Ok(Self {
             content,
             wake,
@@ -206,6 +212,7 @@ fn bytes<'l>(boot: &str, incarnations: impl Iterator<Item = &'l ProcessRecord>) 
             })
             .collect(),
     });
+
     with_header(
         &Wire {
             boot: boot.to_owned(),
@@ -232,9 +239,11 @@ fn read(bytes: &[u8]) -> Option<(String, Vec<ProcessRecord>)> {
     if crc32c::crc32c(body) != u32::from_le_bytes(*sum) {
         return None;
     }
+
     let wire = Wire::decode(body).ok()?;
     let incarnations = wire.incarnations.into_iter().map(|recorded| {
-        let (mut frames, mut held) = (recorded.held, Vec::new());
+        let mut frames = recorded.held;
+        let mut held = Vec::new();
         while let Some(frame) = decode(&mut frames).ok()? {
             let Frame::Holding {
                 holding,
@@ -246,6 +255,7 @@ fn read(bytes: &[u8]) -> Option<(String, Vec<ProcessRecord>)> {
             };
             held.push((holding, until, slack));
         }
+
         Some(ProcessRecord {
             incarnation: Incarnation(recorded.incarnation),
             pid: recorded.pid,
@@ -292,6 +302,7 @@ mod tests {
                 .await
                 .is_err()
         );
+
         drop(record);
         let writes: Vec<_> = writes.iter().collect();
         assert!(writes.len() <= 2, "only the newest content waits");
@@ -318,11 +329,13 @@ mod tests {
             read(&noted),
             Some(("this boot".to_owned(), vec![process(3)]))
         );
+
         for at in 0..noted.len() {
             let mut flipped = noted.clone();
             flipped[at] ^= 1;
             assert_eq!(read(&flipped), None, "byte {at}");
         }
+
         let data = tempfile::tempdir().unwrap();
         std::fs::write(data.path().join(FILE), noted).unwrap();
         assert_eq!(Record::open(data.path()).unwrap().1, []);

@@ -1,4 +1,5 @@
-//! Tests with real processes. The child that listens, dies or hangs is this test program, run again.
+//! Tests with real processes. The child that listens, dies or hangs is this test program, run
+//! again.
 
 use super::*;
 use parking_lot::Mutex;
@@ -40,12 +41,14 @@ fn ip() -> FloatingIpName {
     FloatingIpName::new("public").unwrap()
 }
 
-/// Not a test: the main function of the child process, which holds an address and may renew its lease.
+/// Not a test: the main function of the child process, which holds an address and may renew its
+/// lease.
 #[test]
 fn child_that_holds() {
     let Ok(arguments) = std::env::var(CHILD) else {
         return;
     };
+
     let (data, rest) = arguments.split_once('|').unwrap();
     let (address, mode) = rest.split_once('|').unwrap();
     let address: SocketAddr = address.parse().unwrap();
@@ -53,6 +56,7 @@ fn child_that_holds() {
         .enable_all()
         .build()
         .unwrap();
+
     runtime.block_on(async {
         let client = connected(|| GuardianClient::connect(Path::new(data), Incarnation(7))).await;
         let provider = Loopback::new(address.ip(), &[address.port()], |_| Arc::new(NullAcceptor));
@@ -63,6 +67,7 @@ fn child_that_holds() {
             interface: None,
             token,
         };
+
         let (lease, slack) = match mode {
             "lasting" => (Duration::from_hours(1), SLACK),
             "long" | "again" => (LONG_LEASE, LONG_SLACK),
@@ -72,6 +77,7 @@ fn child_that_holds() {
         client.holding(holding(), until, slack).unwrap();
         provider.hold(token, until).await.unwrap();
         println!("holding until {}", until.0.as_nanos());
+
         loop {
             tokio::time::sleep(Duration::from_millis(50)).await;
             match mode {
@@ -158,10 +164,8 @@ struct GuardianFixture {
 impl GuardianFixture {
     async fn start() -> Self {
         let data = tempfile::tempdir().unwrap();
-        let (heard, stop) = (
-            Arc::new(ReleaseRecorder::default()),
-            CancellationToken::new(),
-        );
+        let heard = Arc::new(ReleaseRecorder::default());
+        let stop = CancellationToken::new();
         let guardian = begin(data.path(), &heard, &stop);
         until(SOON, || socket_path(data.path()).exists()).await;
         Self {
@@ -197,7 +201,8 @@ fn begin(
     let config = GuardianConfig {
         data: data.to_owned(),
     };
-    let (releases, stopped) = (Arc::clone(heard), stop.clone());
+    let releases = Arc::clone(heard);
+    let stopped = stop.clone();
     tokio::spawn(async move { run(&config, releases, stopped).await.unwrap() })
 }
 
@@ -229,10 +234,12 @@ async fn a_crash_is_released_once_and_only_when_the_address_is_free() {
     if passed_in_own_process() {
         return;
     }
+
     let guarded = GuardianFixture::start().await;
     let address = "127.44.7.1:8180".parse().unwrap();
     let holder = HolderProcess::start(guarded.data.path(), address, "lasting");
     assert!(!address_is_free(address).unwrap());
+
     holder.signal(rustix::process::Signal::KILL);
     let (ended, _) = guarded.ended(SOON).await;
     assert_eq!(
@@ -254,12 +261,14 @@ async fn a_frozen_holder_is_killed_before_its_lease_expires() {
     let address = "127.44.7.2:8180".parse().unwrap();
     let mut holder = HolderProcess::start(guarded.data.path(), address, "long");
     holder.signal(rustix::process::Signal::STOP);
+
     let (_, at) = guarded.ended(SOON).await;
     assert!(
         (holder.until - LONG_SLACK..holder.until).contains(&at),
         "ended at {at:?}, lease until {:?}",
         holder.until
     );
+
     let status = holder.child.wait().unwrap();
     assert_eq!(
         std::os::unix::process::ExitStatusExt::signal(&status),
@@ -284,6 +293,7 @@ async fn a_restarted_guardian_kills_a_hung_holder() {
     if passed_in_own_process() {
         return;
     }
+
     let mut guarded = GuardianFixture::start().await;
     let mut holder = HolderProcess::start(
         guarded.data.path(),
@@ -293,6 +303,7 @@ async fn a_restarted_guardian_kills_a_hung_holder() {
     holder.signal(rustix::process::Signal::STOP);
     guarded.end().await;
     guarded.begin_again();
+
     // The holder is killed even if the first guardian had not yet recorded its address.
     let mut status = None;
     let deadline = Instant::now() + SOON;
@@ -357,6 +368,7 @@ async fn a_new_connection_inherits_the_held_addresses() {
         "again",
     );
     holder.expect_line("hangs");
+
     let (ended, at) = guarded.ended(SOON).await;
     assert_eq!(ended.token, Token::new(1, 5));
     assert!(
@@ -380,6 +392,7 @@ async fn a_node_that_released_is_not_killed() {
         holder.child.try_wait().unwrap().is_none(),
         "it was killed although it holds no address"
     );
+
     holder.signal(rustix::process::Signal::KILL);
     holder.child.wait().unwrap();
     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -429,14 +442,13 @@ async fn a_second_guardian_is_refused_and_a_stale_socket_replaced() {
             |error| error.retryable() && error.to_string().contains("twinsite guardian")
         )
     );
-    drop(std::os::unix::net::UnixListener::bind(socket_path(empty.path())).unwrap()); // a stale socket
+    // a stale socket
+    drop(std::os::unix::net::UnixListener::bind(socket_path(empty.path())).unwrap());
     let stop = CancellationToken::new();
-    let (config, stopped) = (
-        GuardianConfig {
-            data: empty.path().to_owned(),
-        },
-        stop.clone(),
-    );
+    let config = GuardianConfig {
+        data: empty.path().to_owned(),
+    };
+    let stopped = stop.clone();
     let guardian =
         tokio::spawn(
             async move { run(&config, Arc::new(ReleaseRecorder::default()), stopped).await },

@@ -12,8 +12,8 @@ pub(super) struct WatchedProcess {
     alive_at: BootTime,
     /// End of the grace period in which the process may reconnect to a restarted guardian.
     spared_until: BootTime,
-    /// Deadline for reconnecting. After it the process is killed in any case, because the record may lack
-    /// some of its addresses.
+    /// Deadline for reconnecting. After it the process is killed in any case, because the record
+    /// may lack some of its addresses.
     heard_by: Option<BootTime>,
     /// Addresses reported on the current connection, until the list is complete.
     reported: Option<BTreeSet<FloatingIpName>>,
@@ -27,7 +27,8 @@ struct LeaseEntry {
 }
 
 impl WatchedProcess {
-    /// Restores the state that an earlier guardian recorded, for a process that has not reconnected yet.
+    /// Restores the state that an earlier guardian recorded, for a process that has not reconnected
+    /// yet.
     pub(super) fn recorded(
         held: Vec<LeasedAddress>,
         now: BootTime,
@@ -53,7 +54,8 @@ impl WatchedProcess {
         self.reported = Some(BTreeSet::new());
     }
 
-    /// Notes that the list is complete. Addresses missing from it were released while no guardian was connected.
+    /// Notes that the list is complete. Addresses missing from it were released while no guardian
+    /// was connected.
     pub(super) fn complete(&mut self) {
         if let Some(reported) = self.reported.take() {
             self.held.retain(|ip, _| reported.contains(ip));
@@ -70,7 +72,8 @@ impl WatchedProcess {
         now.since(self.alive_at) >= time
     }
 
-    /// Whether there are addresses, and the kernel can block them all. Any other is free only when its sockets are closed.
+    /// Whether there are addresses, and the kernel can block them all. Any other is free only when
+    /// its sockets are closed.
     pub(super) fn can_be_blocked(&self) -> bool {
         !self.held.is_empty()
             && self
@@ -86,15 +89,18 @@ impl WatchedProcess {
             .is_some_and(|held| held.holding == *holding)
     }
 
-    /// Records that an address is held until `until`. For the same token and connection, only a later deadline counts.
+    /// Records that an address is held until `until`. For the same token and connection, only a
+    /// later deadline counts.
     pub(super) fn holding(&mut self, holding: HeldAddress, until: BootTime, slack: Duration) {
         if let Some(reported) = &mut self.reported {
             reported.insert(holding.ip.clone());
         }
+
         match self.held.get_mut(&holding.ip) {
             Some(held) if held.holding.token == holding.token => {
                 held.holding.addresses = holding.addresses;
-                // A reconnecting process may have released the address and taken it again, with an earlier deadline.
+                // A reconnecting process may have released the address and taken it again, with an
+                // earlier deadline.
                 let is_reconnecting = self.reported.is_some();
                 held.until = if is_reconnecting {
                     until
@@ -121,8 +127,8 @@ impl WatchedProcess {
             .retain(|name, held| name != ip || held.holding.token > token);
     }
 
-    /// Whether the process must be killed now: it is silent shortly before its lease expires, or still holds
-    /// the address after that.
+    /// Whether the process must be killed now: it is silent shortly before its lease expires, or
+    /// still holds the address after that.
     pub(super) fn must_kill(&self, now: BootTime) -> bool {
         let unheard = self.heard_by.is_some_and(|by| now >= by);
         let judged = now >= self.spared_until;
@@ -196,6 +202,7 @@ mod tests {
             "silent for long, but the lease runs"
         );
         assert!(watched.must_kill(at(980)));
+
         watched.alive(at(975));
         assert!(!watched.must_kill(at(980)));
         watched.alive(at(1_005));
@@ -217,11 +224,13 @@ mod tests {
             !watched.must_kill(at(1_400)),
             "neither an older end nor an older token counts"
         );
+
         watched.released(&holding(1).ip, Token::new(1, 1));
         assert!(
             watched.must_kill(at(1_600)),
             "the release of an older token does not let the newer go"
         );
+
         watched.released(&holding(2).ip, Token::new(1, 2));
         assert!(!watched.must_kill(at(1_600)));
         assert_eq!(watched.next_check_in(at(1_600)), None);

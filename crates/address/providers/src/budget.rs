@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use twinsite_model::{RequestLog, WallTime};
 
-/// Share of a limit that background requests may use. It is well below that of routine requests, which they would displace.
+/// Share of a limit that background requests may use. It is well below that of routine requests,
+/// which they would displace.
 const BACKGROUND_PERCENT: u32 = 25;
 
 /// This process's copy of the cluster's [`RequestLog`]. Clones share it.
@@ -35,7 +36,8 @@ impl RequestBudgets {
         *self.lock() = RequestLog::default();
     }
 
-    /// Returns the budget of one rate limit. `name` is equal on all nodes that share the limit, and is no secret.
+    /// Returns the budget of one rate limit. `name` is equal on all nodes that share the limit, and
+    /// is no secret.
     pub(super) fn budget(&self, name: String, requests: u32, window: Duration) -> Budget {
         Budget {
             budgets: self.clone(),
@@ -52,7 +54,8 @@ impl RequestBudgets {
 pub(super) enum Priority {
     /// A periodic read or check.
     Routine,
-    /// A request that can wait for minutes. All of them together use at most [`BACKGROUND_PERCENT`] of the limit.
+    /// A request that can wait for minutes. All of them together use at most [`BACKGROUND_PERCENT`]
+    /// of the limit.
     Background,
     /// A read that a move or a running check waits for.
     Awaited,
@@ -61,11 +64,13 @@ pub(super) enum Priority {
 }
 
 impl Priority {
-    /// Share of the limit up to which such a request is sent. The last percent cover requests that this node does not know of yet.
+    /// Share of the limit up to which such a request is sent. The last percent cover requests that
+    /// this node does not know of yet.
     const fn percent(self) -> u32 {
         match self {
             Self::Routine => 45,
-            // Routine requests may fill their share permanently, and must still leave room for these.
+            // Routine requests may fill their share permanently, and must still leave room for
+            // these.
             Self::Background => 60,
             Self::Awaited => 85,
             Self::Move => 97,
@@ -86,7 +91,8 @@ pub(super) struct Budget {
 impl Budget {
     /// Checks that a request may be sent now. The error is the reason why not.
     pub(super) fn admit(&self, priority: Priority) -> Result<(), String> {
-        let (log, now) = (self.budgets.lock(), wall_now());
+        let log = self.budgets.lock();
+        let now = wall_now();
         let pause = log.paused_for(&self.name, now);
         if !pause.is_zero() {
             return Err(format!(
@@ -94,22 +100,26 @@ impl Budget {
                 pause.as_secs() + 1
             ));
         }
+
         let used = log.used(&self.name, self.window, now);
         let is_share_used = priority == Priority::Background
             && log.used(&self.background_name(), self.window, now)
                 >= self.requests * BACKGROUND_PERCENT / 100;
         if is_share_used || used >= self.requests * priority.percent() / 100 {
-            let (limit, window) = (self.requests, humantime::format_duration(self.window));
+            let limit = self.requests;
+            let window = humantime::format_duration(self.window);
             return Err(format!(
                 "the nodes have sent {used} of the {limit} requests that are allowed in {window}"
             ));
         }
+
         Ok(())
     }
 
     /// Counts a request that is being sent.
     pub(super) fn spend(&self, priority: Priority) {
-        let (mut log, now) = (self.budgets.lock(), wall_now());
+        let mut log = self.budgets.lock();
+        let now = wall_now();
         log.record(&self.name, self.sender, self.window, now);
         if priority == Priority::Background {
             log.record(&self.background_name(), self.sender, self.window, now);
@@ -156,6 +166,7 @@ mod tests {
             .iter()
             .map(|node| node.budget("a".to_owned(), 60, Duration::from_mins(1)))
             .collect();
+
         let send_all = |priority| {
             let admitted = budgets
                 .iter()
@@ -205,11 +216,13 @@ mod tests {
 
     #[test]
     fn a_pause_reaches_the_other_nodes() {
-        let (one, other) = (RequestBudgets::default(), RequestBudgets::default());
+        let one = RequestBudgets::default();
+        let other = RequestBudgets::default();
         let budget =
             |node: &RequestBudgets| node.budget("a".to_owned(), 60, Duration::from_mins(1));
         budget(&one).pause(Duration::from_secs(38));
         assert!(budget(&other).admit(Priority::Move).is_ok());
+
         other.merge(&one.log(wall_now()));
         assert!(
             budget(&other)

@@ -1,7 +1,8 @@
-//! Routes an address through a program that the operator supplies. `docs/guides/providers.md` describes its requests and responses.
+//! Routes an address through a program that the operator supplies. `docs/guides/providers.md`
+//! describes its requests and responses.
 //!
-//! Each request starts the program in a new process group. The whole group is killed on a timeout, on too
-//! much output, or when the caller cancels.
+//! Each request starts the program in a new process group. The whole group is killed on a timeout,
+//! on too much output, or when the caller cancels.
 
 mod group;
 
@@ -51,7 +52,8 @@ impl ExecClient {
         })
     }
 
-    /// Adds or removes values of TXT records, given as name and value. A removal continues after an error.
+    /// Adds or removes values of TXT records, given as name and value. A removal continues after an
+    /// error.
     pub async fn set_txt(&self, records: &[(&str, &str)], is_present: bool) -> Result<(), String> {
         let mut result = Ok(());
         for (name, value) in records {
@@ -72,6 +74,7 @@ impl ExecClient {
             arguments,
             timeout,
         } = &*self.0;
+
         match run(
             program,
             arguments,
@@ -177,6 +180,7 @@ impl Route {
         let mut line = serde_json::to_vec(question)
             .map_err(|error| RoutedError::Refused(with_program(&error.to_string())))?;
         line.push(b'\n');
+
         let timeout = Duration::from_millis(question.within_ms);
         let output = match run(
             &self.config.program,
@@ -191,6 +195,7 @@ impl Route {
             Err(RunError::NotStarted(why)) => return Err(RoutedError::Refused(with_program(&why))),
             Err(RunError::Badly(why)) => return Err(RoutedError::Unanswered(with_program(&why))),
         };
+
         let answer: ExecResponse = serde_json::from_slice(&output).map_err(|error| {
             RoutedError::Unanswered(with_program(&format!("invalid response: {error}")))
         })?;
@@ -201,6 +206,7 @@ impl Route {
             );
             return Err(RoutedError::Unanswered(with_program(&why)));
         }
+
         Ok(answer)
     }
 
@@ -213,6 +219,7 @@ impl Route {
         if !is_moving {
             self.accepted.clear();
         }
+
         Ok(Routing {
             to,
             busy: answer.busy || is_moving,
@@ -232,10 +239,15 @@ impl Route {
             token: Some(call.token.to_string()),
             ..self.request("route", timeout)
         };
+
         tracing::info!(
-            ip = %self.to.ip, errand = %call.id, server = %target.server, program = %self.config.program.display(),
+            ip = %self.to.ip,
+            errand = %call.id,
+            server = %target.server,
+            program = %self.config.program.display(),
             "calling the program to move a floating IP"
         );
+
         let answer = self.call(&question, Some(until)).await?;
         match (answer.refused, answer.accepted) {
             (Some(why), _) => Err(RoutedError::Refused(format!(

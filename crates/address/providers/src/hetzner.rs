@@ -1,9 +1,10 @@
 //! Hetzner failover addresses of dedicated servers, through the Robot API
 //! (`https://robot.hetzner.com/doc/webservice/en.html`, section "Failover").
 //!
-//! Robot responds to a move when the address is routed, which takes up to a minute. The request therefore stays open in
-//! the background, and its response replaces a read. Meanwhile the address is locked, and the API does not show the lock.
-//! So a move without a response, or one that hit the lock, counts as busy for a fixed time.
+//! Robot responds to a move when the address is routed, which takes up to a minute. The request
+//! therefore stays open in the background, and its response replaces a read. Meanwhile the address
+//! is locked, and the API does not show the lock. So a move without a response, or one that hit the
+//! lock, counts as busy for a fixed time.
 
 mod client;
 mod login;
@@ -28,7 +29,8 @@ use twinsite_connector::TlsSetupError;
 use twinsite_floating_ip::ProviderFuture;
 use twinsite_model::{BootTime, NodeId, ProviderCall, ProviderCallId};
 
-/// Time for which a move with an unknown outcome counts as busy; the documentation states 40 to 60 seconds.
+/// Time for which a move with an unknown outcome counts as busy; the documentation states 40 to 60
+/// seconds.
 const UNCERTAIN_FOR: Duration = Duration::from_secs(90);
 /// Time after which a sent move without a response counts as accepted. Rejections arrive sooner.
 const ACCEPTED_AFTER: Duration = Duration::from_secs(1);
@@ -140,6 +142,7 @@ impl Route {
         {
             return Some(server.to_owned());
         }
+
         let listed = self.listed(server)?;
         if is_ipv6 {
             listed.server_ipv6_net
@@ -197,6 +200,7 @@ impl Route {
             .client
             .active_server(&self.path, priority)
             .await?;
+
         let busy = match before {
             Some(MoveState::Open) => true,
             Some(MoveState::Uncertain { server, .. }) => {
@@ -210,6 +214,7 @@ impl Route {
             }
             Some(MoveState::Routed { .. }) | None => false,
         };
+
         Ok(Routing {
             to: active.and_then(|server| self.node_on(&server)),
             busy,
@@ -237,6 +242,7 @@ impl Route {
             .to
             .server_of(call.to)
             .ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
+
         // The move itself has not been sent, even if this request fails.
         let listed = self.ensure_identifiers(Priority::Move).await;
         listed.map_err(|error| RoutedError::Deferred(RoutedError::from(error).to_string()))?;
@@ -251,13 +257,21 @@ impl Route {
         {
             return Err(RoutedError::Deferred(why.clone()));
         }
+
         if matches!(self.move_state(), Some(MoveState::Open)) {
             return Err(RoutedError::Deferred(
                 "Hetzner has not answered the previous move yet".to_owned(),
             ));
         }
+
         self.set_move_state(Some(MoveState::Open));
-        tracing::info!(ip = %self.to.ip, errand = %call.id, %server, "calling Hetzner to move a floating IP");
+        tracing::info!(
+            ip = %self.to.ip,
+            errand = %call.id,
+            %server,
+            "calling Hetzner to move a floating IP"
+        );
+
         let is_sent = Arc::new(AtomicBool::new(false));
         let mut request = tokio::spawn(self.clone().send_move(server, until, Arc::clone(&is_sent)));
         loop {
@@ -287,10 +301,12 @@ impl Route {
             server: server.clone(),
             until: now + RESPONSE_LIFETIME,
         };
+
         let uncertain = MoveState::Uncertain {
             server: server.clone(),
             until: now + UNCERTAIN_FOR,
         };
+
         let (state, result) = match response {
             Ok(Some(active)) if is_same(&active, &server) => (Some(routed), Ok(())),
             Ok(_) => (Some(uncertain), Ok(())),
@@ -325,7 +341,8 @@ impl Route {
             || unnamed(node),
             |on| {
                 format!(
-                    "Hetzner lists no server `{}` with {kind}: set `provider_server` of node {} to its server's main address",
+                    "Hetzner lists no server `{}` with {kind}: set `provider_server` of node {} \
+                     to its server's main address",
                     on.server, on.name
                 )
             },
@@ -342,6 +359,7 @@ impl Route {
                 error => return Some(vec![error.to_string()]),
             },
         };
+
         let is_wrong = |name: &str| {
             name.parse::<IpAddr>().is_err()
                 || self.identifier(name).is_none()

@@ -1,7 +1,8 @@
 //! HTTPS calls to a provider: one request and its size-limited response per connection.
 //!
-//! Knowing whether a failed call may have taken effect matters more than speed. The client therefore records
-//! when the first byte of a request is written. A failure before that has had no effect.
+//! Knowing whether a failed call may have taken effect matters more than speed. The client
+//! therefore records when the first byte of a request is written. A failure before that has had no
+//! effect.
 
 mod connect;
 
@@ -136,6 +137,7 @@ impl HttpsClient {
         if let Some((budget, priority)) = options.budget {
             budget.admit(priority).map_err(HttpsError::Deferred)?;
         }
+
         let host = self.endpoint.host_and_port();
         let request = request
             .uri(format!("{}{path}", self.endpoint.path()))
@@ -148,6 +150,7 @@ impl HttpsClient {
             )
             .body(Full::new(body.into()))
             .map_err(|error| HttpsError::NotSent(error.to_string()))?;
+
         let SendOptions {
             timeout, is_sent, ..
         } = &options;
@@ -170,15 +173,13 @@ impl HttpsClient {
         request: Request<Full<Bytes>>,
         options: &SendOptions<'_>,
     ) -> Result<HttpResponse, ExchangeError> {
-        let (
-            host,
-            SendOptions {
-                timeout,
-                until,
-                budget,
-                is_sent,
-            },
-        ) = (self.endpoint.host(), options);
+        let host = self.endpoint.host();
+        let SendOptions {
+            timeout,
+            until,
+            budget,
+            is_sent,
+        } = options;
         let connect = async {
             let stream = self
                 .connector
@@ -187,6 +188,7 @@ impl HttpsClient {
             let stream = stream?;
             Ok::<_, ExchangeError>(start_tls(Box::new(stream), host, Arc::clone(&self.tls)).await?)
         };
+
         let connected = tokio::time::timeout(
             until.map_or(*timeout, |until| until.since(boot_now())),
             connect,
@@ -196,6 +198,7 @@ impl HttpsClient {
         if let Some((budget, priority)) = budget {
             budget.spend(*priority);
         }
+
         let line = Box::new(DeadlineStream::new(stream, *until, Arc::clone(is_sent)));
         let (head, body) = fetch(line, request, ANSWER_BYTES_MAX).await?.into_parts();
         Ok(HttpResponse {

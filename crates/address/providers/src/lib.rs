@@ -59,8 +59,9 @@ pub trait RoutedApi: Send + Sync + 'static {
     /// Returns where the address is routed, and whether a change is in progress.
     fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>>;
 
-    /// Like [`Self::routing`], while a move waits for the result. It may use the reserve of the rate limit. `after` is the
-    /// last ended call. Returns `None` if the move is still in progress and the route was not read.
+    /// Like [`Self::routing`], while a move waits for the result. It may use the reserve of the
+    /// rate limit. `after` is the last ended call. Returns `None` if the move is still in progress
+    /// and the route was not read.
     fn follow_move(
         &self,
         _after: ProviderCallId,
@@ -68,18 +69,19 @@ pub trait RoutedApi: Send + Sync + 'static {
         Box::pin(async { self.routing().await.map(Some) })
     }
 
-    /// Makes a provider call that routes the address to `call.to`. Completes when the provider has accepted
-    /// the task, before it is carried out. A cancelled call may still take effect.
+    /// Makes a provider call that routes the address to `call.to`. Completes when the provider has
+    /// accepted the task, before it is carried out. A cancelled call may still take effect.
     ///
-    /// No data is sent after `until`, which is checked on the boot clock before each write. A process that
-    /// stalled while connecting must not make the call when it resumes.
+    /// No data is sent after `until`, which is checked on the boot clock before each write. A
+    /// process that stalled while connecting must not make the call when it resumes.
     fn route<'a>(
         &'a self,
         call: &'a ProviderCall,
         until: BootTime,
     ) -> ProviderFuture<'a, Result<(), RoutedError>>;
 
-    /// Shortest polling interval that the provider tolerates, depending on whether a change is expected.
+    /// Shortest polling interval that the provider tolerates, depending on whether a change is
+    /// expected.
     fn poll_interval(&self, _awaited: bool) -> Duration {
         Duration::ZERO
     }
@@ -94,8 +96,8 @@ pub trait RoutedApi: Send + Sync + 'static {
         None
     }
 
-    /// Returns the problems that would keep this host from moving the address now, one line each with the
-    /// remedy. It makes no change. Returns `None` if the rate limit allows no check now.
+    /// Returns the problems that would keep this host from moving the address now, one line each
+    /// with the remedy. It makes no change. Returns `None` if the rate limit allows no check now.
     fn preflight_check(&self) -> ProviderFuture<'_, Option<Vec<String>>> {
         Box::pin(std::future::ready(Some(Vec::new())))
     }

@@ -8,9 +8,9 @@
 //! | `credential` | permissions and expiry of a consumer key |
 //! | `dns` | TXT records for the ACME challenge `dns-01` |
 //!
-//! A task moves the address in about a minute. The task may not be listed yet when the call returns, and an
-//! unanswered call may have started one. Both cases count as busy until the task is seen to finish, or a
-//! timeout passes.
+//! A task moves the address in about a minute. The task may not be listed yet when the call
+//! returns, and an unanswered call may have started one. Both cases count as busy until the task is
+//! seen to finish, or a timeout passes.
 
 mod api_types;
 mod client;
@@ -37,11 +37,13 @@ use twinsite_connector::TlsSetupError;
 use twinsite_floating_ip::ProviderFuture;
 use twinsite_model::{BootTime, NodeId, ProviderCall, ProviderCallId};
 
-/// Time allowed for a task to be listed after its call returned. Users have seen more than three seconds.
+/// Time allowed for a task to be listed after its call returned. Users have seen more than three
+/// seconds.
 const SHOWN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time in which an unanswered call may still take effect.
 const TAKEN_TIMEOUT: Duration = Duration::from_secs(15);
-/// Age at which an unfinished task no longer blocks another call. OVH's Terraform provider uses the same limit.
+/// Age at which an unfinished task no longer blocks another call. OVH's Terraform provider uses the
+/// same limit.
 const TASK_TIMEOUT: Duration = Duration::from_mins(5);
 /// Polling interval while no change is expected. A poll takes two requests.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
@@ -96,14 +98,16 @@ struct Route {
     path: String,
     /// This node's last call, with its task ID if it was answered.
     settling: PendingCall<Option<u64>>,
-    /// The unfinished task, and the last provider call at the time. A later call makes the entry obsolete.
+    /// The unfinished task, and the last provider call at the time. A later call makes the entry
+    /// obsolete.
     running: Mutex<Option<(ProviderCallId, u64)>>,
     /// The newest task that is known to have finished. A task never restarts.
     ended: Mutex<Option<u64>>,
 }
 
 impl Route {
-    /// Returns the routing, and the unfinished task. Tasks run in order, so only the newest one is read.
+    /// Returns the routing, and the unfinished task. Tasks run in order, so only the newest one is
+    /// read.
     async fn read_routing(&self, priority: Priority) -> Result<(Routing, Option<u64>), CallError> {
         // Read the tasks first, so that the routing reflects any task that finishes in between.
         let tasks: Vec<u64> = self
@@ -115,6 +119,7 @@ impl Route {
             Some(task) if !self.has_ended(task, priority).await? => Some(task),
             Some(_) | None => None,
         };
+
         if self
             .settling
             .call()
@@ -122,6 +127,7 @@ impl Route {
         {
             self.settling.clear(); // the list shows its task now
         }
+
         let busy = running.is_some() || self.settling.call().is_some();
         Ok((
             Routing {
@@ -152,6 +158,7 @@ impl Route {
         if !self.has_ended(task, Priority::Awaited).await? {
             return Ok(None);
         }
+
         let to = self.routed_to(Priority::Awaited).await?;
         self.settling.clear();
         *self.running.lock() = None;
@@ -162,13 +169,18 @@ impl Route {
         if *self.ended.lock() == Some(task) {
             return Ok(true);
         }
+
         let ended = match self
             .client
             .read::<Task>(&format!("{}/task/{task}", self.path), priority)
             .await
         {
             Ok(seen) if !seen.has_ended() && seen.age(self.client.now()) >= TASK_TIMEOUT => {
-                tracing::warn!(ip = %self.to.ip, task, "OVH move task hangs for five minutes; it no longer blocks moves");
+                tracing::warn!(
+                    ip = %self.to.ip,
+                    task,
+                    "OVH move task hangs for five minutes; it no longer blocks moves"
+                );
                 true
             }
             Ok(seen) => {
@@ -184,6 +196,7 @@ impl Route {
                 .is_none_or(|call| call.response != Some(task)),
             Err(error) => return Err(error),
         };
+
         if ended {
             *self.ended.lock() = Some(task);
         }
@@ -194,8 +207,10 @@ impl Route {
         let target = self.to.server_of(call.to);
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
         let body = serde_json::json!({ "to": target.server }).to_string();
+
         // Record the call before sending, because it may be cancelled at any moment.
         self.settling.begin(call.to, None, TAKEN_TIMEOUT);
+
         match self
             .client
             .change::<Task>(&format!("{}/move", self.path), body, until)
@@ -205,7 +220,11 @@ impl Route {
                 self.settling.begin(call.to, Some(task.id()), SHOWN_TIMEOUT);
                 *self.running.lock() = Some((call.id, task.id()));
                 tracing::info!(
-                    ip = %self.to.ip, errand = %call.id, server = %target.server, task = task.id(), %query,
+                    ip = %self.to.ip,
+                    errand = %call.id,
+                    server = %target.server,
+                    task = task.id(),
+                    %query,
                     "OVH is moving a floating IP"
                 );
                 Ok(())
@@ -220,7 +239,8 @@ impl Route {
         }
     }
 
-    /// Runs the preflight check. Only its first request is routine, because an abandoned check wastes the budget.
+    /// Runs the preflight check. Only its first request is routine, because an abandoned check
+    /// wastes the budget.
     async fn findings(&self) -> Option<Vec<String>> {
         let address = self.to.prefix();
         let view: IpView = match self.client.check(&self.path, Priority::Routine).await {
@@ -232,6 +252,7 @@ impl Route {
             .client
             .check_credential(&format!("{}/move", self.path))
             .await?;
+
         match self
             .client
             .check::<MoveDestinations>(&format!("{}/move", self.path), Priority::Awaited)
@@ -246,7 +267,9 @@ impl Route {
                 });
                 findings.extend(barred.map(|server| {
                     format!(
-                        "OVH does not allow {address} to move to {} ({}): check that the server belongs to this customer, is in a region that the address may move to, and has no virtual MAC for it",
+                        "OVH does not allow {address} to move to {} ({}): check that the server \
+                         belongs to this customer, is in a region that the address may move to, \
+                         and has no virtual MAC for it",
                         server.server, server.name
                     )
                 }));

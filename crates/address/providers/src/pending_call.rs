@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use twinsite_model::NodeId;
 
-/// This node's last call that may still take effect. Some providers list a task late or never, so calling
-/// again would only start a second task.
+/// This node's last call that may still take effect. Some providers list a task late or never, so
+/// calling again would only start a second task.
 #[derive(Debug, Default)]
 pub(super) struct PendingCall<T>(Mutex<Option<Call<T>>>);
 
@@ -59,6 +59,7 @@ mod tests {
             settling.call().map(|call| (call.to, call.response)),
             Some((NodeId(2), 7))
         );
+
         settling.begin(NodeId(2), 7, Duration::ZERO);
         assert!(settling.call().is_none());
         settling.begin(NodeId(2), 7, Duration::from_secs(10));

@@ -8,7 +8,8 @@ use tokio::io::AsyncReadExt;
 /// Size limit of a secret, in bytes. Provider keys have a few dozen.
 const BYTES_MAX: u64 = 4_096;
 
-/// A secret in a file. The file is read on every use, so that a new secret takes effect immediately.
+/// A secret in a file. The file is read on every use, so that a new secret takes effect
+/// immediately.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretFile(PathBuf);
 
@@ -47,6 +48,7 @@ impl SecretFile {
                 "too long for a secret; the limit is {BYTES_MAX} bytes"
             )));
         }
+
         let secret = text.trim_start_matches('\u{feff}').trim();
         let is_one = !secret.is_empty() && secret.bytes().all(|byte| byte.is_ascii_graphic());
         if is_one {
@@ -75,10 +77,12 @@ mod tests {
         let path = folder.path().join("key");
         let secret = SecretFile::in_file(&path);
         assert!(secret.read().await.unwrap_err().contains("key: "));
+
         for (text, read) in [("abc\n", "abc"), ("  def", "def")] {
             std::fs::write(&path, text).unwrap();
             assert_eq!(secret.read().await.unwrap(), read);
         }
+
         for text in ["", "\n", "a b", "a\nb", &"x".repeat(5_000)] {
             std::fs::write(&path, text).unwrap();
             let error = secret.read().await.unwrap_err();

@@ -40,7 +40,8 @@ impl RouteTargets {
         self.servers.iter().find(|server| server.node == node)
     }
 
-    /// Returns the node on a server. The provider may use another letter case, or another notation of an address.
+    /// Returns the node on a server. The provider may use another letter case, or another notation
+    /// of an address.
     pub(super) fn node_on(&self, server: &str) -> Option<NodeId> {
         let is_it = |known: &&NodeServer| is_same(known.server.as_str(), server);
         self.servers.iter().find(is_it).map(|server| server.node)
@@ -93,6 +94,7 @@ mod tests {
         assert_eq!(to.node_on("2001:0db8:0::0"), Some(NodeId(3)));
         assert_eq!(to.node_on("192.0.2.90"), None);
         assert_eq!(to.prefix(), "198.51.100.7/32");
+
         let block = RouteTargets {
             block: Some("198.51.100.0/29".parse().unwrap()),
             ..to

@@ -79,6 +79,7 @@ impl StrictServer {
             generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("ca.pem"), cert.pem()).unwrap();
+
         let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
         let provider = Arc::new(twinsite_connector::crypto_provider());
         let config = ServerConfig::builder_with_provider(provider)
@@ -87,12 +88,11 @@ impl StrictServer {
             .with_no_client_auth()
             .with_single_cert(vec![cert.der().clone()], key)
             .unwrap();
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (requests, stop) = (
-            Arc::<Mutex<Vec<RecordedRequest>>>::default(),
-            CancellationToken::new(),
-        );
+        let requests = Arc::<Mutex<Vec<RecordedRequest>>>::default();
+        let stop = CancellationToken::new();
         let answers: Arc<Mutex<RequestHandler>> = Arc::new(Mutex::new(Box::new(answers)));
         let serving = serve(
             listener,
@@ -100,6 +100,7 @@ impl StrictServer {
             answers,
             Arc::clone(&requests),
         );
+
         let stopped = stop.clone();
         tokio::spawn(async move { stopped.run_until_cancelled(serving).await });
         Self {
@@ -145,7 +146,9 @@ async fn serve(
 ) {
     loop {
         let (stream, _) = listener.accept().await.unwrap();
-        let (tls, answers, all) = (tls.clone(), Arc::clone(&answers), Arc::clone(&all));
+        let tls = tls.clone();
+        let answers = Arc::clone(&answers);
+        let all = Arc::clone(&all);
         tokio::spawn(async move {
             let Ok(stream) = tls.accept(stream).await else {
                 return;
@@ -174,6 +177,7 @@ async fn answer(
         body: String::from_utf8(body.to_vec()).unwrap(),
     };
     all.lock().push(recorded.clone());
+
     let mock_response = (answers.lock())(&recorded);
     match mock_response {
         MockResponse::Nothing => Err(io::ErrorKind::ConnectionAborted.into()),

@@ -1,6 +1,7 @@
 //! Limits the open calls of a node, and the memory that their requests take.
 //!
-//! Each certificate has its own share, so that a stolen one cannot block the call that withdraws it.
+//! Each certificate has its own share, so that a stolen one cannot block the call that withdraws
+//! it.
 
 use crate::error::{ApiError, ErrorReason};
 use parking_lot::{Mutex, MutexGuard};
@@ -13,7 +14,8 @@ const CALLS_MAX: usize = 4_000;
 const CALLER_BYTES_MAX: usize = 32 << 20;
 /// Maximum memory for all requests, in bytes.
 const NODE_BYTES_MAX: usize = 128 << 20;
-/// Memory that each call may take beyond these limits, so that large requests never block ordinary ones.
+/// Memory that each call may take beyond these limits, so that large requests never block ordinary
+/// ones.
 const FREE_BYTES: usize = 4 << 10;
 
 #[derive(Default)]
@@ -40,6 +42,7 @@ impl CallLimiter {
             );
             return Err(ApiError::new(ErrorReason::Busy, problem));
         }
+
         own.calls += 1;
         Ok(CallPermit {
             limiter: self.clone(),
@@ -63,6 +66,7 @@ impl CallPermit {
         if more == 0 {
             return Ok(());
         }
+
         let mut usage = self.limiter.usage();
         let all: usize = usage.values().map(|one| one.bytes).sum();
         let own = usage.entry(self.certificate.clone()).or_default();
@@ -72,12 +76,14 @@ impl CallPermit {
         ] {
             if used + more > max {
                 let problem = format!(
-                    "the open requests of {whose} exceed {} MiB at this node: retry when some have ended",
+                    "the open requests of {whose} exceed {} MiB at this node: retry when some \
+                     have ended",
                     max >> 20
                 );
                 return Err(ApiError::new(ErrorReason::Busy, problem));
             }
         }
+
         own.bytes += more;
         self.bytes += more;
         Ok(())

@@ -79,8 +79,8 @@ pub type DrillUpdates = tokio::sync::mpsc::Receiver<Result<v1::FollowDrillRespon
 /// Stream of a drill's progress messages. Dropping the receiver does not stop the drill.
 pub type DrillMessages = tokio::sync::mpsc::Receiver<Result<v1::RunDrillResponse, ApiError>>;
 
-/// A node, as the services use it. Only the leader accepts changes; other nodes return a leader hint, which the
-/// server follows.
+/// A node, as the services use it. Only the leader accepts changes; other nodes return a leader
+/// hint, which the server follows.
 #[tonic::async_trait]
 pub trait ApiBackend: Send + Sync + 'static {
     /// Returns this node's id and name.
@@ -100,12 +100,13 @@ pub trait ApiBackend: Send + Sync + 'static {
     async fn linearizable(&self) -> Result<Arc<State>, ApiError>;
     /// Returns this node's view of the cluster's health.
     async fn health(&self) -> v1::ClusterHealth;
-    /// Adds the newest probe results and announcements to the agreed state of the upstreams. A follower has none.
+    /// Adds the newest probe results and announcements to the agreed state of the upstreams. A
+    /// follower has none.
     async fn refresh_upstreams(&self, upstreams: &mut [v1::UpstreamState]);
     /// Returns whether this node knows of a quorum, and the time since the last confirmation.
     fn quorum(&self) -> (bool, Option<Duration>);
-    /// Explains the placement of a floating IP. The full explanation needs the leader; on request, any node
-    /// explains its local view.
+    /// Explains the placement of a floating IP. The full explanation needs the leader; on request,
+    /// any node explains its local view.
     async fn explain(
         &self,
         ip: FloatingIpName,
@@ -119,14 +120,16 @@ pub trait ApiBackend: Send + Sync + 'static {
         request: MoveRequest,
         plan_only: bool,
     ) -> Result<MoveResponse, ApiError>;
-    /// Carries out an action that only changes the replicated state, and returns the revision of the change.
+    /// Carries out an action that only changes the replicated state, and returns the revision of
+    /// the change.
     async fn change(
         &self,
         caller: &str,
         mutation: Mutation,
         action: OperatorAction,
     ) -> Result<Revision, ApiError>;
-    /// Removes a node permanently. Also returns whether the node has already left the Raft membership.
+    /// Removes a node permanently. Also returns whether the node has already left the Raft
+    /// membership.
     async fn retire_node(
         &self,
         caller: &str,
@@ -177,7 +180,8 @@ pub trait ApiBackend: Send + Sync + 'static {
         node: NodeId,
         dry_run: bool,
     ) -> Result<(), ApiError>;
-    /// Runs or previews a drill on this node, which need not be the leader. A loss of `access` aborts the drill.
+    /// Runs or previews a drill on this node, which need not be the leader. A loss of `access`
+    /// aborts the drill.
     async fn run_drill(
         &self,
         caller: &str,

@@ -22,7 +22,8 @@ pub(crate) struct ForwardedCaller {
 }
 
 impl ForwardedCaller {
-    /// Returns the caller that the sender names. A malformed certificate becomes an empty one, which is rejected.
+    /// Returns the caller that the sender names. A malformed certificate becomes an empty one,
+    /// which is rejected.
     pub(crate) fn read(metadata: &MetadataMap) -> Option<Self> {
         let certificate = metadata
             .get_bin(CALLER_CERTIFICATE)?

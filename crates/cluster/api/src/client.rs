@@ -1,5 +1,5 @@
-//! The API client for commands, drills and programs. It finds the leader, tolerates the loss of single nodes,
-//! and gives every call a deadline.
+//! The API client for commands, drills and programs. It finds the leader, tolerates the loss of
+//! single nodes, and gives every call a deadline.
 
 mod attempt;
 mod calls;
@@ -57,21 +57,26 @@ pub struct ClientOptions {
     pub domain: String,
     /// Address translations.
     pub dial: DialMap,
-    /// Timeout of a whole call, across all nodes. A change that was sent just before it still gets `per_node`.
+    /// Timeout of a whole call, across all nodes. A change that was sent just before it still gets
+    /// `per_node`.
     pub timeout: Duration,
     /// Timeout of one attempt at one node.
     pub per_node: Duration,
     /// The servers that the client refuses.
     pub membership: MembershipCheck,
-    /// If set, the client learns the members and the exclusions from the cluster, and passes them on.
+    /// If set, the client learns the members and the exclusions from the cluster, and passes them
+    /// on.
     pub observer: Option<Arc<dyn MembersObserver>>,
 }
 
 impl ClientOptions {
-    /// Returns options for interactive use: timeouts of 5 seconds per call and 1.5 seconds per node.
+    /// Returns options for interactive use: timeouts of 5 seconds per call and 1.5 seconds per
+    /// node.
     pub fn new(endpoints: Vec<SocketAddr>, tls: ClientTls, domain: String) -> Self {
-        let (timeout, per_node) = (Duration::from_secs(5), Duration::from_millis(1_500));
-        let (dial, membership) = (DialMap::default(), MembershipCheck::default());
+        let timeout = Duration::from_secs(5);
+        let per_node = Duration::from_millis(1_500);
+        let dial = DialMap::default();
+        let membership = MembershipCheck::default();
         Self {
             endpoints,
             tls,
@@ -177,8 +182,10 @@ impl Client {
             consistency,
             ..
         } = &*self.inner;
-        let (options, shared, best) =
-            (options.clone(), Arc::clone(shared), Mutex::new(self.best()));
+        let options = options.clone();
+        let shared = Arc::clone(shared);
+
+        let best = Mutex::new(self.best());
         let mut inner = Inner {
             options,
             shared,
@@ -192,8 +199,8 @@ impl Client {
         }
     }
 
-    /// Returns a client that reads the local state of one node, which is the newest available without a
-    /// quorum. `None` if the address is not among the endpoints.
+    /// Returns a client that reads the local state of one node, which is the newest available
+    /// without a quorum. `None` if the address is not among the endpoints.
     pub fn local(&self, address: SocketAddr) -> Option<Self> {
         let local = |inner: &mut Inner| {
             (inner.only, inner.consistency) = (Some(address), Consistency::Local)
@@ -249,6 +256,7 @@ impl Client {
     {
         self.confirm_members().await;
         let deadline = Instant::now() + self.inner.options.timeout;
+
         let mut last: Option<ApiError> = None;
         loop {
             let mut hint = None;
@@ -256,6 +264,7 @@ impl Client {
                 if last.is_some() && Instant::now() >= deadline {
                     break;
                 }
+
                 match self.call_node(&node, deadline, &call).await {
                     Ok(answer) => {
                         self.set_best(Some(node.address));
@@ -270,16 +279,19 @@ impl Client {
                         return Err(error);
                     }
                 }
+
                 if hint.is_some_and(|hint| Some(hint) != self.best() && self.knows(hint)) {
                     break; // the next round begins with the leader
                 }
             }
+
             self.set_best(hint);
             if Instant::now() + ROUND_PAUSE >= deadline {
                 return Err(last.unwrap_or_else(|| {
                     ApiError::new(ErrorReason::Unavailable, "no node answered")
                 }));
             }
+
             sleep(if hint.is_some() {
                 Duration::from_millis(2)
             } else {
@@ -312,6 +324,7 @@ impl Client {
             // A shorter wait would turn a certain refusal into an unknown outcome.
             result = timeout_at(change.at + per_node, &mut response).await;
         }
+
         let (error, has_responded) = match result {
             Ok(Ok(answer)) => return Ok(answer),
             // Only an error of the transport has a source.
@@ -324,6 +337,7 @@ impl Client {
                 false,
             ),
         };
+
         if let Some(Err(exclusion)) = node
             .credential()
             .map(|it| self.inner.options.membership.check(&it))
@@ -335,9 +349,11 @@ impl Client {
             );
             return Err(ApiError::new(ErrorReason::Unavailable, problem));
         }
+
         if has_responded && error.reason != ErrorReason::OutcomeUnknown {
             return Err(error);
         }
+
         match channel.sent_change() {
             Some(change) => Err(unknown_outcome(&error, change)),
             None => Err(error),
@@ -353,8 +369,10 @@ fn unknown_outcome(cause: &ApiError, change: SentChange) -> ApiError {
         .map(|id| format!(" with the request id {id}"))
         .unwrap_or_default();
     let message = format!(
-        "the change{id} may have been applied, or may still be ({cause}); see `twinsite events` before you repeat it"
+        "the change{id} may have been applied, or may still be ({cause}); see `twinsite events` \
+         before you repeat it"
     );
+
     let mut error = ApiError {
         leader: cause.leader.clone(),
         ..ApiError::new(ErrorReason::OutcomeUnknown, message)
@@ -365,8 +383,8 @@ fn unknown_outcome(cause: &ApiError, change: SentChange) -> ApiError {
     error
 }
 
-/// Whether a retry, possibly at another node, may succeed. A change with an unknown outcome is retried,
-/// because the cluster deduplicates it by its request id.
+/// Whether a retry, possibly at another node, may succeed. A change with an unknown outcome is
+/// retried, because the cluster deduplicates it by its request id.
 fn should_retry(error: &ApiError) -> bool {
     matches!(
         error.reason,
@@ -379,7 +397,8 @@ fn should_retry(error: &ApiError) -> bool {
     )
 }
 
-/// Picks the error to report. An unknown outcome ranks highest, then a missing quorum; an unavailable node ranks lowest.
+/// Picks the error to report. An unknown outcome ranks highest, then a missing quorum; an
+/// unavailable node ranks lowest.
 fn most_significant_error(known: Option<ApiError>, new: ApiError) -> ApiError {
     let rank = |error: &ApiError| match error.reason {
         ErrorReason::OutcomeUnknown => 3,
@@ -431,6 +450,7 @@ mod tests {
             cert: Vec::new(),
             key: Vec::new(),
         };
+
         let nodes = endpoints.iter().map(|address| {
             let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
             Node {
@@ -451,12 +471,14 @@ mod tests {
         Err(ApiError::new(reason, "injected by the test").into())
     }
 
-    /// Starts a server that reads a request without responding, and closes the connection after the text `last`.
+    /// Starts a server that reads a request without responding, and closes the connection after the
+    /// text `last`.
     async fn silent_server(last: &'static [u8]) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
-            let (mut stream, mut received) = (listener.accept().await.unwrap().0, Vec::new());
+            let mut stream = listener.accept().await.unwrap().0;
+            let mut received = Vec::new();
             drop(listener);
             while !received.windows(last.len()).any(|part| part == last) {
                 if stream.read_buf(&mut received).await.unwrap_or(0) == 0 {
@@ -469,7 +491,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_sent_change_without_a_response_has_an_unknown_outcome() {
-        // The server closes the connection in the first case, and the client times out in the second.
+        // The server closes the connection in the first case, and the client times out in the
+        // second.
         for reason in ["close now", "maintenance"] {
             // The request must leave before the timeout, also on a loaded machine.
             let client = client_of(
@@ -491,6 +514,7 @@ mod tests {
             plan_only: true,
             ..v1::Move::default()
         };
+
         // A frozen node accepts the connection, and never completes the TLS handshake.
         let address = silent_server(b"close now").await;
         let endpoint = Endpoint::from_shared(format!("https://{address}")).unwrap();
@@ -498,6 +522,7 @@ mod tests {
             .tls_config(ClientTlsConfig::new())
             .unwrap()
             .connect_lazy();
+
         let frozen = Node {
             address,
             channel,
@@ -508,6 +533,7 @@ mod tests {
             vec![frozen],
             Consistency::Linearizable,
         );
+
         // Bound but not listening, so that no other test can take the port.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();

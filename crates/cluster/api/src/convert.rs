@@ -25,6 +25,7 @@ pub use state::{
 /// Error for a message that this client cannot interpret, because it is newer or malformed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the response has a value that this program does not know ({0}): the program may be older than the cluster"
+    "the response has a value that this program does not know ({0}): the program may be older \
+     than the cluster"
 )]
 pub struct UnknownWireValue(pub &'static str);

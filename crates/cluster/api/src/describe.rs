@@ -103,7 +103,8 @@ pub fn describe_trial(
         }
         Some(TrialOutcome::Failed) => {
             format!(
-                "the change by {by} failed its trial, but the former specification no longer fits: {failure}"
+                "the change by {by} failed its trial, but the former specification no longer \
+                 fits: {failure}"
             )
         }
         Some(TrialOutcome::Superseded) => {

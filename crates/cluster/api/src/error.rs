@@ -1,4 +1,5 @@
-//! API errors: one table of reasons, each with its canonical gRPC code and whether a retry may succeed.
+//! API errors: one table of reasons, each with its canonical gRPC code and whether a retry may
+//! succeed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;
@@ -50,7 +51,8 @@ reasons! {
     Busy = "BUSY", ResourceExhausted, true;
     /// A watcher did not read fast enough and was closed.
     SlowReader = "SLOW_READER", ResourceExhausted, true;
-    /// The change may or may not have been applied. Check the state, or retry with the same request id.
+    /// The change may or may not have been applied. Check the state, or retry with the same request
+    /// id.
     OutcomeUnknown = "OUTCOME_UNKNOWN", DeadlineExceeded, true;
     /// The state's revision differs from the expected one.
     RevisionMismatch = "REVISION_MISMATCH", Aborted, false;
@@ -96,7 +98,8 @@ reasons! {
     DrillRunning = "DRILL_RUNNING", FailedPrecondition, true;
     /// The request has already started a drill, which is over.
     DrillFinished = "DRILL_FINISHED", AlreadyExists, false;
-    /// A drill cannot start now: drills are not allowed, a blocked window applies, or other work is in progress.
+    /// A drill cannot start now: drills are not allowed, a blocked window applies, or other work is
+    /// in progress.
     DrillBlocked = "DRILL_BLOCKED", FailedPrecondition, true;
     /// No drill is running.
     NoDrill = "NO_DRILL", FailedPrecondition, false;
@@ -109,7 +112,8 @@ reasons! {
 }
 
 impl ErrorReason {
-    /// Returns the delay before an automatic retry. A reason that lasts minutes, or needs an operator, has none.
+    /// Returns the delay before an automatic retry. A reason that lasts minutes, or needs an
+    /// operator, has none.
     const fn retry_delay(self) -> Option<Duration> {
         match self {
             Self::NotLeader
@@ -212,7 +216,8 @@ impl ApiError {
     }
 }
 
-/// Removes the middle of a text that echoes a long value. gRPC clients reject a status of more than 8 KiB.
+/// Removes the middle of a text that echoes a long value. gRPC clients reject a status of more than
+/// 8 KiB.
 fn shortened(mut text: String) -> String {
     const BYTES_MAX: usize = 2_000;
     const END_BYTES: usize = 500;
@@ -257,6 +262,7 @@ impl From<Status> for ApiError {
             Code::ResourceExhausted => ErrorReason::Busy,
             _ => ErrorReason::Unavailable,
         });
+
         let leader = info.and_then(|info| {
             Some(Box::new(LeaderHint {
                 node: NodeId(info.metadata.get("leader_id")?.parse().ok()?),
@@ -264,6 +270,7 @@ impl From<Status> for ApiError {
                 api: info.metadata.get("leader_api")?.parse().ok()?,
             }))
         });
+
         let retry_after = details.retry_info().and_then(|info| info.retry_delay);
         let metadata = info.iter().flat_map(|info| info.metadata.clone());
         let metadata = metadata
@@ -302,6 +309,7 @@ mod tests {
     #[test]
     fn a_lasting_obstacle_suggests_no_retry() {
         use ErrorReason::{DrillBlocked, DrillFinished, DrillRunning, NoCandidate, RuleForbids};
+
         for reason in [
             DrillRunning,
             DrillBlocked,

@@ -1,7 +1,8 @@
 //! Forwards calls to the leader, so that a client may call any node.
 //!
-//! The local service gets each call first. It checks the caller, and rejects a call that needs the leader. The leader
-//! then gets the same message with the caller's certificate, and checks the caller again.
+//! The local service gets each call first. It checks the caller, and rejects a call that needs the
+//! leader. The leader then gets the same message with the caller's certificate, and checks the
+//! caller again.
 
 use crate::backend::ApiBackend;
 use crate::caller::{CALLER_ADDRESS, CALLER_CERTIFICATE};
@@ -22,7 +23,8 @@ use tonic::service::Routes;
 use tonic::transport::Channel;
 use tonic::{Extensions, Request, Status};
 
-/// Maximum wait for a leader. It is shorter than the 1.5 s that the command line allows for one node.
+/// Maximum wait for a leader. It is shorter than the 1.5 s that the command line allows for one
+/// node.
 const LEADER_WAIT: Duration = Duration::from_millis(1_200);
 /// Interval at which a waiting call checks for a new leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
@@ -57,12 +59,14 @@ impl Forwarder {
     pub(crate) async fn call(&self, call: &RawCall) -> Result<Response<Body>, Status> {
         let deadline = Instant::now() + LEADER_WAIT;
         let is_forwarded = call.head.headers.contains_key(CALLER_CERTIFICATE);
+
         let mut may_be_applied = false;
         loop {
             let status = match call.send(self.services.clone()).await {
                 Err(status) if !is_forwarded => status,
                 result => return result,
             };
+
             let error = ApiError::from(status.clone());
             if error.reason == ErrorReason::NotLeader && Instant::now() < deadline {
                 if let Some(leader) = &error.leader {
@@ -97,6 +101,7 @@ impl Forwarder {
             },
             () = self.wait_for_other_leader(leader) => return Attempt::Unanswered,
         };
+
         // Only an error of the transport has a source.
         let mut causes =
             std::iter::successors(status.source(), |cause| (*cause).source()).peekable();
@@ -108,6 +113,7 @@ impl Forwarder {
                 Attempt::Unanswered
             };
         }
+
         let error = ApiError::from(status.clone());
         // A leader that names itself accepts this call only from the caller.
         let names_itself = error.leader.is_some_and(|hint| hint.api == leader);
@@ -157,6 +163,7 @@ fn with_caller(call: &RawCall) -> RawCall {
         .first()
         .map_or(&[][..], |certificate| certificate);
     metadata.insert_bin(CALLER_CERTIFICATE, MetadataValue::from_bytes(certificate));
+
     match connection
         .remote_addr()
         .and_then(|address| address.ip().to_string().parse().ok())

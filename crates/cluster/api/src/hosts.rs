@@ -25,8 +25,10 @@ pub(crate) fn differences(spec: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<S
         .iter()
         .flat_map(|(_, check)| &check.credentials)
         .collect();
+
     let version = most_common(hosts.iter().map(|(_, check)| &check.version));
     let mut lines = Vec::new();
+
     for (node, check) in &hosts {
         let mut add = |what: String| lines.push(format!("{} {what}", node.name));
         if let Some(usual) = version.filter(|usual| **usual != check.version) {
@@ -35,6 +37,7 @@ pub(crate) fn differences(spec: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<S
                 check.version
             ));
         }
+
         for target in targets
             .iter()
             .filter(|it| node.kind.votes() && !check.notification_targets.contains(it))
@@ -43,6 +46,7 @@ pub(crate) fn differences(spec: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<S
                 "lacks the notification target `{target}`; add it to [notify] in its node.toml"
             ));
         }
+
         for name in credentials
             .iter()
             .filter(|it| node.kind.serves() && !check.credentials.contains(it))
@@ -57,6 +61,7 @@ pub(crate) fn differences(spec: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<S
                 ));
             }
         }
+
         for (route, digest) in &check.route_files {
             if most_common(
                 hosts
@@ -69,6 +74,7 @@ pub(crate) fn differences(spec: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<S
                 ));
             }
         }
+
         for problem in &check.setup_problems {
             add(problem.clone());
         }
@@ -91,22 +97,27 @@ fn most_common<'a>(values: impl Iterator<Item = &'a String>) -> Option<&'a Strin
         .map(|(value, _)| value)
 }
 
-/// Returns the refusal of a specification that would keep every reporting candidate from serving an address.
+/// Returns the refusal of a specification that would keep every reporting candidate from serving an
+/// address.
 pub(crate) fn unservable(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> Option<String> {
     let hosts = reporting(wanted, checks);
     wanted.floating_ips.iter().find_map(|ip| {
-        let candidates = hosts.iter().filter(|(node, _)| wanted.candidates(ip).any(|it| it.id == node.id));
-        let obstacles =
-            candidates.map(|(node, check)| Some((&node.name, check.obstacles.get(ip.name.as_str())?)));
+        let candidates = hosts
+            .iter()
+            .filter(|(node, _)| wanted.candidates(ip).any(|it| it.id == node.id));
+        let obstacles = candidates
+            .map(|(node, check)| Some((&node.name, check.obstacles.get(ip.name.as_str())?)));
         let (name, why) = *obstacles.collect::<Option<Vec<_>>>()?.first()?;
         Some(format!(
-            "no node could serve `{}`, for example {name}: {why}; repair that first, or use --force",
+            "no node could serve `{}`, for example {name}: {why}; repair that first, or use \
+             --force",
             ip.name
         ))
     })
 }
 
-/// Returns the error of the probes of an upstream or a peer, with the probing nodes. A single success outweighs them.
+/// Returns the error of the probes of an upstream or a peer, with the probing nodes. A single
+/// success outweighs them.
 fn failure<'c>(
     checks: &'c [v1::HostCheck],
     result: impl Fn(&'c v1::HostCheck) -> Option<&'c String>,
@@ -137,14 +148,22 @@ pub(crate) fn failed_probes(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> V
                 "upstream {name} ({address}) fails its probe {failure}"
             ))
         });
-    let peers = wanted.nodes.iter().filter_map(|NodeSpec { name, peer, .. }| {
-        let failure = failure(checks, |check| check.peer_probes.get(name.as_str()))?;
-        Some(format!("the new `peer` of {name} ({peer}) does not respond {failure}; the node is cut off until it listens there"))
-    });
+
+    let peers = wanted
+        .nodes
+        .iter()
+        .filter_map(|NodeSpec { name, peer, .. }| {
+            let failure = failure(checks, |check| check.peer_probes.get(name.as_str()))?;
+            Some(format!(
+                "the new `peer` of {name} ({peer}) does not respond {failure}; the node is cut off \
+                 until it listens there"
+            ))
+        });
     upstreams.chain(peers).collect()
 }
 
-/// Returns a line for each port that a floating IP would lose. No probe misses such a port, so a trial cannot notice it.
+/// Returns a line for each port that a floating IP would lose. No probe misses such a port, so a
+/// trial cannot notice it.
 pub(crate) fn removed_ports(state: &State, wanted: &ClusterSpec) -> Vec<String> {
     let pairs = state
         .spec
@@ -157,6 +176,7 @@ pub(crate) fn removed_ports(state: &State, wanted: &ClusterSpec) -> Vec<String> 
             .filter(|port| !new.ports.contains(port))
             .map(move |port| (ip, port))
     });
+
     removed
         .map(|(ip, port)| {
             format!(
@@ -176,12 +196,14 @@ pub(crate) fn broken_routes(
     let Some(now) = &state.spec else {
         return Vec::new();
     };
+
     let is_used = |route: &RouteSpec, upstream: &UpstreamSpec| {
         let responds_itself =
             route.files.is_some() || route.redirect.is_some() || route.respond.is_some();
         route.upstreams.contains(&upstream.name)
             || (route.upstreams.is_empty() && !responds_itself && !upstream.is_tcp())
     };
+
     let works = |upstream: &UpstreamSpec| {
         let name = upstream.name.as_str();
         if checks
@@ -194,6 +216,7 @@ pub(crate) fn broken_routes(
                 || state.verdict(&upstream.name) != Verdict::Unhealthy
         }
     };
+
     let is_served = |route: &&RouteSpec| {
         let former = now.routes.iter().find(|former| former.name == route.name);
         let mut healthy = now
@@ -202,6 +225,7 @@ pub(crate) fn broken_routes(
             .filter(|it| state.verdict(&it.name) == Verdict::Healthy);
         former.is_some_and(|former| healthy.any(|it| is_used(former, it)))
     };
+
     let breaks = |route: &&RouteSpec| {
         let mut used = wanted
             .upstreams
@@ -210,6 +234,7 @@ pub(crate) fn broken_routes(
             .peekable();
         used.peek().is_some() && !used.any(works)
     };
+
     let of_tcp = wanted.tcp_routes.iter().filter(|route| {
         let former = now
             .tcp_routes
@@ -224,6 +249,7 @@ pub(crate) fn broken_routes(
                 .filter_map(|name| wanted.upstream(name))
                 .any(works)
     });
+
     let of_http = wanted
         .routes
         .iter()
@@ -270,6 +296,7 @@ mod tests {
             ..v1::HostCheck::default()
         };
         checks[4].notification_targets.clear();
+
         let lines = differences(&spec, &checks);
         let begins = [
             "gra-1 runs version 0.9",
@@ -296,6 +323,7 @@ mod tests {
                 .insert("public".into(), "no interface".into());
         }
         assert_eq!(unservable(&spec, &checks), None, "sbg-2 can serve it");
+
         checks[3].error = "down".into();
         assert!(
             unservable(&spec, &checks)

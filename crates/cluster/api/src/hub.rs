@@ -1,4 +1,5 @@
-//! Distributes changes to watchers. A bounded history of revisions lets a watch resume without gaps or duplicates.
+//! Distributes changes to watchers. A bounded history of revisions lets a watch resume without gaps
+//! or duplicates.
 
 use crate::convert::event_to_pb;
 use crate::describe::NodeNames;
@@ -27,7 +28,8 @@ pub struct RevisionEvents {
 }
 
 impl RevisionEvents {
-    /// Returns each event in its wire form, with the field number of its kind. All watchers share one conversion.
+    /// Returns each event in its wire form, with the field number of its kind. All watchers share
+    /// one conversion.
     pub(crate) fn wire(&self) -> &[(u32, v1::Event)] {
         self.wire.get_or_init(|| {
             let events = self
@@ -98,6 +100,7 @@ impl WatchHub {
         if revision <= inner.state.revision {
             return;
         }
+
         let generation = state.generation;
         inner.set_state(state);
         let names = Arc::clone(&inner.names);
@@ -110,6 +113,7 @@ impl WatchHub {
             wire: OnceLock::new(),
         });
         inner.items.push_back(Arc::clone(&item));
+
         if inner.items.len() > inner.capacity
             && let Some(oldest) = inner.items.pop_front()
         {
@@ -135,8 +139,8 @@ impl WatchHub {
         self.inner().state.revision
     }
 
-    /// Subscribes to the changes after `from`. Without `from`, also returns the current state and starts
-    /// there. If this node has not reached `from` yet, the subscription waits.
+    /// Subscribes to the changes after `from`. Without `from`, also returns the current state and
+    /// starts there. If this node has not reached `from` yet, the subscription waits.
     pub fn subscribe(
         &self,
         from: Option<Revision>,
@@ -154,9 +158,11 @@ impl WatchHub {
             };
             return Ok((Some(state), subscription));
         };
+
         if after < inner.complete_after {
             return Err(compacted(after, inner.complete_after));
         }
+
         let backlog = inner
             .items
             .iter()
@@ -177,7 +183,8 @@ impl WatchHub {
 
 fn compacted(after: Revision, oldest: Revision) -> ApiError {
     let message = format!(
-        "this node no longer has the changes after revision {after} (only those after {oldest}); watch from 0"
+        "this node no longer has the changes after revision {after} (only those after \
+         {oldest}); watch from 0"
     );
     ApiError::new(ErrorReason::RevisionCompacted, message)
 }
@@ -191,7 +198,8 @@ pub struct WatchSubscription {
 }
 
 impl WatchSubscription {
-    /// Returns the next change, or `None` if the node has shut down. An error ends the subscription.
+    /// Returns the next change, or `None` if the node has shut down. An error ends the
+    /// subscription.
     pub async fn next(&mut self) -> Option<Result<Arc<RevisionEvents>, ApiError>> {
         loop {
             let item = match self.backlog.pop_front() {
@@ -201,18 +209,21 @@ impl WatchSubscription {
                     Ok(HubMessage::Jump) => {
                         return Some(Err(ApiError::new(
                             ErrorReason::RevisionCompacted,
-                            "this node skipped revisions; watch from 0, or from the same revision at another node",
+                            "this node skipped revisions; watch from 0, or from the same \
+                             revision at another node",
                         )));
                     }
                     Err(broadcast::error::RecvError::Lagged(missed)) => {
                         let message = format!(
-                            "{missed} changes were not read in time; resume from the last revision received"
+                            "{missed} changes were not read in time; resume from the last \
+                             revision received"
                         );
                         return Some(Err(ApiError::new(ErrorReason::SlowReader, message)));
                     }
                     Err(broadcast::error::RecvError::Closed) => return None,
                 },
             };
+
             // Skips changes that the backlog already held, or that precede the starting revision.
             if item.revision > self.after {
                 (self.after, self.generation) = (item.revision, item.generation);
@@ -271,6 +282,7 @@ mod tests {
         for revision in [11, 12, 15, 16, 20] {
             publish(&hub, revision);
         }
+
         for after in 10..=20 {
             let (snapshot, mut watching) = hub.subscribe(Some(Revision(after))).unwrap();
             assert!(snapshot.is_none());
@@ -299,10 +311,12 @@ mod tests {
         for revision in 1..=10 {
             publish(&hub, revision);
         }
+
         let refused = hub.subscribe(Some(Revision(6))).err().unwrap();
         assert_eq!(refused.reason, ErrorReason::RevisionCompacted);
         let (_, mut watching) = hub.subscribe(Some(Revision(7))).unwrap();
         assert_eq!(take(&mut watching, 3).await, [8, 9, 10]);
+
         hub.reset(state(50));
         assert_eq!(
             watching.next().await.unwrap().unwrap_err().reason,

@@ -1,4 +1,5 @@
-//! The API as HTTP/JSON. The descriptors of the `.proto` files drive the translation, so no method is written twice.
+//! The API as HTTP/JSON. The descriptors of the `.proto` files drive the translation, so no method
+//! is written twice.
 //!
 //! A method has its gRPC path. A stream is one JSON object per line.
 
@@ -36,7 +37,8 @@ impl JsonCall {
 
     /// Translates the response of the gRPC call. An error within a stream becomes its last line.
     pub async fn respond(self, response: Response<Body>) -> Result<Response<Body>, ApiError> {
-        let (decoder, status) = (JsonDecoder(self.method.output()), response.status());
+        let decoder = JsonDecoder(self.method.output());
+        let status = response.status();
         let mut lines = Streaming::new_response(
             decoder,
             response.into_body(),
@@ -51,6 +53,7 @@ impl JsonCall {
                 .ok_or_else(|| Status::internal("the response has no message"))?;
             return Ok(with_headers("application/json", Body::new(Full::new(line))));
         }
+
         let frames = lines.map(|line| {
             Ok::<_, Status>(Frame::data(
                 line.unwrap_or_else(|end| error_line(&end.into())),
@@ -78,7 +81,8 @@ impl Decoder for JsonDecoder {
     }
 }
 
-/// Fields keep their names and their defaults, and integers are numbers, because shells handle that form best.
+/// Fields keep their names and their defaults, and integers are numbers, because shells handle that
+/// form best.
 fn to_json(descriptor: MessageDescriptor, encoded: &[u8]) -> Result<Vec<u8>, String> {
     let options = SerializeOptions::new()
         .use_proto_field_name(true)

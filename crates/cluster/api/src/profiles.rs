@@ -45,7 +45,9 @@ fn longest_delay(checks: &[v1::HostCheck]) -> Worst {
 
 /// Returns the assessment of each profile; none without measurements.
 pub(crate) fn assess(checks: &[v1::HostCheck]) -> Vec<v1::ProfileAssessment> {
-    let (round_trip, delay) = (longest_round_trip(checks), longest_delay(checks));
+    let round_trip = longest_round_trip(checks);
+    let delay = longest_delay(checks);
+
     let of = |profile: Profile| {
         let timing = Timing::of(profile);
         let limits = [
@@ -62,6 +64,7 @@ pub(crate) fn assess(checks: &[v1::HostCheck]) -> Vec<v1::ProfileAssessment> {
                 (timing.lease / 2).saturating_sub(timing.renew),
             ),
         ];
+
         let exceeded = limits.into_iter().find_map(|(fit, worst, limit)| {
             let (_, what) = worst.as_ref().filter(|(time, _)| *time > limit)?;
             let verb = if fit == ProfileFit::TooShort {
@@ -74,6 +77,7 @@ pub(crate) fn assess(checks: &[v1::HostCheck]) -> Vec<v1::ProfileAssessment> {
                 format!("{what}, and {verb} stay within {} ms", limit.as_millis()),
             ))
         });
+
         let (fit, reason) = exceeded.unwrap_or((ProfileFit::Fits, String::new()));
         v1::ProfileAssessment {
             profile: profile.to_string(),
@@ -81,6 +85,7 @@ pub(crate) fn assess(checks: &[v1::HostCheck]) -> Vec<v1::ProfileAssessment> {
             reason,
         }
     };
+
     Profile::ALL
         .into_iter()
         .filter(|_| round_trip.is_some() || delay.is_some())
@@ -98,7 +103,8 @@ pub(crate) fn refusal(
     let (_, what) = longest_round_trip(checks).filter(|(time, _)| *time >= limit)?;
     let heartbeat = HumanDuration(limit);
     Some(format!(
-        "{what}, too long for a heartbeat of {heartbeat}; `twinsite check --timing` names the profiles that fit"
+        "{what}, too long for a heartbeat of {heartbeat}; `twinsite check --timing` names the \
+         profiles that fit"
     ))
 }
 
@@ -131,6 +137,7 @@ mod tests {
             round_trip_ms,
             ..v1::TimingMargins::default()
         };
+
         let older = v1::HostCheck::default();
         [
             v1::HostCheck {
@@ -164,12 +171,14 @@ mod tests {
 
     #[test]
     fn only_a_change_to_shorter_timings_is_refused_or_warned_of() {
-        let ([lan, region, wan], far) = (Profile::ALL.map(Timing::of), checks(90.0, 1_000));
+        let [lan, region, wan] = Profile::ALL.map(Timing::of);
+        let far = checks(90.0, 1_000);
         assert!(
             refusal(&wan, &region, &far)
                 .unwrap()
                 .contains("from gra-1 to wit-1 takes 90.0 ms")
         );
+
         assert!(
             warning(&wan, &region, &far)
                 .unwrap()
@@ -179,6 +188,7 @@ mod tests {
             [refusal(&lan, &region, &far), warning(&lan, &region, &far)],
             [None, None]
         );
+
         let near = checks(10.0, 350);
         assert_eq!(
             [refusal(&wan, &region, &near), warning(&wan, &region, &near)],

@@ -1,4 +1,5 @@
-//! A gRPC call in its encoded form. Forwarding and HTTP/JSON handle all methods through this one type.
+//! A gRPC call in its encoded form. Forwarding and HTTP/JSON handle all methods through this one
+//! type.
 
 use bytes::Bytes;
 use http::request::Parts;

@@ -48,7 +48,9 @@ pub(crate) async fn read(
     };
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     allow(announced)?;
-    let (mut bytes, deadline) = (Vec::with_capacity(announced), Instant::now() + READ_TIMEOUT);
+
+    let mut bytes = Vec::with_capacity(announced);
+    let deadline = Instant::now() + READ_TIMEOUT;
     let late = |_| unreadable(&format!("it is incomplete after {READ_TIMEOUT:?}"));
     while let Some(frame) = timeout_at(deadline, body.frame()).await.map_err(late)? {
         if let Some(data) = frame
@@ -59,6 +61,7 @@ pub(crate) async fn read(
             bytes.extend_from_slice(data);
         }
     }
+
     let values = count_values(head, &bytes);
     if values > VALUES_MAX {
         return Err(too_large(VALUES_MAX, "values"));
@@ -74,8 +77,10 @@ fn count_values(head: &Parts, body: &[u8]) -> usize {
     let Some(method) = method(head.uri.path()) else {
         return 0;
     };
+
     // The service also decodes the messages after the first.
-    let (mut rest, mut values) = (body, 0);
+    let mut rest = body;
+    let mut values = 0;
     while let Some(([_, length @ ..], after)) = rest.split_first_chunk::<GRPC_PREFIX_BYTES>()
         && let Some((message, next)) = after.split_at_checked(u32::from_be_bytes(*length) as usize)
         && values <= VALUES_MAX
@@ -83,6 +88,7 @@ fn count_values(head: &Parts, body: &[u8]) -> usize {
         values += 1 + protobuf_values(&method.input(), message, VALUES_MAX);
         rest = next;
     }
+
     values
 }
 
@@ -100,7 +106,8 @@ fn unreadable(why: &str) -> ApiError {
     )
 }
 
-/// Drops the rest of a rejected body as it arrives. Many HTTP clients lose the response if they cannot finish sending.
+/// Drops the rest of a rejected body as it arrives. Many HTTP clients lose the response if they
+/// cannot finish sending.
 pub(crate) fn discard(mut body: Body) {
     if !body.is_end_stream() {
         tokio::spawn(timeout(DISCARD_TIMEOUT, async move {
@@ -156,6 +163,7 @@ mod tests {
                 expected_upstream_revisions,
                 ..v1::Mutation::default()
             });
+
             let message = v1::PauseRequest {
                 mutation,
                 ..v1::PauseRequest::default()

@@ -1,12 +1,15 @@
-//! Counts the values of a request before it is parsed, because a parsed value can take a hundred times its text.
+//! Counts the values of a request before it is parsed, because a parsed value can take a hundred
+//! times its text.
 
 use crate::error::ApiError;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost_reflect::{Kind, MessageDescriptor};
 
-/// Maximum number of objects in a field with JSON. The largest specification has 19 bytes for each of them.
+/// Maximum number of objects in a field with JSON. The largest specification has 19 bytes for each
+/// of them.
 const OBJECTS_MAX: usize = 100_000;
-/// Maximum number of values in a field with JSON. The largest specification has less than 4 bytes for each of them.
+/// Maximum number of values in a field with JSON. The largest specification has less than 4 bytes
+/// for each of them.
 const VALUES_MAX: usize = 500_000;
 
 /// The size of a JSON text. An empty list or object counts as if it held one value.
@@ -18,7 +21,9 @@ pub(crate) struct JsonSize {
 
 impl JsonSize {
     pub(crate) fn of(text: &[u8]) -> Self {
-        let (mut size, mut is_in_string, mut is_escaped) = (Self::default(), false, false);
+        let mut size = Self::default();
+        let mut is_in_string = false;
+        let mut is_escaped = false;
         for byte in text {
             match byte {
                 _ if is_escaped => is_escaped = false,
@@ -52,8 +57,8 @@ pub(crate) fn check_json_field(field: &str, text: &str) -> Result<(), ApiError> 
     Ok(())
 }
 
-/// Counts the fields of a message and of the messages in it. It stops above `max`, and where a decoder would fail.
-/// No request contains its own type, so the descriptors bound the recursion.
+/// Counts the fields of a message and of the messages in it. It stops above `max`, and where a
+/// decoder would fail. No request contains its own type, so the descriptors bound the recursion.
 pub(crate) fn protobuf_values(
     descriptor: &MessageDescriptor,
     mut message: &[u8],
@@ -68,6 +73,7 @@ pub(crate) fn protobuf_values(
         if skip_field(wire_type, number, &mut message, DecodeContext::default()).is_err() {
             break;
         }
+
         values += 1;
         let mut content = &before[..before.len() - message.len()];
         if wire_type == WireType::LengthDelimited

@@ -37,6 +37,7 @@ impl CallerAccess {
             certificates = Arc::new(vec![forwarded.certificate]);
             holder = check(&certificates);
         }
+
         Self {
             check: Arc::clone(check),
             certificates,
@@ -53,7 +54,8 @@ impl CallerAccess {
     /// Fails if the caller has lost its access since the call began.
     pub fn verify(&self) -> Result<(), ApiError> {
         match (self.check)(&self.certificates) {
-            // Health and reflection accept a certificate without a role, so only a new error counts.
+            // Health and reflection accept a certificate without a role, so only a new error
+            // counts.
             Err(error) if self.holder.as_ref().err() != Some(&error) => Err(error),
             _ => Ok(()),
         }
@@ -71,11 +73,13 @@ impl CallerAccess {
         }
     }
 
-    /// Returns a gRPC stream that ends with an error when the caller loses its access. It holds the call's permit.
+    /// Returns a gRPC stream that ends with an error when the caller loses its access. It holds the
+    /// call's permit.
     pub(crate) fn guard(self, body: Body, permit: CallPermit) -> Body {
         if body.is_end_stream() {
             return body;
         }
+
         Body::new(StreamBody::new(
             unfold(Some((self, body, permit)), |open| async move {
                 let (access, mut body, permit) = open?;

@@ -1,4 +1,5 @@
-//! The entry of a node's API port. It checks the caller, reads the request, and sends it to the gRPC services.
+//! The entry of a node's API port. It checks the caller, reads the request, and sends it to the
+//! gRPC services.
 
 use crate::admission::{CallLimiter, CallPermit};
 use crate::backend::ApiBackend;
@@ -62,6 +63,7 @@ impl Entry {
             &self.caller,
             &tonic::Request::from_http(Request::from_parts(head.clone(), ())),
         );
+
         Ok(if !is_grpc(&head.headers) {
             self.json(head, body, access)
                 .await
@@ -84,7 +86,8 @@ impl Entry {
         access: CallerAccess,
     ) -> Result<Response<Body>, Status> {
         let (frame, permit) = self.read(&head, &mut body, &access).await?;
-        let (call, certificate) = (RawCall::new(head, frame), access.certificate().into());
+        let call = RawCall::new(head, frame);
+        let certificate = access.certificate().into();
         let response = self.execute(&call, access, permit).await?;
         self.limit_unread(call.path(), certificate, response).await
     }
@@ -100,7 +103,8 @@ impl Entry {
             .await
             .inspect_err(|_| request_body::discard(body))?;
         let call = JsonCall::parse(head, text)?;
-        let (path, certificate) = (call.grpc().path().to_owned(), access.certificate().into());
+        let path = call.grpc().path().to_owned();
+        let certificate = access.certificate().into();
         let response = self.execute(call.grpc(), access, permit).await?;
         let response = call.respond(response).await?;
         Ok(self.limit_unread(&path, certificate, response).await?)
@@ -133,7 +137,8 @@ impl Entry {
         Ok(response.map(|body| access.guard(body, permit)))
     }
 
-    /// Checks the caller, and then reads the body. The services check the role, because a dry run needs a lower one.
+    /// Checks the caller, and then reads the body. The services check the role, because a dry run
+    /// needs a lower one.
     async fn read(
         &self,
         head: &Parts,
@@ -157,7 +162,8 @@ impl Entry {
         permit: CallPermit,
     ) -> Result<Response<Body>, Status> {
         let executing = Box::pin(self.forwarder.call(call));
-        // A change always reports its result. It may be the withdrawal of the caller's own certificate.
+        // A change always reports its result. It may be the withdrawal of the caller's own
+        // certificate.
         let response = if is_read(call.path()) {
             access.during(executing).await?
         } else {

@@ -1,4 +1,5 @@
-//! The gRPC services. They validate requests, convert them to model types, and delegate to the node.
+//! The gRPC services. They validate requests, convert them to model types, and delegate to the
+//! node.
 
 mod callers;
 mod cluster;
@@ -35,6 +36,7 @@ pub(crate) fn services(backend: Arc<dyn ApiBackend>, hub: WatchHub, caller: Call
         watchers: Arc::new(Semaphore::new(watch::WATCHERS_MAX)),
         spec_check: Arc::default(),
     };
+
     let limit = MESSAGE_BYTES_MAX;
     let cluster = ClusterServiceServer::new(cluster::Service(context.clone()));
     let operations = OperationServiceServer::new(operations::Service(context.clone()));

@@ -32,7 +32,8 @@ struct CountedData {
 }
 
 impl UnreadBytes {
-    /// Counts a response. Beyond the limit, a single response becomes an error, and a stream breaks off.
+    /// Counts a response. Beyond the limit, a single response becomes an error, and a stream breaks
+    /// off.
     pub(crate) async fn limit(
         self,
         certificate: Arc<[u8]>,
@@ -47,6 +48,7 @@ impl UnreadBytes {
             let data = self.count(&certificate, body.collect().await?.to_bytes())?;
             return Ok(Response::from_parts(head, Body::new(Full::new(data))));
         }
+
         let frames = BodyStream::new(body).map(move |frame| match frame?.into_data() {
             Ok(data) => Ok::<_, Status>(Frame::data(self.count(&certificate, data)?)),
             Err(trailers) => Ok(trailers),
@@ -64,15 +66,18 @@ impl UnreadBytes {
         if data.len() <= FREE_BYTES {
             return Ok(data);
         }
+
         let mut all = self.0.lock();
         if all
             .get(certificate)
             .is_some_and(|own| *own >= CALLER_BYTES_MAX)
             || all.values().sum::<usize>() >= NODE_BYTES_MAX
         {
-            let problem = "too many responses are unread at this node: read or cancel your open calls, and retry";
+            let problem = "too many responses are unread at this node: read or cancel your open calls, \
+                 and retry";
             return Err(ApiError::new(ErrorReason::Busy, problem));
         }
+
         *all.entry(Arc::clone(certificate)).or_default() += data.len();
         Ok(Bytes::from_owner(CountedData {
             data,

@@ -1,4 +1,5 @@
-//! Interprets the responses of a cluster's nodes. `status`, `explain`, `top` and the console all show these facts.
+//! Interprets the responses of a cluster's nodes. `status`, `explain`, `top` and the console all
+//! show these facts.
 
 use crate::{convert, v1};
 
@@ -29,7 +30,8 @@ impl NodeView {
                 .is_some_and(|it| it.leader == Some(it.node))
     }
 
-    /// Returns a key that is greater for a newer view. A restored cluster counts its revisions again.
+    /// Returns a key that is greater for a newer view. A restored cluster counts its revisions
+    /// again.
     pub fn recency(&self) -> impl Ord + use<> {
         let generation = self.response.state.as_ref().map(|state| state.generation);
         (
@@ -65,11 +67,13 @@ impl<'a> ClusterView<'a> {
     pub fn of(views: impl IntoIterator<Item = &'a NodeView>) -> Option<Self> {
         let views: Vec<_> = views.into_iter().collect();
         let newest = *views.iter().max_by_key(|view| view.recency())?;
+
         // A leader that was just cut off still claims a quorum, but in an older term.
         let leaders = views
             .iter()
             .copied()
             .filter(|view| view.leads() && view.term() >= newest.term());
+
         let leader = leaders.max_by_key(|view| view.term());
         Some(Self {
             state: newest.response.state.as_ref()?,
@@ -111,7 +115,8 @@ impl<'a> ClusterView<'a> {
             .unwrap_or_else(responds)
     }
 
-    /// Returns the number of connections that a host keeps from before a move or a reload, if it has any.
+    /// Returns the number of connections that a host keeps from before a move or a reload, if it
+    /// has any.
     pub fn carried(&self, node: u64) -> Option<u32> {
         self.member(node)?
             .carried_connections
@@ -182,7 +187,9 @@ impl<'a> ClusterView<'a> {
         let Some((head, reason)) = line.split_once(": ") else {
             return line;
         };
-        // A problem about upstreams has the error of a probe, and a node's own line only refers to that.
+
+        // A problem about upstreams has the error of a probe, and a node's own line only refers to
+        // that.
         let is_about_upstreams = reason.contains("`twinsite upstream list`");
         let is_known = known.any(|text| {
             text.rsplit_once(": ")
@@ -212,7 +219,8 @@ impl<'a> ClusterView<'a> {
         candidates.any(|it| Some(it.node) != owner && it.rank.is_some() && it.grade != "dead")
     }
 
-    /// Returns the site at which a second entrance and its first both are. The loss of that site takes both.
+    /// Returns the site at which a second entrance and its first both are. The loss of that site
+    /// takes both.
     pub fn shared_site<'i>(&self, ip: &'i v1::FloatingIpState) -> Option<&'i str> {
         let first = self
             .state
@@ -236,6 +244,7 @@ impl<'a> ClusterView<'a> {
         let Some(truth) = self.truth(&ip.name) else {
             return Vec::new();
         };
+
         let agreed = ip.owner.as_ref().map(|owner| owner.node);
         let held = truth
             .held_by
@@ -247,6 +256,7 @@ impl<'a> ClusterView<'a> {
                 holder.node_name
             )
         });
+
         let answered = truth
             .outside
             .iter()
@@ -276,7 +286,8 @@ impl v1::Operation {
 }
 
 impl v1::CheckHostsResponse {
-    /// Returns a warning if hosts may still found a cluster. It is no difference, because a new cluster has it too.
+    /// Returns a warning if hosts may still found a cluster. It is no difference, because a new
+    /// cluster has it too.
     pub fn bootstrap_warning(&self) -> Option<String> {
         let founders: Vec<_> = self
             .hosts
@@ -286,7 +297,8 @@ impl v1::CheckHostsResponse {
             .collect();
         (!founders.is_empty()).then(|| {
             format!(
-                "{}: remove `bootstrap = true` from node.toml, or hosts that lose their disks can found a second cluster",
+                "{}: remove `bootstrap = true` from node.toml, or hosts that lose their disks \
+                 can found a second cluster",
                 founders.join(", ")
             )
         })
@@ -315,16 +327,16 @@ impl v1::Availability {
         100.0 - 100.0 * self.down_ms.min(self.window_ms) as f64 / self.window_ms.max(1) as f64
     }
 
-    /// Describes the availability. It is rounded down, so that only a time without an outage has 100 %.
+    /// Describes the availability. It is rounded down, so that only a time without an outage has
+    /// 100 %.
     pub fn text(&self) -> String {
         let window = duration(self.window_ms);
         if self.outages == 0 {
             return format!("100 % in the last {window}: no outage");
         }
-        let (bound, percent) = (
-            if self.at_least { "at most " } else { "" },
-            (self.percent() * 1e4).floor() / 1e4,
-        );
+
+        let bound = if self.at_least { "at most " } else { "" };
+        let percent = (self.percent() * 1e4).floor() / 1e4;
         let outages = if self.outages == 1 {
             "1 outage of".to_owned()
         } else {
@@ -361,17 +373,16 @@ pub fn outage_length(ms: u64, at_least: bool) -> String {
 impl v1::Forecast {
     /// Describes the expected outages, each with its basis.
     pub fn outages(&self) -> String {
-        let (crash, silence) = (
-            prediction_basis(self.after_crash_moves),
-            prediction_basis(self.after_silence_moves),
-        );
+        let crash = prediction_basis(self.after_crash_moves);
+        let silence = prediction_basis(self.after_silence_moves);
         let Self {
             after_crash_ms,
             after_silence_ms,
             ..
         } = self;
         format!(
-            "about {after_crash_ms} ms after a crash ({crash}), {after_silence_ms} ms after silence ({silence})"
+            "about {after_crash_ms} ms after a crash ({crash}), {after_silence_ms} ms after \
+             silence ({silence})"
         )
     }
 }

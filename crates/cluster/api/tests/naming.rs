@@ -68,6 +68,7 @@ fn check_message(of: &DescriptorProto) {
             of.name(),
             field.name()
         );
+
         let time_like = field.name().ends_with("_seconds") || field.name().ends_with("_time");
         assert!(
             !time_like,
@@ -136,8 +137,9 @@ fn changes_carry_a_request_id() {
         "ListScenarios",
         "WaitOperation",
     ];
-    // These calls are idempotent: a second leadership transfer has the same result, a moved room has already left its source, and a
-    // certificate that is installed twice stays in use.
+
+    // These calls are idempotent: a second leadership transfer has the same result, a moved room
+    // has already left its source, and a certificate that is installed twice stays in use.
     let repeatable = ["TransferLeadership", "MoveRoom", "InstallCertificate"];
     let files = files();
     let messages: Vec<_> = files.iter().flat_map(|file| &file.message_type).collect();
@@ -149,6 +151,7 @@ fn changes_carry_a_request_id() {
         if reads.contains(&method.name()) || repeatable.contains(&method.name()) {
             continue;
         }
+
         let request = format!("{}Request", method.name());
         let message = messages
             .iter()

@@ -26,7 +26,8 @@ pub trait ClientConnections: Send + Sync {
     fn set_draining(&self, ip: &FloatingIpName, is_draining: bool);
     /// Makes the responses at this node's own addresses ask clients to reconnect.
     fn drain_own_addresses(&self);
-    /// Completes when an address has no running request. With `keeps`, those that a handover takes do not count.
+    /// Completes when an address has no running request. With `keeps`, those that a handover takes
+    /// do not count.
     fn requests_ended<'a>(&'a self, ip: &'a FloatingIpName, keeps: bool) -> BoxFuture<'a, ()>;
     /// Returns the connections of an address whose clients lack data.
     fn sending(&self, address: IpAddr) -> BoxFuture<'_, Vec<OpenConnection>>;
@@ -43,10 +44,12 @@ pub trait ClientConnections: Send + Sync {
     fn has_kept_requests(&self) -> bool;
     /// Closes all kept connections, and waits until their clients have been told.
     fn close_kept(&self) -> BoxFuture<'_, ()>;
-    /// Makes the routed addresses stop accepting, within [`ADMISSION_DELAY`](twinsite_floating_ip::ADMISSION_DELAY).
-    /// With `has_successor`, new clients wait instead of being refused.
+    /// Makes the routed addresses stop accepting, within
+    /// [`ADMISSION_DELAY`](twinsite_floating_ip::ADMISSION_DELAY). With `has_successor`, new
+    /// clients wait instead of being refused.
     fn stop_accepting_routed(&self, has_successor: bool);
-    /// Stops accepting at this node's own addresses. Their connections are kept, or else closed within `grace`.
+    /// Stops accepting at this node's own addresses. Their connections are kept, or else closed
+    /// within `grace`.
     fn end(&self, keeps: bool, grace: Duration) -> BoxFuture<'_, ()>;
 }
 
@@ -80,18 +83,16 @@ impl ClientTraffic {
         }
     }
 
-    /// Keeps or closes the connections of an address that a provider now routes elsewhere. The close may still reach
-    /// the clients, which then reconnect immediately.
+    /// Keeps or closes the connections of an address that a provider now routes elsewhere. The
+    /// close may still reach the clients, which then reconnect immediately.
     pub(crate) fn route_left<M: NodeRuntime>(
         &self,
         ip: &FloatingIpName,
         timeout: Duration,
     ) -> BoxFuture<'static, ()> {
-        let (handover, connections, ip) = (
-            self.finish_handover::<M>(ip, timeout),
-            Arc::clone(&self.connections),
-            ip.clone(),
-        );
+        let handover = self.finish_handover::<M>(ip, timeout);
+        let connections = Arc::clone(&self.connections);
+        let ip = ip.clone();
         async move {
             handover.await;
             connections

@@ -63,8 +63,10 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
         peers: P,
         provider_statuses: ProviderStatusMap,
     ) -> Arc<Self> {
-        let (me, stop) = (raft.node(), CancellationToken::new());
+        let me = raft.node();
+        let stop = CancellationToken::new();
         let supervisor = Supervisor::new::<M>(stop.clone());
+
         Arc::new(Self {
             me,
             incarnation,

@@ -19,7 +19,8 @@ pub(crate) fn ip() -> FloatingIpName {
 }
 
 pub(crate) fn owner(node: u64, epoch: u64) -> Owner {
-    let (node, token) = (NodeId(node), Token::new(1, epoch));
+    let node = NodeId(node);
+    let token = Token::new(1, epoch);
     Owner {
         node,
         incarnation: Incarnation(1),
@@ -37,6 +38,7 @@ pub(crate) fn moving(kind: OperationKind, steps: &[Step]) -> Operation {
         finished: None,
         detail: String::new(),
     };
+
     Operation {
         id: OperationId(1),
         ip: ip(),
@@ -56,17 +58,22 @@ pub(crate) fn moving(kind: OperationKind, steps: &[Step]) -> Operation {
     }
 }
 
-/// Returns the state after a switchover of a routed address from node 1 to node 3, with provider call 2.
+/// Returns the state after a switchover of a routed address from node 1 to node 3, with provider
+/// call 2.
 pub(crate) fn moved_state(observed: StepResult) -> State {
-    let (mut spec, owner, at) = (spec(), owner(3, 5), WallTime::default());
+    let mut spec = spec();
+    let owner = owner(3, 5);
+    let at = WallTime::default();
     (spec.floating_ips[0].provider, spec.floating_ips[0].address) =
         (ProviderKind::Ovh, [203, 0, 113, 10].into());
+
     let mut operation = moving(OperationKind::Switchover, &[Step::Drain, Step::Observe]);
     operation
         .steps
         .iter_mut()
         .for_each(|step| step.finished = Some((at, observed)));
     (operation.token, operation.ended) = (Some(owner.token), Some((at, Outcome::Unverified)));
+
     let entry = FloatingIpState {
         owner: Some(owner),
         last_call: ProviderCallId(2),

@@ -1,5 +1,6 @@
-//! Reconciles the running node with the agreed state and the observed routes. Each pass derives what must hold, so a
-//! timeout, a snapshot or a restart loses nothing. A change only makes the next pass run sooner.
+//! Reconciles the running node with the agreed state and the observed routes. Each pass derives
+//! what must hold, so a timeout, a snapshot or a restart loses nothing. A change only makes the
+//! next pass run sooner.
 
 mod closures;
 mod drains;
@@ -41,13 +42,15 @@ pub trait NodeHooks: Send + 'static {
     /// Restarts the record of changes at this state. The changes that led to it are unknown.
     fn begin(&mut self, state: &Arc<State>);
 
-    /// Adds a revision to the record of changes: for watchers, logs and incident reports. No decision depends on it.
+    /// Adds a revision to the record of changes: for watchers, logs and incident reports. No
+    /// decision depends on it.
     fn publish(&mut self, change: &StateChange);
 
     /// Applies a new specification.
     fn configure(&mut self, spec: &ClusterSpec);
 
-    /// Gives the state to the data plane. `before` is that of the last pass. Runs after [`Self::configure`].
+    /// Gives the state to the data plane. `before` is that of the last pass. Runs after
+    /// [`Self::configure`].
     fn follow(&mut self, before: &State, state: &State, arrivals: &Arrivals);
 
     /// Returns the driver dependencies for an address, or `None` if this machine cannot hold it.
@@ -109,10 +112,12 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         let raft = self.context.raft.clone();
         let (state, mut changes) = raft.subscribe();
         self.begin(&state);
+
         let mut checked_at = M::boot_now();
         loop {
             record_success();
-            // A route changes without a new revision. Its readings arrive with the responses to reports.
+            // A route changes without a new revision. Its readings arrive with the responses to
+            // reports.
             let until_check = (checked_at + report_interval(&timing(&raft))).since(M::boot_now());
             tokio::select! {
                 biased;
@@ -147,7 +152,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         &mut self,
         changes: impl Iterator<Item = Result<Arc<StateChange>, SubscriptionEnd>>,
     ) -> Result<(), SubscriptionEnd> {
-        let (mut last, mut needs_pass) = (None, false);
+        let mut last = None;
+        let mut needs_pass = false;
         for change in changes {
             let change = change?;
             if change.skipped {
@@ -158,15 +164,18 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             needs_pass |= change.skipped || !change.events.iter().all(concerns_rooms_only);
             last = Some(change);
         }
+
         match last {
             Some(last) if needs_pass => self.reconcile(&last.state),
             Some(last) => self.context.quorum.applied(&last.state),
             None => {}
         }
+
         Ok(())
     }
 
-    /// Runs a pass if a route or a closure has changed, or if the end of a move can now be completed.
+    /// Runs a pass if a route or a closure has changed, or if the end of a move can now be
+    /// completed.
     fn check_observations(&mut self) {
         let state = Arc::clone(&self.applied);
         let has_changed =
@@ -192,6 +201,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         let Some(traffic) = self.traffic.as_ref().filter(|_| !self.closed.is_empty()) else {
             return;
         };
+
         for ip in traffic
             .connections
             .served()
@@ -221,6 +231,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         if let Some(spec) = new_spec {
             self.hooks.configure(spec);
         }
+
         let closed = self.closed_entrances(state);
         let has_new_closures = std::mem::replace(&mut self.closed, closed) != self.closed;
         self.reconcile_drivers(state, is_new, has_new_closures);
@@ -228,6 +239,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         self.hooks.follow(&before, state, &self.arrivals);
         self.follow_upstreams(&before, state);
         self.follow_owners(&before, state);
+
         // This finishes a handover, so it comes before the relay drops one.
         self.complete_arrivals(state);
         if let Some(traffic) = &self.traffic {
@@ -241,6 +253,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             }
             self.drains.reconcile(state, &self.context, traffic);
         }
+
         if let Some(spec) = state.spec.as_ref().filter(|_| is_new || has_new_closures) {
             self.ip_supervisor.reconcile_ports(spec, &self.closed);
             self.disconnect_closed();
@@ -251,7 +264,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     /// Keeps a driver for each address that this node may own, and probes the others.
     fn reconcile_drivers(&mut self, state: &State, is_new_spec: bool, has_new_closures: bool) {
         let Some(spec) = &state.spec else { return };
-        let (context, arrivals) = (&self.context, &self.arrivals);
+        let context = &self.context;
+        let arrivals = &self.arrivals;
         let is_leaving = |ip: &FloatingIpName| {
             state.owner(ip).is_some_and(|owner| {
                 owner.node == context.me || arrivals.of(ip) == Arrival::Pending
@@ -264,6 +278,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             self.ip_supervisor
                 .reconcile(spec, context, |ip| self.hooks.driver_deps(ip));
         }
+
         if is_new_spec || has_withdrawn || has_new_closures {
             self.outside.configure::<M>(spec, |ip| {
                 spec.is_candidate(ip, context.me)
@@ -273,7 +288,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         }
     }
 
-    /// Makes the rooms of a failed upstream be looked up again, because other nodes may have moved them.
+    /// Makes the rooms of a failed upstream be looked up again, because other nodes may have moved
+    /// them.
     fn follow_upstreams(&self, before: &State, state: &State) {
         let is_unhealthy = |state: &State, upstream| {
             state
@@ -289,6 +305,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                 self.sessions.upstream_lost(upstream);
             }
         }
+
         self.sessions.put_drains(
             state
                 .drains
@@ -324,7 +341,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         })
     }
 
-    /// Does this node's part for each address that has arrived at its owner. Returns whether there was one.
+    /// Does this node's part for each address that has arrived at its owner. Returns whether there
+    /// was one.
     fn complete_arrivals(&mut self, state: &State) -> bool {
         let Some(spec) = state
             .spec
@@ -333,12 +351,16 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         else {
             return false;
         };
+
         // A starting node has an old state, and has not heard the other nodes yet.
         if !self.context.quorum.is_known::<M>(&spec.timing()) {
             return false;
         }
+
         let has_pinged = M::boot_now() >= self.started_at + 2 * ping_interval(&spec.timing());
-        let (reachable, mut has_completed) = (self.context.reachable_nodes(), false);
+        let reachable = self.context.reachable_nodes();
+
+        let mut has_completed = false;
         for ip in &spec.floating_ips {
             let Some(owner) = state
                 .owner(&ip.name)
@@ -346,11 +368,13 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             else {
                 continue;
             };
+
             match lost_owner::stale_connections(state, &ip.name, &reachable) {
                 Some(stale) if has_pinged => self.hooks.abort_connections(stale),
                 Some(_) => continue,
                 None => {}
             }
+
             match self.traffic.as_ref().filter(|_| ip.provider.is_routed()) {
                 // A provider that filters sources drops the close frames of earlier owners.
                 Some(_)
@@ -370,6 +394,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             self.arrivals.complete(&ip.name);
             has_completed = true;
         }
+
         has_completed
     }
 }

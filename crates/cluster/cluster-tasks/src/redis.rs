@@ -1,6 +1,6 @@
-//! A node's tasks for the cluster-managed Redis that meeting servers share. `permits` allows this host's
-//! endpoint to use the primary, and `server` sets the role of the local server. `holder` is the endpoint's
-//! side. `probes`, `condition` and `status` collect the evidence for the leader.
+//! A node's tasks for the cluster-managed Redis that meeting servers share. `permits` allows this
+//! host's endpoint to use the primary, and `server` sets the role of the local server. `holder` is
+//! the endpoint's side. `probes`, `condition` and `status` collect the evidence for the leader.
 
 mod condition;
 mod control;

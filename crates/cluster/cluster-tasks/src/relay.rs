@@ -1,16 +1,18 @@
 //! Keeps TCP connections through a planned move or a reload.
 //!
-//! The process that accepted a connection keeps its socket, and becomes its *keeper*. The *forwarder* of the address's
-//! owner relays the packets in both directions. So only the owner ever sends from the address, through its own fence.
+//! The process that accepted a connection keeps its socket, and becomes its *keeper*. The
+//! *forwarder* of the address's owner relays the packets in both directions. So only the owner ever
+//! sends from the address, through its own fence.
 //!
 //! ```text
 //! client ◄──► owner's kernel ◄──► forwarder ◄── link ──► keeper ◄──► bound socket ◄──► proxy
 //! ```
 //!
-//! A keeper links to every possible owner, itself included. A later move or failover therefore needs no further step.
-//! The keeper replaces a link that closes or falls silent. If no link works for a lease, or the packets do not arrive
-//! beyond it, the keeper aborts the sockets, and the owner resets the clients.
-//! After a renewal of either certificate, a new link replaces the old one, which a withdrawal would close.
+//! A keeper links to every possible owner, itself included. A later move or failover therefore
+//! needs no further step. The keeper replaces a link that closes or falls silent. If no link works
+//! for a lease, or the packets do not arrive beyond it, the keeper aborts the sockets, and the
+//! owner resets the clients. After a renewal of either certificate, a new link replaces the old
+//! one, which a withdrawal would close.
 
 mod addresses;
 mod blockage;
@@ -136,7 +138,8 @@ impl Relay {
         self.follow_moves::<M>(state, incarnation, arrivals);
     }
 
-    /// Sets the candidates and ports, while this process has no agreed state: before its first, and after a reload.
+    /// Sets the candidates and ports, while this process has no agreed state: before its first, and
+    /// after a reload.
     pub fn configure(&self, spec: &ClusterSpec) {
         self.0.roles.set_grants(Grants::of(spec));
     }
@@ -168,14 +171,18 @@ impl Relay {
         self.0.forwarder.lock().has_links()
     }
 
-    /// Returns the likely cause and the remedy, if the packets of kept connections did not pass this host.
+    /// Returns the likely cause and the remedy, if the packets of kept connections did not pass
+    /// this host.
     pub fn fault(&self) -> Option<&'static str> {
         Some(match self.0.faults.lock().first()? {
             RelayEnd::Keeper => {
-                "kept connections got no packets through its device twrelay*, and were reset; let its firewall accept established connections there"
+                "kept connections got no packets through its device twrelay*, and were reset; \
+                 let its firewall accept established connections there"
             }
             RelayEnd::Owner => {
-                "kept connections got no packets through it, and were reset; a firewall there probably drops packets to its devices twrelay*, or one on the way drops connections that began at another host"
+                "kept connections got no packets through it, and were reset; a firewall there \
+                 probably drops packets to its devices twrelay*, or one on the way drops \
+                 connections that began at another host"
             }
         })
     }
@@ -225,6 +232,7 @@ impl Relay {
                     self.0.faults.lock().insert(RelayEnd::Owner);
                 }
             }
+
             self.0.keeper.lock().watch(now, self.timeout());
             self.0.forwarder.lock().tick(now);
             let peers = self.peers();
@@ -235,6 +243,7 @@ impl Relay {
                     drop(M::spawn(self.clone().link::<M>(*peer, Arc::clone(&dialer))));
                 }
             }
+
             record_success();
             if peers.is_empty() && self.0.forwarder.lock().is_idle() {
                 self.0.busy.notified().await;
@@ -249,8 +258,8 @@ impl Relay {
         }
     }
 
-    /// Forwards for one keeper until its link ends, or it is no candidate of any address. `began` is the time at which
-    /// the connection was accepted, and `None` within this process.
+    /// Forwards for one keeper until its link ends, or it is no candidate of any address. `began`
+    /// is the time at which the connection was accepted, and `None` within this process.
     pub async fn serve<M: NodeRuntime>(
         self,
         channel: RelayChannel,
@@ -263,12 +272,14 @@ impl Relay {
             if began.is_some() && !self.0.roles.grants().allow_link(keeper) {
                 return false;
             }
+
             if !message.ice_checks.is_empty() {
                 self.0.busy.notify_one();
             }
             for (end, delivers) in &message.delivers {
                 self.record_delivery(*end, *delivers, keeper);
             }
+
             let received = self.0.forwarder.lock().receive(id, message, M::boot_now());
             received
                 .inspect_err(|error| tracing::warn!(%error, "connections cannot be relayed"))
@@ -281,10 +292,12 @@ impl Relay {
 
     /// Takes a keeper's finding, if it is about this host.
     fn record_delivery(&self, end: RelayEnd, delivers: bool, keeper: NodeId) {
-        let (mut faults, is_own) = (self.0.faults.lock(), keeper == self.0.me);
+        let mut faults = self.0.faults.lock();
+        let is_own = keeper == self.0.me;
         match (end, delivers) {
             (RelayEnd::Keeper, _) if !is_own => false,
-            // A firewall knows the connections that began here, so they prove nothing about those of other hosts.
+            // A firewall knows the connections that began here, so they prove nothing about those
+            // of other hosts.
             (RelayEnd::Owner, true) if is_own => false,
             (_, true) => faults.remove(&end),
             (_, false) => faults.insert(end),
@@ -322,18 +335,19 @@ impl Relay {
                 .ok()
                 .flatten(),
         };
+
         let mut is_dialling = true;
         if let Some(channel) = channel {
             let (id, outbox) = self.0.keeper.lock().connect(peer, began);
             let mut checked_at = M::boot_now();
+
             let receive = |mut message: RelayMessage| {
                 if let Peer::Node(node) = peer {
                     self.0.roles.grants().restrict_forwarder(node, &mut message);
                 }
-                let (now, status) = (
-                    M::boot_now(),
-                    message.status.as_ref().map(|status| status.is_retiring),
-                );
+
+                let now = M::boot_now();
+                let status = message.status.as_ref().map(|status| status.is_retiring);
                 let packets = self
                     .0
                     .keeper
@@ -342,21 +356,25 @@ impl Relay {
                 for packet in &packets {
                     self.0.kernel.deliver(packet);
                 }
+
                 if status.is_some() {
                     if std::mem::take(&mut is_dialling) {
                         self.0.dialling.lock().remove(&peer);
                     }
                     self.0.links_changed.send_replace(());
                 }
+
                 if now.since(checked_at) < TICK {
                     return true;
                 }
                 checked_at = now;
                 self.peers().contains(&peer) && self.0.keeper.lock().successor(id).is_none()
             };
+
             channel.run::<M>(&outbox, || self.timeout(), receive).await;
             self.0.keeper.lock().disconnect(id);
         }
+
         if is_dialling {
             self.0.refusals.lock().insert(peer);
             self.0.links_changed.send_replace(());

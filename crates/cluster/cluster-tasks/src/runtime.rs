@@ -19,8 +19,8 @@ pub trait NodeRuntime: AsyncRuntime {
     /// Reads the wall clock. Used for display and expiry, never for safety.
     fn wall_now() -> WallTime;
 
-    /// Spawns a task on which a lease depends. If the machine has dedicated threads for such tasks, other
-    /// tasks cannot delay them.
+    /// Spawns a task on which a lease depends. If the machine has dedicated threads for such tasks,
+    /// other tasks cannot delay them.
     fn spawn_urgent<T>(future: T) -> Self::JoinHandle<T::Output>
     where
         T: Future + Send + 'static,
@@ -29,7 +29,8 @@ pub trait NodeRuntime: AsyncRuntime {
         Self::spawn(future)
     }
 
-    /// Runs work that may block in the kernel, so that it delays no other task. Returns `None` if the work did not end.
+    /// Runs work that may block in the kernel, so that it delays no other task. Returns `None` if
+    /// the work did not end.
     fn run_blocking<T: Send + 'static>(
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = Option<T>> + Send {

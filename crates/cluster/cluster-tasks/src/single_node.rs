@@ -106,6 +106,7 @@ impl SingleNode {
         raft.initialize(&[(me, "127.0.0.1:1".to_owned())].into())
             .await
             .unwrap();
+
         let mut status = raft.status();
         let leading = status.wait_for(|status| status.is_leader);
         tokio::time::timeout(TIMEOUT, leading)
@@ -144,7 +145,8 @@ impl SingleNode {
         self.spec.floating_ips[0].name.clone()
     }
 
-    /// Completes a move by proposing all of its final steps. Steps that are already done are rejected, which is harmless.
+    /// Completes a move by proposing all of its final steps. Steps that are already done are
+    /// rejected, which is harmless.
     pub(crate) async fn finish(&self, operation: OperationId) {
         let ip = self.ip();
         for step in [Step::Observe, Step::Announce, Step::Verify] {
@@ -157,7 +159,9 @@ impl SingleNode {
                 })
                 .await,
             );
-            let (result, detail) = (StepResult::Done, String::new());
+
+            let result = StepResult::Done;
+            let detail = String::new();
             drop(
                 self.propose(Command::FinishStep {
                     ip,
@@ -169,6 +173,7 @@ impl SingleNode {
                 .await,
             );
         }
+
         let close = Command::CloseOperation {
             ip: ip.clone(),
             operation,

@@ -1,5 +1,6 @@
-//! Lists the tasks of a node, and detects those that end unexpectedly. Without its controller task, a node would stay
-//! leader but grant no renewals. Without its peer server, it would keep sending heartbeats but receive no requests.
+//! Lists the tasks of a node, and detects those that end unexpectedly. Without its controller task,
+//! a node would stay leader but grant no renewals. Without its peer server, it would keep sending
+//! heartbeats but receive no requests.
 
 mod table;
 
@@ -83,7 +84,8 @@ impl Supervisor {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'a,
     ) -> BoxFuture<'a, ()> {
-        let (this, task) = (self.clone(), task.boxed());
+        let this = self.clone();
+        let task = task.boxed();
         async move {
             if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
                 this.report_failure(name, panicked(&*panic));
@@ -98,10 +100,8 @@ impl Supervisor {
         kind: TaskKind,
         task: BoxFuture<'a, ()>,
     ) -> BoxFuture<'a, ()> {
-        let (this, entry) = (
-            self.clone(),
-            self.table.add(name, kind != TaskKind::Optional),
-        );
+        let this = self.clone();
+        let entry = self.table.add(name, kind != TaskKind::Optional);
         async move {
             let how = match AssertUnwindSafe(entry.run(task)).catch_unwind().await {
                 _ if kind != TaskKind::Transient && this.stop.is_cancelled() => return,
@@ -110,6 +110,7 @@ impl Supervisor {
                 Err(panic) => panicked(&*panic),
             };
             entry.fail(&how);
+
             if kind == TaskKind::Optional {
                 tracing::error!(
                     task = entry.name(),
@@ -203,6 +204,7 @@ mod tests {
         stop.cancel();
         supervisor.permanent("the controller", async {}).await;
         assert_eq!(*supervisor.ended.borrow(), None);
+
         supervisor
             .transient("a drain", async { panic!("{}", "never") })
             .await;
@@ -216,10 +218,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_table_shows_a_hung_task_and_keeps_a_failed_one() {
-        let (supervisor, second) = (
-            Supervisor::new::<TokioRuntime>(CancellationToken::new()),
-            Duration::from_secs(1),
-        );
+        let supervisor = Supervisor::new::<TokioRuntime>(CancellationToken::new());
+        let second = Duration::from_secs(1);
         tokio::spawn(supervisor.permanent("hung", async move {
             tokio::time::sleep(second).await;
             record_success();
@@ -232,6 +232,7 @@ mod tests {
             .optional("failed", async { panic!("the sky fell") })
             .await;
         assert_eq!(next_failure(&supervisor).await, None, "the node continues");
+
         let rows: Vec<_> = supervisor
             .tasks()
             .into_iter()

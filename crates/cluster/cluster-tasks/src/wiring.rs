@@ -50,6 +50,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             stop,
             ..
         } = self;
+
         let announcing = AnnouncementTask {
             me: *me,
             raft: raft.clone(),
@@ -62,6 +63,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             under: Arc::clone(&self.announced_token),
             again: Arc::clone(&self.announce_again),
         };
+
         let reporter = Reporter {
             me: *me,
             raft: raft.clone(),
@@ -72,6 +74,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             provider_statuses: self.provider_statuses.clone(),
             observations: inputs.observations,
         };
+
         let heard = Arc::clone(&self.peers_heard);
         let pings = ping_peers(
             raft.clone(),
@@ -80,6 +83,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             self.margins.clone(),
             stop.clone(),
         );
+
         let elections = follow_election_timing(raft.clone(), self.margins.clone());
         let elections = stop.clone().run_until_cancelled_owned(elections).map(drop);
         let membership = MembershipReconciler {
@@ -89,6 +93,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             controller_task: controller_task.clone(),
             bootstrap_input: inputs.bootstrap_input,
         };
+
         [
             supervisor.permanent(
                 "the delivery of announced addresses",
@@ -103,7 +108,8 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
         ]
     }
 
-    /// Returns the task that reads the route of an address, and makes the provider calls that the leader assigns.
+    /// Returns the task that reads the route of an address, and makes the provider calls that the
+    /// leader assigns.
     pub fn provider_task(&self, ip: FloatingIpName, api: Arc<dyn RoutedApi>) -> Task {
         let name = format!("the provider calls for {ip}");
         let runner = ProviderCallRunner {
@@ -139,7 +145,8 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
     /// Returns the permits for this host's Redis endpoint, and the task that renews them.
     pub fn permit_task(&self) -> (PermitIssuer, Task) {
         let permits = PermitIssuer::new(Arc::clone(&self.report_soon));
-        let (raft, peers) = (self.raft.clone(), self.peers.clone());
+        let raft = self.raft.clone();
+        let peers = self.peers.clone();
         let renewals =
             permits
                 .clone()

@@ -23,14 +23,16 @@ pub struct StateChange {
     pub skipped: bool,
 }
 
-/// Stream of state changes. The buffer is bounded: a slow reader gets an error and never blocks the writer.
+/// Stream of state changes. The buffer is bounded: a slow reader gets an error and never blocks the
+/// writer.
 #[derive(Debug)]
 pub struct StateSubscription {
     changes: broadcast::Receiver<Arc<StateChange>>,
     after: Revision,
 }
 
-/// The reader was too slow and missed changes. Call [`crate::Consensus::subscribe`] again and continue from its state.
+/// The reader was too slow and missed changes. Call [`crate::Consensus::subscribe`] again and
+/// continue from its state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{missed} changes were missed: subscribe again")]
 pub struct SubscriptionLag {
@@ -59,7 +61,8 @@ impl StateSubscription {
     pub async fn next(&mut self) -> Result<Arc<StateChange>, SubscriptionEnd> {
         loop {
             match self.changes.recv().await {
-                // Published after subscribing but before the initial state was read, so that state already includes it.
+                // Published after subscribing but before the initial state was read, so that state
+                // already includes it.
                 Ok(change) if change.revision <= self.after => {}
                 Ok(change) => return Ok(change),
                 Err(broadcast::error::RecvError::Lagged(missed)) => {
@@ -138,9 +141,11 @@ impl StateBroadcast {
         self.exclude(&self.state());
     }
 
-    /// Updates the check of certificates. A removed node counts from the moment given by [`Self::is_excluded`].
+    /// Updates the check of certificates. A removed node counts from the moment given by
+    /// [`Self::is_excluded`].
     fn exclude(&self, state: &State) {
-        let (mut exclusions, (former, present)) = (Exclusions::of(state), self.members().clone());
+        let mut exclusions = Exclusions::of(state);
+        let (former, present) = self.members().clone();
         for node in former {
             exclusions.removed.entry(NodeId(node)).or_default();
         }
@@ -154,15 +159,17 @@ impl StateBroadcast {
         self.members.lock()
     }
 
-    /// Whether the ID belongs to a node that was removed from the membership or the specification, also before a restore.
+    /// Whether the ID belongs to a node that was removed from the membership or the specification,
+    /// also before a restore.
     pub(crate) fn is_retired(&self, node: NodeId) -> bool {
         self.members().0.contains(&node.0)
             || self.state.load().retired_nodes.contains(&node)
             || self.membership.exclusions().removed.contains_key(&node)
     }
 
-    /// Whether messages from this node are rejected. A node removed from the specification participates until
-    /// the membership follows. Its vote may be needed for that change, and it may have the newest log.
+    /// Whether messages from this node are rejected. A node removed from the specification
+    /// participates until the membership follows. Its vote may be needed for that change, and it
+    /// may have the newest log.
     pub(crate) fn is_excluded(&self, node: NodeId) -> bool {
         self.is_retired(node) && !self.members().1.contains(&node.0)
     }

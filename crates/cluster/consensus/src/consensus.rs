@@ -40,8 +40,8 @@ pub(crate) const PROPOSAL_BYTES_MAX: usize = 2 << 20;
 type WriteResponse<RT> = ClientWriteResponse<Types<RT>>;
 type WriteError<RT> = RaftError<Types<RT>, ClientWriteError<Types<RT>>>;
 
-/// Handle to one node's Raft instance. Cheap to clone. Dropping the last clone does not stop the instance;
-/// [`Self::shutdown`] does.
+/// Handle to one node's Raft instance. Cheap to clone. Dropping the last clone does not stop the
+/// instance; [`Self::shutdown`] does.
 pub struct Consensus<RT: AsyncRuntime> {
     pub(crate) shared: Arc<RaftHandleState<RT>>,
 }
@@ -83,8 +83,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         Ok(consensus)
     }
 
-    /// Like `start`, but also waits for [`Self::set_ready`]. A node elected before it can do a leader's work
-    /// would keep the cluster from electing one that can.
+    /// Like `start`, but also waits for [`Self::set_ready`]. A node elected before it can do a
+    /// leader's work would keep the cluster from electing one that can.
     pub async fn prepare<T: Transport>(
         options: RaftOptions,
         disk: Arc<dyn Disk>,
@@ -119,7 +119,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             what: format!("the members: {error}"),
         })?;
         let log = LogStore::new(Arc::clone(&disk), Arc::clone(&published), &contents)?;
-        let (seen, reads) = (contents.snapshot.take(), options.format_max);
+        let seen = contents.snapshot.take();
+        let reads = options.format_max;
         let machine = StateMachine::new(Arc::clone(&published), Arc::clone(&disk), seen, reads)?;
         let network = Network::<RT, T>::new(Arc::clone(&local), transport);
         // A node without members asks the nodes with which it would found the cluster.
@@ -177,15 +178,18 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         Arc::clone(&self.shared.instance.borrow().options)
     }
 
-    /// Signals that the node is ready to lead. It starts participating once `options.start_delay` has passed.
+    /// Signals that the node is ready to lead. It starts participating once `options.start_delay`
+    /// has passed.
     pub fn set_ready(&self) {
         self.shared.ready.send_replace(true);
     }
 
-    /// Waits until every lease granted by the previous incarnation has expired, then starts participating.
-    /// Meanwhile it asks the members whether a forced recovery has excluded this node. A founder asks later.
+    /// Waits until every lease granted by the previous incarnation has expired, then starts
+    /// participating. Meanwhile it asks the members whether a forced recovery has excluded this
+    /// node. A founder asks later.
     async fn begin<T: Transport>(self, peers: Vec<Peer<RT, T>>, founds: bool) {
-        // Twice the lease. A peer that has not responded by then counts as down and is checked on later contact.
+        // Twice the lease. A peer that has not responded by then counts as down and is checked on
+        // later contact.
         let timeout = 2 * self.options().timing.election_max;
         let greetings = join_all(
             peers
@@ -194,6 +198,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 .map(|peer| peer.handshake(timeout)),
         );
         join(RT::sleep(self.options().start_delay), greetings).await;
+
         let mut ready = self.shared.ready.subscribe();
         let stopped = self.shared.published.until_stopped();
         RT::select2(stopped, ready.wait_for(|ready| *ready)).await;
@@ -209,14 +214,16 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
     /// Publishes the status of the instance, and replaces the instance when the timing changes.
     async fn follow_status<T: Transport>(self, parts: RaftParts<RT, T>) {
-        let (mut metrics, mut wanted) =
-            (self.raft().metrics(), self.shared.wanted_timing.subscribe());
+        let mut metrics = self.raft().metrics();
+        let mut wanted = self.shared.wanted_timing.subscribe();
+
         loop {
             let orders = RT::select2(self.shared.published.until_stopped(), wanted.changed());
             match RT::select2(orders, metrics.changed()).await {
                 Select2::First(Select2::First(_)) => {
                     self.refresh_status();
-                    // A leader that cannot write must stop sending heartbeats, so that its followers elect another.
+                    // A leader that cannot write must stop sending heartbeats, so that its
+                    // followers elect another.
                     return self.end_raft().await;
                 }
                 Select2::First(Select2::Second(_)) => {
@@ -267,14 +274,15 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         });
     }
 
-    /// Commits and applies a command. Works on the leader only, and times out after `options.propose_timeout`.
+    /// Commits and applies a command. Works on the leader only, and times out after
+    /// `options.propose_timeout`.
     pub async fn propose(&self, proposal: &Proposal) -> Result<ApplyResult, ProposeError> {
         self.propose_under(None, proposal).await
     }
 
-    /// Like `propose`, but only if this node is the leader in exactly this term. A decision based on one
-    /// term's evidence must not enter the log in another. The node may have lost and regained the leadership
-    /// unnoticed.
+    /// Like `propose`, but only if this node is the leader in exactly this term. A decision based
+    /// on one term's evidence must not enter the log in another. The node may have lost and
+    /// regained the leadership unnoticed.
     pub async fn propose_in_term(
         &self,
         term: u64,
@@ -298,15 +306,18 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         if !*self.shared.started.borrow() {
             return Err(ProposeError::NotLeader { leader: None });
         }
+
         let _turn = self
             .shared
             .proposals
             .try_acquire()
             .map_err(|_| ProposeError::Busy)?;
+
         let write = self.write(term, Command(bytes.into()));
         match RT::timeout(self.options().propose_timeout, write).await {
             Ok(Ok(written)) => {
-                // The state machine returns a result for every command; see `StateMachine::apply_one`.
+                // The state machine returns a result for every command; see
+                // `StateMachine::apply_one`.
                 written.data.0.ok_or(ProposeError::OutcomeUnknown)
             }
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
@@ -317,7 +328,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                     },
                 })
             }
-            // The entry was in the log when the leadership changed, so the next leader may still commit it.
+            // The entry was in the log when the leadership changed, so the next leader may still
+            // commit it.
             Ok(Err(RaftError::APIError(_))) | Err(_) => Err(ProposeError::OutcomeUnknown),
             Ok(Err(RaftError::Fatal(fatal))) if self.is_replacement(&fatal) => {
                 Err(ProposeError::OutcomeUnknown)
@@ -335,6 +347,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let Some(term) = term else {
             return raft.client_write(command).await;
         };
+
         let (responder, answer) = ProgressResponder::complete_only();
         let write = raft
             .write(command)
@@ -347,18 +360,21 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             .map_err(RaftError::APIError)
     }
 
-    /// Returns a read index. A node that has applied it sees every write acknowledged before this call.
+    /// Returns a read index. A node that has applied it sees every write acknowledged before this
+    /// call.
     ///
     /// Each call needs a quorum to acknowledge a heartbeat *sent after the call arrived*. An older
-    /// acknowledgement never counts, however recent. Concurrent calls share heartbeats under that condition.
-    /// Works on the leader only, and is bounded by `options.read_timeout`. Follow it with
-    /// [`Self::wait_applied`].
+    /// acknowledgement never counts, however recent. Concurrent calls share heartbeats under that
+    /// condition. Works on the leader only, and is bounded by `options.read_timeout`. Follow it
+    /// with [`Self::wait_applied`].
     pub async fn read_index(&self) -> Result<LogIndex, ReadError> {
         if !*self.shared.started.borrow() {
             return Err(ReadError::NotLeader { leader: None });
         }
+
         let timeout = self.options().read_timeout;
-        // Maximum age zero = ReadIndex; `true` = send heartbeats now rather than wait for the next round.
+        // Maximum age zero = ReadIndex; `true` = send heartbeats now rather than wait for the next
+        // round.
         let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(timeout);
         match RT::timeout(2 * timeout, self.raft().get_read_linearizer(option)).await {
             Ok(Ok(linearizer)) => Ok(LogIndex(linearizer.read_log_id().log_id().index)),
@@ -415,8 +431,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         self.shared.status.subscribe()
     }
 
-    /// Returns the time since the newest quorum-acknowledged message was sent. Available on the leader only.
-    /// Use it for display, because the clock may have been suspended meanwhile.
+    /// Returns the time since the newest quorum-acknowledged message was sent. Available on the
+    /// leader only. Use it for display, because the clock may have been suspended meanwhile.
     pub fn quorum_ack_age(&self) -> Option<Duration> {
         let metrics = self.raft().metrics();
         let acked = metrics

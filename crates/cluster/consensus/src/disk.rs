@@ -1,7 +1,7 @@
 //! Storage interface for Raft: a small ordered store with atomic, durable batches.
 //!
-//! [`RedbDisk`] is the production implementation. [`MemoryDisk`] keeps everything in memory and fails only on
-//! request. The simulation has its own implementation.
+//! [`RedbDisk`] is the production implementation. [`MemoryDisk`] keeps everything in memory and
+//! fails only on request. The simulation has its own implementation.
 
 mod checksum;
 mod memory;
@@ -22,11 +22,11 @@ pub(crate) const FORMAT: u64 = 1;
 pub struct DiskIdentity {
     pub cluster: ClusterName,
     pub node: NodeId,
-    /// Random disk ID chosen by the caller. It is recorded for a new directory and ignored otherwise. Peers
-    /// use it to distinguish this disk from another one with the same node ID.
+    /// Random disk ID chosen by the caller. It is recorded for a new directory and ignored
+    /// otherwise. Peers use it to distinguish this disk from another one with the same node ID.
     pub new_disk: u64,
-    /// Initial generation of a new directory; ignored otherwise. It is above 1 for a cluster recreated after
-    /// a total loss, so that it supersedes the former cluster.
+    /// Initial generation of a new directory; ignored otherwise. It is above 1 for a cluster
+    /// recreated after a total loss, so that it supersedes the former cluster.
     pub new_generation: Generation,
 }
 
@@ -41,8 +41,8 @@ pub enum DiskError {
     },
     /// The content differs from the written data.
     #[error(
-        "data directory {path} is damaged ({what}) and must not be used: move it away and let this machine join \
-         again under a new node id"
+        "data directory {path} is damaged ({what}) and must not be used: move it away and let \
+         this machine join again under a new node id"
     )]
     Damaged {
         /// The directory.
@@ -52,7 +52,8 @@ pub enum DiskError {
     },
     /// The directory belongs to another cluster.
     #[error(
-        "data directory {path} belongs to cluster `{found}`, not to `{expected}`: name another directory"
+        "data directory {path} belongs to cluster `{found}`, not to `{expected}`: name another \
+         directory"
     )]
     OtherCluster {
         /// The directory.
@@ -64,7 +65,8 @@ pub enum DiskError {
     },
     /// The directory belongs to another node.
     #[error(
-        "data directory {path} belongs to node {found}, not to node {expected}: name another directory"
+        "data directory {path} belongs to node {found}, not to node {expected}: name another \
+         directory"
     )]
     OtherNode {
         /// The directory.
@@ -75,7 +77,8 @@ pub enum DiskError {
     },
     /// A newer version of the program wrote the directory.
     #[error(
-        "data directory {path} has format {found}; this program reads up to {newest}: install the newer version"
+        "data directory {path} has format {found}; this program reads up to {newest}: install \
+         the newer version"
     )]
     NewerFormat {
         /// The directory.
@@ -112,8 +115,8 @@ pub enum DiskError {
 }
 
 impl DiskError {
-    /// Whether the error is permanent, because the directory is damaged or does not fit this node. A
-    /// supervisor must not restart the node then.
+    /// Whether the error is permanent, because the directory is damaged or does not fit this node.
+    /// A supervisor must not restart the node then.
     pub const fn is_permanent(&self) -> bool {
         matches!(
             self,
@@ -195,8 +198,8 @@ pub type WriteCallback = Box<dyn FnOnce(Result<(), DiskError>) + Send>;
 
 /// A store for one node's log, vote and snapshot.
 ///
-/// Batches become durable in the order of their submission, each as a whole. After a failure every later batch
-/// fails too, so that no gap can arise.
+/// Batches become durable in the order of their submission, each as a whole. After a failure every
+/// later batch fails too, so that no gap can arise.
 pub trait Disk: Send + Sync + 'static {
     /// Returns the contents. Called once, before the first [`Self::submit`].
     fn load(&self) -> Result<DiskContents, DiskError>;

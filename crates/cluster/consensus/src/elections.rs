@@ -9,7 +9,8 @@ use openraft::{AsyncRuntime, Instant as _, ServerState};
 use twinsite_model::NodeId;
 
 impl<RT: AsyncRuntime> Consensus<RT> {
-    /// Sets the order in which nodes stand for election. It is only a preference; any node may still become leader.
+    /// Sets the order in which nodes stand for election. It is only a preference; any node may
+    /// still become leader.
     pub fn set_election_order(&self, order: &[NodeId]) {
         self.shared.turns.0.send_if_modified(|turn| {
             let is_other = *turn.order != *order;
@@ -25,13 +26,15 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let mut changes = self.shared.turns.0.subscribe();
         let mut stood = None;
         while self.shared.published.stopped().is_none() {
-            let (turn, timing) = (changes.borrow_and_update().clone(), self.timing());
+            let turn = changes.borrow_and_update().clone();
+            let timing = self.timing();
             let silence = async {
                 match turn.next_election_at(&timing, stood) {
                     Some(at) => RT::sleep_until(at).await,
                     None => std::future::pending().await,
                 }
             };
+
             match RT::select2(changes.changed(), silence).await {
                 Select2::First(Ok(())) => {}
                 Select2::First(Err(_)) => return,
@@ -47,8 +50,9 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
     }
 
-    /// Whether this node may start an election. A leader needs none. A candidate has won its pre-vote and its
-    /// votes are being written to disk, so another round would discard that progress.
+    /// Whether this node may start an election. A leader needs none. A candidate has won its
+    /// pre-vote and its votes are being written to disk, so another round would discard that
+    /// progress.
     fn may_stand(&self) -> bool {
         let state = self.raft().server_metrics().borrow_watched().state;
         !matches!(state, ServerState::Leader | ServerState::Candidate)

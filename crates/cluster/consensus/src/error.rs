@@ -4,7 +4,8 @@ use crate::disk::DiskError;
 use std::time::Duration;
 use twinsite_model::{Generation, NodeId};
 
-/// Reason why the node stopped participating in Raft. It never resumes automatically, so the process must exit.
+/// Reason why the node stopped participating in Raft. It never resumes automatically, so the
+/// process must exit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RaftStopReason {
     /// `shutdown` was called.
@@ -15,8 +16,8 @@ pub enum RaftStopReason {
     Disk(#[source] DiskError),
     /// A committed entry cannot be read by this version.
     #[error(
-        "committed log entry {index} cannot be decoded ({why}): this program is older than the one that wrote it, \
-         or faulty; install the newer version and start again"
+        "committed log entry {index} cannot be decoded ({why}): this program is older than the \
+         one that wrote it, or faulty; install the newer version and start again"
     )]
     Undecodable {
         /// Log index of the entry.
@@ -24,10 +25,12 @@ pub enum RaftStopReason {
         /// The decoder's error message.
         why: String,
     },
-    /// A forced recovery excluded this node. Its log may hold entries that the cluster discarded, and its
-    /// addresses may have other owners by now.
+    /// A forced recovery excluded this node. Its log may hold entries that the cluster discarded,
+    /// and its addresses may have other owners by now.
     #[error(
-        "this node has generation {ours}, but a forced recovery started generation {theirs} without it: move its data directory away and let this machine join again under a new node id"
+        "this node has generation {ours}, but a forced recovery started generation {theirs} \
+         without it: move its data directory away and let this machine join again under a new \
+         node id"
     )]
     Superseded {
         /// This node's generation.
@@ -35,14 +38,20 @@ pub enum RaftStopReason {
         /// The cluster's generation.
         theirs: Generation,
     },
-    /// A peer knows this node with another disk, so the node has lost its votes and acknowledged entries.
+    /// A peer knows this node with another disk, so the node has lost its votes and acknowledged
+    /// entries.
     #[error(
-        "node {peer} knows this node with another disk, so this node has lost its Raft state: move its data directory away, and give it a new node id with `twinsite members replace`; to start a new cluster instead, move the data directories of all nodes away"
+        "node {peer} knows this node with another disk, so this node has lost its Raft state: \
+         move its data directory away, and give it a new node id with `twinsite members \
+         replace`; to start a new cluster instead, move the data directories of all nodes away"
     )]
     LostDisk { peer: NodeId },
     /// A majority of the voters belongs to another founding.
     #[error(
-        "a majority of the voters (nodes {}) has another history than this node, because the cluster was founded twice: this data directory may have the only real history, so do not delete it; to keep it, stop them and run `twinsite recover` here; to keep theirs, move it away and give this node a new id with `twinsite members replace`",
+        "a majority of the voters (nodes {}) has another history than this node, because the \
+         cluster was founded twice: this data directory may have the only real history, so do \
+         not delete it; to keep it, stop them and run `twinsite recover` here; to keep theirs, \
+         move it away and give this node a new id with `twinsite members replace`",
         .peers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )]
     OtherHistory {
@@ -99,8 +108,8 @@ pub enum ProposeError {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// This node is the leader, but no quorum has confirmed it recently. The command was not applied. Retry
-    /// soon on *this* node.
+    /// This node is the leader, but no quorum has confirmed it recently. The command was not
+    /// applied. Retry soon on *this* node.
     #[error("no quorum has confirmed this leader lately")]
     LeaseNotYetHeld,
     /// Too many proposals are pending. The command was not applied.
@@ -114,7 +123,8 @@ pub enum ProposeError {
         /// The size limit, in bytes.
         max: usize,
     },
-    /// The command may or may not be applied, now or later. Retry with the same request ID, or check the state.
+    /// The command may or may not be applied, now or later. Retry with the same request ID, or
+    /// check the state.
     #[error("it is unknown whether the command was applied")]
     OutcomeUnknown,
     /// The node stopped.
@@ -123,8 +133,8 @@ pub enum ProposeError {
 }
 
 impl ProposeError {
-    /// Whether the same call, on this or another node, may succeed. [`Self::OutcomeUnknown`] counts, because
-    /// commands carry a request id or are idempotent.
+    /// Whether the same call, on this or another node, may succeed. [`Self::OutcomeUnknown`]
+    /// counts, because commands carry a request id or are idempotent.
     pub fn retryable(&self) -> bool {
         !matches!(self, Self::TooLarge { .. } | Self::Stopped(_))
     }
@@ -243,9 +253,12 @@ pub enum TransferError {
     /// The target did not respond. No transfer was attempted.
     #[error("node {0} does not respond")]
     Unreachable(NodeId),
-    /// The target responds so slowly that other nodes would start an election before it takes over. No
-    /// transfer was attempted.
-    #[error("node {node} does not respond within {} ms, and would take over too late", .timeout.as_millis())]
+    /// The target responds so slowly that other nodes would start an election before it takes over.
+    /// No transfer was attempted.
+    #[error(
+        "node {node} does not respond within {} ms, and would take over too late",
+        .timeout.as_millis()
+    )]
     TooSlow {
         node: NodeId,
         /// The required response time.

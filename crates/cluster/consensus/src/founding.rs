@@ -1,4 +1,5 @@
-//! Founds a cluster without beginning a second history, and leaves one that the voters do not share.
+//! Founds a cluster without beginning a second history, and leaves one that the voters do not
+//! share.
 
 use crate::consensus::Consensus;
 use crate::error::{MembershipError, RaftStopReason};
@@ -19,7 +20,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         self.shared.local.history()
     }
 
-    /// Returns the peers whose messages this node rejects, because they have another history or disk.
+    /// Returns the peers whose messages this node rejects, because they have another history or
+    /// disk.
     pub fn peer_conflicts(&self) -> BTreeMap<NodeId, PeerConflict> {
         self.shared.local.conflicts().clone()
     }
@@ -34,6 +36,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             tracing::info!("bootstrap skipped: a peer has a history");
             return;
         }
+
         // This also completes a founding that a crash interrupted.
         match self.initialize(&plan.voters).await {
             Ok(()) => tracing::info!(voters = plan.voters.len(), "new cluster bootstrapped"),
@@ -50,20 +53,23 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
     }
 
-    /// Asks the peers until a majority of the voters is empty. Returns `false` if any peer has a history.
-    /// The wait adds no delay, because the first election needs that majority too.
+    /// Asks the peers until a majority of the voters is empty. Returns `false` if any peer has a
+    /// history. The wait adds no delay, because the first election needs that majority too.
     async fn wait_for_empty_majority<T: Transport>(
         &self,
         plan: &FoundingPlan,
         peers: &[Peer<RT, T>],
     ) -> bool {
         let timing = self.options().timing;
-        let (mut had_majority, mut is_logged) = (false, false);
+        let mut had_majority = false;
+
+        let mut is_logged = false;
         while self.history() == LogHistory::Empty {
             let ask = async |peer: &Peer<RT, T>| {
                 (peer.node(), peer.ask_history(2 * timing.election_max).await)
             };
-            let (mut empty, mut defers) = (1, false);
+            let mut empty = 1;
+            let mut defers = false;
             for (node, answer) in join_all(peers.iter().map(ask)).await {
                 match answer {
                     FoundingAnswer::HasHistory => return false,
@@ -75,11 +81,13 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                     FoundingAnswer::Silent => {}
                 }
             }
+
             let has_majority = !defers && 2 * empty > plan.voters.len();
             // A silent voter may have the history, so it is asked a second time.
             if has_majority && (had_majority || empty == plan.voters.len()) {
                 return self.shared.published.stopped().is_none();
             }
+
             if !has_majority && !std::mem::replace(&mut is_logged, true) {
                 tracing::info!(
                     voters = plan.voters.len(),
@@ -92,9 +100,9 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         false
     }
 
-    /// Stops this node once a majority of its voters has another history. Its own history then has no quorum,
-    /// so no set of stray nodes can stop a cluster that works. The stop is not recorded, because an operator may
-    /// choose this history.
+    /// Stops this node once a majority of its voters has another history. Its own history then has
+    /// no quorum, so no set of stray nodes can stop a cluster that works. The stop is not recorded,
+    /// because an operator may choose this history.
     pub(crate) async fn stop_if_outnumbered(self) {
         let rules = DisabledRules::for_thread();
         let mut excluding = self.shared.local.excluding.subscribe();
@@ -106,6 +114,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 .copied()
                 .filter(|peer| voters.contains(peer))
                 .collect();
+
             let needed = if rules.has(DisabledRule::StrayNodeStopsOthers) {
                 1
             } else {

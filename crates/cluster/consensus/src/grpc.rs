@@ -1,6 +1,8 @@
-//! The production transport: gRPC over mutual TLS. It is the only module of the crate with sockets and wall-clock timers.
+//! The production transport: gRPC over mutual TLS. It is the only module of the crate with sockets
+//! and wall-clock timers.
 //!
-//! * Heartbeats and votes, log entries, and snapshots use separate connections, so that they do not block each other.
+//! * Heartbeats and votes, log entries, and snapshots use separate connections, so that they do not
+//!   block each other.
 //! * Heartbeats and votes change to a second connection when theirs stalls.
 //! * The certificate on each side must name the cluster and the node that the sender claims to be.
 //! * An outgoing connection ends when the certificate of its server is withdrawn.

@@ -1,7 +1,7 @@
 //! The history to which a node belongs, and the record of it on the disk.
 //!
-//! Raft takes two entries with the same term and index for the same entry. That holds only for logs of one
-//! founding, so nodes of two foundings must never exchange a vote or an entry.
+//! Raft takes two entries with the same term and index for the same entry. That holds only for logs
+//! of one founding, so nodes of two foundings must never exchange a vote or an entry.
 
 use crate::disk::{DiskContents, DiskError};
 use crate::pb::{self, history::Kind};
@@ -78,6 +78,7 @@ impl HistoryRecord {
         } else {
             LogHistory::Unnamed
         };
+
         Ok(Self {
             history: LogHistory::from_wire(stored.history.as_ref()).unwrap_or(unrecorded),
             disks: stored
@@ -107,8 +108,8 @@ impl HistoryRecord {
     }
 }
 
-/// Removes the name of the history from a disk's record of its peers, as a program that records none does.
-/// The simulation uses it to create the data of an earlier release.
+/// Removes the name of the history from a disk's record of its peers, as a program that records
+/// none does. The simulation uses it to create the data of an earlier release.
 pub fn without_history(peers: &[u8]) -> Vec<u8> {
     let stored: pb::KnownDisks = wire::decode(peers).unwrap_or_default();
     wire::encode(&pb::KnownDisks {

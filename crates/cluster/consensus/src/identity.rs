@@ -39,7 +39,8 @@ pub enum MessageRejection {
     },
     /// Sender and receiver are in different generations, because of a forced recovery.
     #[error(
-        "the message has generation {theirs}, but this node has generation {ours}: the node with the older generation must join again under a new node id"
+        "the message has generation {theirs}, but this node has generation {ours}: the node \
+         with the older generation must join again under a new node id"
     )]
     OtherGeneration {
         /// The sender's generation.
@@ -53,9 +54,11 @@ pub enum MessageRejection {
     /// The sender's disk ID differs from the one at first contact.
     #[error("node {0} has another disk than before: it must join again under a new node id")]
     OtherDisk(NodeId),
-    /// Sender and receiver belong to different foundings, or the sender knows the receiver by a former disk.
+    /// Sender and receiver belong to different foundings, or the sender knows the receiver by a
+    /// former disk.
     #[error(
-        "node {0} has another history than this node: one of them must join again under a new node id"
+        "node {0} has another history than this node: one of them must join again under a new \
+         node id"
     )]
     OtherHistory(NodeId),
     /// The certificate does not belong to the sender.
@@ -64,7 +67,8 @@ pub enum MessageRejection {
         /// The sender named in the header.
         claimed: NodeId,
     },
-    /// This node has stopped, or is still waiting for a lease granted by its previous incarnation to expire.
+    /// This node has stopped, or is still waiting for a lease granted by its previous incarnation
+    /// to expire.
     #[error("the node is not participating in consensus")]
     NotTakingPart,
 }
@@ -89,7 +93,8 @@ pub(crate) struct LocalIdentity {
     record: Mutex<HistoryRecord>,
     /// The peers whose last message was rejected for a conflict.
     conflicts: Mutex<BTreeMap<NodeId, PeerConflict>>,
-    /// The peers that have a history, and whose last response showed that this node is no part of it.
+    /// The peers that have a history, and whose last response showed that this node is no part of
+    /// it.
     pub(crate) excluding: watch::Sender<BTreeSet<NodeId>>,
     disk: Arc<dyn Disk>,
     published: Arc<StateBroadcast>,
@@ -110,6 +115,7 @@ impl LocalIdentity {
         {
             return Err(RaftStopReason::LostDisk { peer }.into());
         }
+
         Ok(Self {
             cluster: options.cluster.clone(),
             node: options.node,
@@ -128,8 +134,8 @@ impl LocalIdentity {
         self.record.lock()
     }
 
-    /// The disk writes in order, so the record is durable before any later vote or entry. The next awaited write
-    /// reports a failure.
+    /// The disk writes in order, so the record is durable before any later vote or entry. The next
+    /// awaited write reports a failure.
     fn store(&self, record: &HistoryRecord) {
         self.disk.submit(
             vec![DiskWrite::Peers(record.encode())],
@@ -194,11 +200,13 @@ impl LocalIdentity {
         if header.cluster != self.cluster.as_str() {
             return Err(MessageRejection::OtherCluster);
         }
+
         if header.to != self.node.0 {
             return Err(MessageRejection::OtherNode {
                 meant: NodeId(header.to),
             });
         }
+
         self.admit_generation(Generation(header.generation))?;
         let from = NodeId(header.from);
         let Err(conflict) = self.admit_history(from, header) else {
@@ -207,17 +215,19 @@ impl LocalIdentity {
             }
             return Ok(from);
         };
+
         if self.conflicts().insert(from, conflict) != Some(conflict) {
             tracing::warn!(peer = %from, ?conflict, "peer rejected");
         }
+
         Err(match conflict {
             PeerConflict::OtherHistory => MessageRejection::OtherHistory(from),
             PeerConflict::OtherDisk => MessageRejection::OtherDisk(from),
         })
     }
 
-    /// Like `admit`, for a response. Only a response counts against this node, because it comes from the member's
-    /// address. A request may come from any forgotten host.
+    /// Like `admit`, for a response. Only a response counts against this node, because it comes
+    /// from the member's address. A request may come from any forgotten host.
     pub(crate) fn admit_response(
         &self,
         header: Option<&pb::Header>,
@@ -259,14 +269,14 @@ impl LocalIdentity {
         Err(MessageRejection::OtherGeneration { theirs, ours })
     }
 
-    /// Handles an authenticated peer of another generation. If the peer's generation is newer, this node
-    /// stops. Its data was discarded, and with other nodes of its generation it could otherwise continue as a
-    /// second cluster.
+    /// Handles an authenticated peer of another generation. If the peer's generation is newer, this
+    /// node stops. Its data was discarded, and with other nodes of its generation it could
+    /// otherwise continue as a second cluster.
     pub(crate) fn observe_generation(&self, theirs: Generation) {
         let ours = self.generation();
         if theirs > ours && !self.is_new() && self.published.stopped().is_none() {
-            // Persist this, so that it survives a restart that reaches no peer. If the write fails, the next
-            // contact detects it again.
+            // Persist this, so that it survives a restart that reaches no peer. If the write fails,
+            // the next contact detects it again.
             self.disk.submit(
                 vec![DiskWrite::SupersededBy(theirs)],
                 WritePriority::Now,
@@ -277,8 +287,8 @@ impl LocalIdentity {
         }
     }
 
-    /// Compares the histories and disks of both sides. An empty node joins the sender's history. A voter that
-    /// returns with another disk has lost its acknowledged entries and its vote.
+    /// Compares the histories and disks of both sides. An empty node joins the sender's history. A
+    /// voter that returns with another disk has lost its acknowledged entries and its vote.
     fn admit_history(&self, from: NodeId, header: &pb::Header) -> Result<(), PeerConflict> {
         let theirs = LogHistory::from_wire(header.history.as_ref());
         let mut record = self.record();
@@ -289,7 +299,9 @@ impl LocalIdentity {
         let is_replaced = header
             .recipient_disk
             .is_some_and(|disk| disk != self.number);
-        // Two unnamed histories may differ, so one peer stops only a node that has applied no entry yet.
+
+        // Two unnamed histories may differ, so one peer stops only a node that has applied no entry
+        // yet.
         let is_proven = self.published.applied_index().is_none()
             || (record.history != LogHistory::Unnamed && theirs == Some(record.history));
         if is_replaced && !is_proven && theirs != Some(LogHistory::Empty) {
@@ -298,11 +310,13 @@ impl LocalIdentity {
         if known.is_some_and(|disk| disk != header.disk) {
             return Err(PeerConflict::OtherDisk);
         }
+
         if is_replaced && is_proven {
             drop(record);
             self.stop_for_lost_disk(from);
             return Err(PeerConflict::OtherHistory);
         }
+
         // An empty peer has no vote or entry to lose, so it may still get another disk.
         let is_first_contact = known.is_none() && theirs != Some(LogHistory::Empty);
         if is_first_contact || history != record.history {
@@ -312,6 +326,7 @@ impl LocalIdentity {
             record.history = history;
             self.store(&record);
         }
+
         Ok(())
     }
 
@@ -333,8 +348,9 @@ impl LocalIdentity {
         }
     }
 
-    /// Whether an unnamed history may have begun with this founding. An older program drops the name when it
-    /// stores or passes on a log. Once every member runs a newer one, all have learnt the name, if there is one.
+    /// Whether an unnamed history may have begun with this founding. An older program drops the
+    /// name when it stores or passes on a log. Once every member runs a newer one, all have learnt
+    /// the name, if there is one.
     fn may_descend_from(&self, record: &HistoryRecord, founding: FoundingId) -> bool {
         let own = (founding.node == self.node).then_some(self.number);
         let known = own.or_else(|| record.disks.get(&founding.node).copied());
@@ -343,8 +359,8 @@ impl LocalIdentity {
             || DisabledRules::for_thread().has(DisabledRule::UnnamedHistoryAdoptsAny)
     }
 
-    /// Stops this node, because a peer knows it with another disk. The stop survives a restart, because a founder
-    /// that then reaches only empty nodes would found again.
+    /// Stops this node, because a peer knows it with another disk. The stop survives a restart,
+    /// because a founder that then reaches only empty nodes would found again.
     pub(crate) fn stop_for_lost_disk(&self, peer: NodeId) {
         if self.published.stopped().is_some()
             || DisabledRules::for_thread().has(DisabledRule::LostDiskContinues)

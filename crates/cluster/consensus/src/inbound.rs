@@ -54,20 +54,23 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
         self.instance.borrow().raft.clone()
     }
 
-    /// Handles one message. The caller must have authenticated the sender as the node in the header.
+    /// Handles one message. The caller must have authenticated the sender as the node in the
+    /// header.
     pub async fn exchange(
         &self,
         message: pb::ExchangeRequest,
     ) -> Result<pb::ExchangeResponse, MessageRejection> {
         let header = message.header.as_ref();
         let admitted = match message.body {
-            // A node answers handshakes even before it participates, so that two nodes starting together do
-            // not wait for each other.
+            // A node answers handshakes even before it participates, so that two nodes starting
+            // together do not wait for each other.
             Some(Ask::Greeting(_)) => self.recognize(header),
             _ => self.admit(header),
         };
+
         let from = match admitted {
-            // The sender finds the conflict in this node's header. An older program needs the error.
+            // The sender finds the conflict in this node's header. An older program needs the
+            // error.
             Err(MessageRejection::OtherHistory(from) | MessageRejection::OtherDisk(from))
                 if header.is_some_and(|header| header.history.is_some()) =>
             {
@@ -78,11 +81,12 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
             }
             admitted => admitted?,
         };
+
         let answer = match message.body.ok_or(MessageRejection::Malformed)? {
             Ask::Append(append) => Answer::Append(self.append(from, append).await?),
             Ask::Vote(ballot) => {
-                // Record this before the vote reaches the disk, which takes time. Only a node that won the
-                // pre-vote requests a vote.
+                // Record this before the vote reaches the disk, which takes time. Only a node that
+                // won the pre-vote requests a vote.
                 self.turns.record_vote();
                 Answer::Vote(self.voted(self.raft().vote(self.vote_request(ballot)?).await)?)
             }
@@ -93,6 +97,7 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
             Ask::Greeting(pb::Blank {}) => Answer::Greeting(pb::Blank {}),
             Ask::Transfer(transfer) => Answer::Transfer(self.transfer(transfer).await?),
         };
+
         Ok(pb::ExchangeResponse {
             header: Some(self.local.header(from)),
             body: Some(answer),
@@ -111,6 +116,7 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
             opening.snapshot.ok_or(MessageRejection::Malformed)?,
             &content,
         )?;
+
         let installed = self
             .raft()
             .install_full_snapshot(
@@ -122,23 +128,25 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
             )
             .await;
         let answer = installed.map_err(|_| MessageRejection::NotTakingPart)?;
-        // openraft skips a snapshot whose entries are already in the log and committed. The response reports
-        // them as durable, but some may still be queued. The disk writes in order, so an empty write waits
-        // for them.
+
+        // openraft skips a snapshot whose entries are already in the log and committed. The
+        // response reports them as durable, but some may still be queued. The disk writes in order,
+        // so an empty write waits for them.
         disk::write(&*self.disk, Vec::new())
             .await
             .map_err(|_| MessageRejection::NotTakingPart)?;
         if answer.vote == vote {
             self.turns.record_leader_contact(from);
         }
+
         Ok(pb::InstallSnapshotResponse {
             header: Some(self.local.header(from)),
             vote: Some(wire::from_vote(&answer.vote)),
         })
     }
 
-    /// Checks whether a message with this header would be accepted, and returns its sender. A transport can
-    /// call this before it receives the body.
+    /// Checks whether a message with this header would be accepted, and returns its sender. A
+    /// transport can call this before it receives the body.
     pub fn admit(&self, header: Option<&pb::Header>) -> Result<NodeId, MessageRejection> {
         let from = self.recognize(header)?;
         if !*self.started.borrow() || self.published.stopped().is_some() {
@@ -151,8 +159,9 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
         Ok(from)
     }
 
-    /// Checks the history and the disk of a peer that calls a service other than Raft. The caller must have
-    /// authenticated the sender as the node in the header. Generations are left to Raft's own messages.
+    /// Checks the history and the disk of a peer that calls a service other than Raft. The caller
+    /// must have authenticated the sender as the node in the header. Generations are left to Raft's
+    /// own messages.
     pub fn admit_caller(&self, header: &pb::Header) -> Result<(), MessageRejection> {
         let compares = !DisabledRules::for_thread().has(DisabledRule::CallersNotCompared);
         if compares && header.generation == self.local.generation().0 {
@@ -186,6 +195,7 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
                 .collect::<Result<_, _>>()?,
             leader_commit: append.committed.map(wire::to_log_id),
         };
+
         let response = self
             .raft()
             .append_entries(request)
@@ -194,6 +204,7 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
         if !matches!(response, Err(AppendError::HigherVote(_))) {
             self.turns.record_leader_contact(from);
         }
+
         let result = match response {
             Ok(_) => pb::appended::Result::Success(pb::Blank {}),
             Err(AppendError::Conflict { .. }) => pb::appended::Result::Conflict(pb::Blank {}),
@@ -234,13 +245,12 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
         })
     }
 
-    /// A ballot only says that a leader has asked for the election. That leader has the term before the ballot's, and a
-    /// term has one leader. So a transfer from an earlier leader overrides no lease of a later one.
+    /// A ballot only says that a leader has asked for the election. That leader has the term before
+    /// the ballot's, and a term has one leader. So a transfer from an earlier leader overrides no
+    /// lease of a later one.
     fn vote_request(&self, ballot: pb::Ballot) -> Result<VoteRequest<Types<RT>>, WireError> {
-        let (vote, own) = (
-            wire::to_vote(ballot.vote)?,
-            self.raft().metrics().borrow_watched().vote,
-        );
+        let vote = wire::to_vote(ballot.vote)?;
+        let own = self.raft().metrics().borrow_watched().vote;
         let is_from_own_leader = own.committed && own.leader_id.term + 1 == vote.leader_id.term;
         Ok(VoteRequest {
             vote,

@@ -30,7 +30,8 @@ pub mod pb {
     include!("../generated/twinsite.internal.v1.rs");
 }
 
-/// Building blocks for another runtime: the traits, and the tokio implementation as an example and for reuse.
+/// Building blocks for another runtime: the traits, and the tokio implementation as an example and
+/// for reuse.
 pub mod runtime {
     pub use openraft_rt as traits;
     pub use openraft_rt_tokio as tokio;

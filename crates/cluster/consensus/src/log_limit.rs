@@ -1,4 +1,5 @@
-//! Bounds the log by size. openraft counts only entries, and a specification can have two megabytes.
+//! Bounds the log by size. openraft counts only entries, and a specification can have two
+//! megabytes.
 
 use crate::consensus::Consensus;
 use crate::log_store::LogStore;
@@ -9,7 +10,8 @@ use openraft::AsyncRuntime;
 pub(crate) const LOG_BYTES_MAX: usize = 16 << 20;
 
 impl<RT: AsyncRuntime> Consensus<RT> {
-    /// Takes a snapshot and purges the log up to it whenever the log is too large. Ends when the node stops.
+    /// Takes a snapshot and purges the log up to it whenever the log is too large. Ends when the
+    /// node stops.
     pub(crate) async fn limit_log(self, log: LogStore) {
         let mut instance = self.shared.instance.subscribe();
         while self.shared.published.stopped().is_none() {
@@ -25,6 +27,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     async fn limit_log_of_instance(&self, log: &LogStore) {
         let mut status = self.status();
         let mut purged = None;
+
         loop {
             let is_due =
                 |now: &crate::RaftStatus| log.bytes() > LOG_BYTES_MAX && now.applied > purged;
@@ -34,7 +37,9 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             let Ok(applied) = due.map(|now| now.applied) else {
                 return;
             };
-            // A snapshot that is being built absorbs the request, so repeat it until one is new enough.
+
+            // A snapshot that is being built absorbs the request, so repeat it until one is new
+            // enough.
             loop {
                 let (stopped, snapshot) = {
                     let now = status.borrow_and_update();
@@ -46,12 +51,14 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 if stopped || self.trigger_snapshot().await.is_err() {
                     return;
                 }
+
                 drop(
                     status
                         .wait_for(|now| now.stopped.is_some() || now.snapshot > snapshot)
                         .await,
                 );
             }
+
             if self
                 .raft()
                 .trigger()
@@ -61,6 +68,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             {
                 return;
             }
+
             // Replication may delay the purge. The size stays above the limit until then.
             drop(
                 status

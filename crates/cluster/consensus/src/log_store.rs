@@ -59,8 +59,8 @@ impl LogStore {
         })
     }
 
-    /// Returns a handle for a new openraft instance. Replication tasks of an earlier one may still run, and must not send
-    /// the entries of a later leader under their vote.
+    /// Returns a handle for a new openraft instance. Replication tasks of an earlier one may still
+    /// run, and must not send the entries of a later leader under their vote.
     pub(crate) fn hand_over(&self) -> Self {
         let mut log = self.log();
         log.instance += 1;
@@ -114,6 +114,7 @@ impl Log {
         if let Some(bytes) = &contents.vote {
             log.vote = Some(wire::to_vote(Some(wire::decode(bytes)?))?);
         }
+
         for (index, bytes) in &contents.log {
             let entry = wire::to_entry(wire::decode(bytes)?)?;
             if entry.log_id.index != *index {
@@ -121,6 +122,7 @@ impl Log {
             }
             log.insert(entry);
         }
+
         Ok(log)
     }
 
@@ -202,7 +204,8 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
         self.log().committed = committed;
         if let Some(committed) = committed {
             let published = Arc::clone(&self.published);
-            // Do not wait for this write. If it is lost, some entries are just applied slightly later after a restart.
+            // Do not wait for this write. If it is lost, some entries are just applied slightly
+            // later after a restart.
             self.disk.submit(
                 vec![DiskWrite::Committed(wire::encode(&wire::from_log_id(
                     &committed,
@@ -243,6 +246,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
                 log.insert(entry);
             }
         }
+
         let published = Arc::clone(&self.published);
         let done = move |result: Result<(), DiskError>| {
             flushed.io_completed(result.map_err(|error| stop(&published, error)));

@@ -9,12 +9,13 @@ use openraft::{AsyncRuntime, ChangeMembers};
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::NodeId;
 
-/// Maximum lag of a learner at promotion. A voter that must still catch up reduces the cluster's fault tolerance.
+/// Maximum lag of a learner at promotion. A voter that must still catch up reduces the cluster's
+/// fault tolerance.
 const BEHIND_MAX: u64 = 100;
 
 impl<RT: AsyncRuntime> Consensus<RT> {
-    /// Initialises the cluster with these voters, which must include this node. Call it once, on one of them.
-    /// It asks no peer, unlike [`crate::RaftOptions::founding`].
+    /// Initialises the cluster with these voters, which must include this node. Call it once, on
+    /// one of them. It asks no peer, unlike [`crate::RaftOptions::founding`].
     pub async fn initialize(
         &self,
         members: &BTreeMap<NodeId, String>,
@@ -22,14 +23,17 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         if !members.contains_key(&self.node()) {
             return Err(MembershipError::NotAmongMembers);
         }
+
         let founding = self.shared.local.own_founding();
         if self.shared.local.begin_history(founding) != founding {
             return Err(MembershipError::AlreadyInitialised);
         }
+
         let members: BTreeMap<_, _> = members
             .iter()
             .map(|(node, address)| (node.0, Address(address.clone())))
             .collect();
+
         let timeout = self.options().propose_timeout;
         match RT::timeout(
             timeout + self.options().start_delay,
@@ -49,7 +53,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
     }
 
-    /// Adds a node that receives the log but does not vote. Its ID must never have been used before.
+    /// Adds a node that receives the log but does not vote. Its ID must never have been used
+    /// before.
     pub async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), MembershipError> {
         if self.shared.published.is_retired(node) {
             return Err(MembershipError::Retired(node));
@@ -80,10 +85,12 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         if membership.get_node(&node.0).is_none() {
             return Err(MembershipError::NotMember(node));
         }
+
         let voters: BTreeSet<_> = membership.voter_ids().collect();
         if voters == BTreeSet::from([node.0]) {
             return Err(MembershipError::LastVoter);
         }
+
         let gone = BTreeSet::from([node.0]);
         let change = if voters.contains(&node.0) {
             ChangeMembers::RemoveVoters(gone)
@@ -93,16 +100,17 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         self.change(change, false).await
     }
 
-    /// Completes a change that a former leader left in joint consensus (Raft section 6). Until then, both sets of voters
-    /// must agree and no other change is possible. This version changes one voter in one step, but versions up to 0.16
-    /// took two. A node that loses its vote stays as a learner.
+    /// Completes a change that a former leader left in joint consensus (Raft section 6). Until
+    /// then, both sets of voters must agree and no other change is possible. This version changes
+    /// one voter in one step, but versions up to 0.16 took two. A node that loses its vote stays as
+    /// a learner.
     pub async fn finish_change(&self) -> Result<(), MembershipError> {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), true)
             .await
     }
 
-    /// Leaves the joint configuration of an interrupted promotion, as a leader of version 0.16 could. Only tests and the
-    /// simulation call this.
+    /// Leaves the joint configuration of an interrupted promotion, as a leader of version 0.16
+    /// could. Only tests and the simulation call this.
     pub async fn begin_joint_promotion(&self, node: NodeId) -> Result<(), MembershipError> {
         let membership = self.membership();
         let others: BTreeSet<_> = membership
@@ -120,7 +128,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             .await
     }
 
-    /// Changes a member's address. A wrong address is safe, because the responding peer must authenticate.
+    /// Changes a member's address. A wrong address is safe, because the responding peer must
+    /// authenticate.
     pub async fn change_address(&self, node: NodeId, address: &str) -> Result<(), MembershipError> {
         if self.membership().get_node(&node.0).is_none() {
             return Err(MembershipError::NotMember(node));
@@ -177,6 +186,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
     fn decline(error: ClientWriteError<Types<RT>>) -> MembershipError {
         use ChangeMembershipError as Change;
+
         match error {
             ClientWriteError::ForwardToLeader(forward) => MembershipError::NotLeader {
                 leader: forward.leader_id.map(NodeId),

@@ -26,7 +26,8 @@ use twinsite_model::NodeId;
 
 /// Maximum bytes of entries in one message, unless a single entry is larger.
 const APPEND_BYTES: usize = 1 << 20;
-/// Time that each byte of entries adds to the timeout. Otherwise a large specification never crosses a slow link.
+/// Time that each byte of entries adds to the timeout. Otherwise a large specification never
+/// crosses a slow link.
 const TIME_PER_BYTE: Duration = Duration::from_micros(4);
 
 /// Creates a [`Peer`] for each peer and traffic class.
@@ -120,8 +121,8 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
             .ok_or(RaftCallError::Nonsense)
     }
 
-    /// Sends a message and waits at most `ttl`. Any outcome except a response from the right peer is an
-    /// error, so that silence never grants a vote.
+    /// Sends a message and waits at most `ttl`. Any outcome except a response from the right peer
+    /// is an error, so that silence never grants a vote.
     async fn exchange(
         &self,
         lane: RaftTrafficClass,
@@ -157,8 +158,8 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
         );
     }
 
-    /// Asks whether the peer has a history. An empty node joins that history, or stops if the peer knows it with
-    /// another disk.
+    /// Asks whether the peer has a history. An empty node joins that history, or stops if the peer
+    /// knows it with another disk.
     pub(crate) async fn ask_history(&self, ttl: Duration) -> FoundingAnswer {
         match self
             .exchange(RaftTrafficClass::Urgent, Ask::Greeting(pb::Blank {}), ttl)
@@ -186,7 +187,8 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
         }
     }
 
-    /// An older program names no history. A pre-vote has no effect there, and its response shows log and term.
+    /// An older program names no history. A pre-vote has no effect there, and its response shows
+    /// log and term.
     async fn ask_older_program(&self, ttl: Duration) -> FoundingAnswer {
         let vote = pb::Vote {
             term: 0,
@@ -198,6 +200,7 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
             last: None,
             transfer: false,
         };
+
         match self
             .call(RaftTrafficClass::Urgent, Ask::PreVote(ballot), ttl)
             .await
@@ -235,6 +238,7 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
             last: request.last_log_id.as_ref().map(wire::from_log_id),
             transfer: request.leadership_transfer_from.is_some(),
         };
+
         match self
             .call(RaftTrafficClass::Urgent, ask(ballot), ttl)
             .await?
@@ -287,8 +291,9 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
                 is_first || bytes <= APPEND_BYTES
             })
             .collect();
-        // Use the full timeout. A quarter less would cut the supported distance between sites by a quarter
-        // (`Timing::round_trip_max`).
+
+        // Use the full timeout. A quarter less would cut the supported distance between sites by a
+        // quarter (`Timing::round_trip_max`).
         let sent: usize = fitting.iter().map(|entry| wire::entry_size(entry)).sum();
         let ttl = option.hard_ttl() + TIME_PER_BYTE * u32::try_from(sent).unwrap_or(u32::MAX);
         let previous = request.prev_log_id;
@@ -299,11 +304,13 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
             entries: fitting.into_iter().map(wire::from_entry).collect(),
             committed: request.leader_commit.as_ref().map(wire::from_log_id),
         };
+
         let appended = async {
             let Answer::Append(appended) = self.call(self.lane, Ask::Append(append), ttl).await?
             else {
                 return Err(RaftCallError::Nonsense);
             };
+
             Ok(match appended.result.ok_or(RaftCallError::Nonsense)? {
                 pb::appended::Result::Success(_) => Ok(last_sent),
                 pb::appended::Result::Conflict(_) => Err(AppendError::Conflict {
@@ -363,6 +370,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
             ttl,
             self.transport.install_snapshot(&self.to, transfer, ttl),
         );
+
         let outcome = match RT::select2(cancel, sending).await {
             openraft::async_runtime::Select2::First(closed) => return Err(closed.into()),
             openraft::async_runtime::Select2::Second(outcome) => outcome,
@@ -374,6 +382,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
             self.check(answer.header.as_ref())?;
             Ok(SnapshotResponse::new(wire::to_vote(answer.vote)?))
         };
+
         installed.await.map_err(
             |failed| match self.error(failed, RPCTypes::InstallSnapshot, ttl) {
                 RPCError::Timeout(timeout) => timeout.into(),
@@ -394,6 +403,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
             to: *request.to_node_id(),
             last: request.last_log_id().map(wire::from_log_id),
         };
+
         match self
             .call(RaftTrafficClass::Urgent, Ask::Transfer(transfer), ttl)
             .await

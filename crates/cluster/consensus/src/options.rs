@@ -7,15 +7,16 @@ use std::time::Duration;
 use twinsite_membership::MembershipCheck;
 use twinsite_model::{ClusterName, ClusterSpec, Format, NodeId, Timing};
 
-/// Bias of openraft's own election timer, which applies when the election schedule has produced no leader.
-/// Only the lower bound of its random range differs. The upper bound is the voters' lease and must be the
-/// same on all nodes.
+/// Bias of openraft's own election timer, which applies when the election schedule has produced no
+/// leader. Only the lower bound of its random range differs. The upper bound is the voters' lease
+/// and must be the same on all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ElectionBias {
     /// The configured range.
     #[default]
     Normal,
-    /// The latest possible timeout, for a witness. A witness is never barred, because it may hold the only up-to-date log.
+    /// The latest possible timeout, for a witness. A witness is never barred, because it may hold
+    /// the only up-to-date log.
     Reluctant,
 }
 
@@ -28,15 +29,16 @@ pub struct RaftOptions {
     pub format_max: Format,
     /// The cluster that this node founds, unless it or a peer has a history.
     pub founding: Option<FoundingPlan>,
-    /// Gets the exclusions of the state before anything else learns of them. The transport checks its peers with it.
+    /// Gets the exclusions of the state before anything else learns of them. The transport checks
+    /// its peers with it.
     pub membership: MembershipCheck,
     /// Heartbeat and election timeouts.
     pub timing: Timing,
     /// Bias of the election timer.
     pub bias: ElectionBias,
-    /// Delay before the node participates. It must be at least `election_max` minus the age of the process. A
-    /// restarted voter has forgotten which leader holds its lease, and must not vote until that lease
-    /// expires.
+    /// Delay before the node participates. It must be at least `election_max` minus the age of the
+    /// process. A restarted voter has forgotten which leader holds its lease, and must not vote
+    /// until that lease expires.
     pub start_delay: Duration,
     /// Time after which the outcome of a proposal counts as unknown.
     pub propose_timeout: Duration,
@@ -46,9 +48,11 @@ pub struct RaftOptions {
     pub proposals_max: usize,
     /// Number of entries after which a snapshot is taken.
     pub snapshot_after: u64,
-    /// Number of entries kept in the log after a snapshot, so that a slightly lagging peer needs no snapshot.
+    /// Number of entries kept in the log after a snapshot, so that a slightly lagging peer needs no
+    /// snapshot.
     pub keep_after_snapshot: u64,
-    /// Number of changes buffered for a slow subscriber. A takeover of 100 floating IPs has about a thousand.
+    /// Number of changes buffered for a slow subscriber. A takeover of 100 floating IPs has about a
+    /// thousand.
     pub subscription_capacity: usize,
 }
 
@@ -90,16 +94,19 @@ impl RaftOptions {
 
     pub(crate) fn config(&self) -> Result<Config, RaftStartError> {
         let ms = |duration: Duration| duration.as_millis() as u64;
-        let (min, max) = (ms(self.timing.election_min), ms(self.timing.election_max));
+        let min = ms(self.timing.election_min);
+        let max = ms(self.timing.election_max);
         if min + 2 > max {
             return Err(RaftStartError::Options(format!(
                 "election_min ({min} ms) must be at least 2 ms below election_max ({max} ms)"
             )));
         }
+
         let election_timeout_min = match self.bias {
             ElectionBias::Normal => min,
             ElectionBias::Reluctant => max - 1,
         };
+
         let config = Config {
             cluster_name: self.cluster.to_string(),
             heartbeat_interval: ms(self.timing.heartbeat),
@@ -123,6 +130,7 @@ impl RaftOptions {
             notification_channel_size: Some(16_384),
             ..Config::default()
         };
+
         config
             .validate()
             .map_err(|error| RaftStartError::Options(error.to_string()))

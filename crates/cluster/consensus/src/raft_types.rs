@@ -16,7 +16,8 @@ use twinsite_model::ApplyResult;
 /// openraft's type configuration for a runtime.
 pub(crate) struct Types<RT>(PhantomData<fn() -> RT>);
 
-// Implemented manually, because a derive would require the same traits of `RT`, which is only a marker here.
+// Implemented manually, because a derive would require the same traits of `RT`, which is only a
+// marker here.
 impl<RT> Clone for Types<RT> {
     fn clone(&self) -> Self {
         *self
@@ -50,8 +51,9 @@ impl<RT> Ord for Types<RT> {
     }
 }
 
-/// Allows one leader per term, so that a term identifies a leader. openraft's default lets two leaders share
-/// a term. Fencing tokens do not depend on this, because the state machine allocates them.
+/// Allows one leader per term, so that a term identifies a leader. openraft's default lets two
+/// leaders share a term. Fencing tokens do not depend on this, because the state machine allocates
+/// them.
 type LeaderId = leader_id_std::LeaderId<u64, u64>;
 
 impl<RT: AsyncRuntime> RaftTypeConfig for Types<RT> {

@@ -1,9 +1,9 @@
 //! Forced recovery: the quorum is permanently lost, and an operator names one survivor.
 //!
-//! Recovery runs offline, on the survivor's data directory. The survivor becomes the only member and the
-//! generation increases. Messages between the old and the new generation are then rejected in both
-//! directions. The survivor commits its uncommitted entries, so that no entry it may have acknowledged is
-//! lost.
+//! Recovery runs offline, on the survivor's data directory. The survivor becomes the only member
+//! and the generation increases. Messages between the old and the new generation are then rejected
+//! in both directions. The survivor commits its uncommitted entries, so that no entry it may have
+//! acknowledged is lost.
 
 use crate::disk::{self, Disk, DiskContents, DiskError, DiskIdentity, DiskWrite, RedbDisk};
 use crate::pb;
@@ -42,7 +42,8 @@ pub struct RecoveryOutcome {
     pub adopted: u64,
 }
 
-/// Makes the node with this data directory the only member, in a new generation. The node must not be running.
+/// Makes the node with this data directory the only member, in a new generation. The node must not
+/// be running.
 pub async fn recover(
     directory: &Path,
     cluster: &ClusterName,
@@ -106,8 +107,9 @@ pub async fn recover_disk(
         .snapshot
         .filter(|snapshot| before.log_next <= snapshot.index)
     {
-        // The node crashed after installing a snapshot and before purging the entries that it replaces. The
-        // snapshot covers them all, and keeping them would leave a gap before the new entry.
+        // The node crashed after installing a snapshot and before purging the entries that it
+        // replaces. The snapshot covers them all, and keeping them would leave a gap before the new
+        // entry.
         batch.extend([
             DiskWrite::TruncateFrom(0),
             DiskWrite::Purged(wire::encode(&snapshot)),
@@ -174,14 +176,17 @@ impl DiskSummary {
             before.include(before.snapshot);
             before.committed_next = before.next_index;
         }
+
         if let Some(bytes) = &contents.purged {
             let purged: pb::LogId = wire::decode(bytes)?;
             before.log_next = purged.index + 1;
             before.include(Some(purged));
         }
+
         if let Some(bytes) = &contents.vote {
             before.term = before.term.max(wire::decode::<pb::Vote>(bytes)?.term);
         }
+
         for (_, bytes) in &contents.log {
             let entry = wire::to_entry(wire::decode(bytes)?)?;
             before.log_next = entry.log_id.index + 1;
@@ -193,6 +198,7 @@ impl DiskSummary {
                 before.membership = membership;
             }
         }
+
         if let Some(bytes) = &contents.committed {
             let committed: pb::LogId = wire::decode(bytes)?;
             before.committed_next = before.committed_next.max(committed.index + 1);

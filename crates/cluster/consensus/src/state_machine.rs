@@ -44,7 +44,8 @@ struct Core {
 }
 
 impl StateMachine {
-    /// Creates a state machine with the given snapshot. openraft installs it and applies the log from there.
+    /// Creates a state machine with the given snapshot. openraft installs it and applies the log
+    /// from there.
     pub(crate) fn new(
         published: Arc<StateBroadcast>,
         disk: Arc<dyn Disk>,
@@ -67,8 +68,8 @@ impl StateMachine {
         })
     }
 
-    /// Returns a handle for a new openraft instance. The worker of an earlier one may still run, and must not apply
-    /// an entry that the new one applies too.
+    /// Returns a handle for a new openraft instance. The worker of an earlier one may still run,
+    /// and must not apply an entry that the new one applies too.
     pub(crate) fn hand_over(&self) -> Self {
         let mut core = self.core();
         core.instance += 1;
@@ -104,7 +105,8 @@ impl StateMachine {
                 let index = entry.log_id.index;
                 let proposal =
                     encoding::decode_proposal_as(&command.0, self.format_max).map_err(|error| {
-                        // Never skip an unreadable entry, because this node's state would diverge from the others.
+                        // Never skip an unreadable entry, because this node's state would diverge
+                        // from the others.
                         let reason = RaftStopReason::Undecodable {
                             index,
                             why: error.to_string(),
@@ -112,6 +114,7 @@ impl StateMachine {
                         self.published.stop(reason.clone());
                         io::Error::other(reason)
                     })?;
+
                 let before = core.state.revision;
                 let applied = core.state.apply(index, &proposal);
                 if applied.revision != before {
@@ -125,6 +128,7 @@ impl StateMachine {
                 Some(applied)
             }
         };
+
         core.applied = Some(entry.log_id);
         self.published.set_applied(entry.log_id.index);
         Ok(Outcome(outcome))
@@ -141,9 +145,12 @@ impl StateMachine {
             {
                 return Ok(());
             }
+
             core.snapshot = Some((meta.clone(), content.clone()));
             let header = wire::encode(&wire::from_snapshot(meta, content));
-            // Submit under the lock, so that two snapshots reach the disk in the order decided here.
+
+            // Submit under the lock, so that two snapshots reach the disk in the order decided
+            // here.
             let (done, is_done) = tokio::sync::oneshot::channel();
             self.disk.submit(
                 vec![DiskWrite::Snapshot {
@@ -155,6 +162,7 @@ impl StateMachine {
             );
             is_done
         };
+
         durable
             .await
             .unwrap_or(Err(DiskError::Closed))

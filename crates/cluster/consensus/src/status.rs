@@ -40,14 +40,16 @@ pub struct MemberStatus {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftStatus {
     pub node: NodeId,
-    /// Whether the node participates. It starts once any voter's lease granted by its previous incarnation has expired.
+    /// Whether the node participates. It starts once any voter's lease granted by its previous
+    /// incarnation has expired.
     pub started: bool,
     /// Reason why the node stopped participating.
     pub stopped: Option<RaftStopReason>,
     pub term: u64,
     /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// Whether this node believes it is the leader. Only a hint, because a partitioned leader keeps believing it.
+    /// Whether this node believes it is the leader. Only a hint, because a partitioned leader keeps
+    /// believing it.
     pub is_leader: bool,
     /// The last entry in the log.
     pub last_log: Option<LogIndex>,
@@ -60,7 +62,8 @@ pub struct RaftStatus {
     /// The last entry purged from the log.
     pub purged: Option<LogIndex>,
     pub members: BTreeMap<NodeId, MemberStatus>,
-    /// Whether a membership change is in progress: the configuration is joint, or not committed yet.
+    /// Whether a membership change is in progress: the configuration is joint, or not committed
+    /// yet.
     pub is_changing: bool,
 }
 
@@ -93,6 +96,7 @@ impl RaftStatus {
                 .and_then(|matched| matched.get(node))
                 .and_then(|id| id.as_ref().map(|id| LogIndex(id.index))),
         };
+
         let stopped = published.stopped();
         Self {
             node: NodeId(metrics.id),

@@ -5,7 +5,8 @@ use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime as Inner;
 use std::time::Duration;
 
-/// openraft's tokio runtime with boxed tasks. Without the box, tokio's task code is compiled again for every future type.
+/// openraft's tokio runtime with boxed tasks. Without the box, tokio's task code is compiled again
+/// for every future type.
 #[derive(Debug)]
 pub struct TokioRuntime(Inner);
 

@@ -1,9 +1,9 @@
 //! Leadership transfer, with a bound on the leaderless period after a failure.
 //!
-//! Once a transfer starts, the old leader accepts no commands and sends no heartbeats. If the target never stands for
-//! election, the voters' lease expires after one `election_max` without a heartbeat. The next node in the election
-//! order then stands (`elections/schedule.rs`). To make this rare, the target is probed first, and must respond quickly
-//! and have the whole log.
+//! Once a transfer starts, the old leader accepts no commands and sends no heartbeats. If the
+//! target never stands for election, the voters' lease expires after one `election_max` without a
+//! heartbeat. The next node in the election order then stands (`elections/schedule.rs`). To make
+//! this rare, the target is probed first, and must respond quickly and have the whole log.
 
 use crate::consensus::Consensus;
 use crate::error::TransferError;
@@ -13,8 +13,9 @@ use openraft::{AsyncRuntime, Instant, RaftMetrics, ServerState};
 use std::time::Duration;
 use twinsite_model::NodeId;
 
-/// Round trips that must fit into `election_min`. The transfer request, the votes and the first heartbeat
-/// take two, and a third allows for jitter. If a voter's timer expires earlier, two candidates compete.
+/// Round trips that must fit into `election_min`. The transfer request, the votes and the first
+/// heartbeat take two, and a third allows for jitter. If a voter's timer expires earlier, two
+/// candidates compete.
 const ROUND_TRIPS: u32 = 3;
 
 impl<RT: AsyncRuntime> Consensus<RT> {
@@ -24,12 +25,14 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             .await
     }
 
-    /// Transfers the leadership also to a distant voter. That may end in an election, so it is only for a leader that leaves.
+    /// Transfers the leadership also to a distant voter. That may end in an election, so it is only
+    /// for a leader that leaves.
     pub async fn transfer_leadership_to_distant(&self, to: NodeId) -> Result<(), TransferError> {
         self.transfer(to, self.response_timeout()).await
     }
 
-    /// A round trip takes up to one heartbeat, and a message may wait for the response to the one before it.
+    /// A round trip takes up to one heartbeat, and a message may wait for the response to the one
+    /// before it.
     fn response_timeout(&self) -> Duration {
         let timing = self.options().timing;
         timing.election_min.max(2 * timing.heartbeat)
@@ -108,6 +111,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         if let Some(reason) = self.shared.published.stopped() {
             return Err(reason.into());
         }
+
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         if metrics.state != ServerState::Leader {
@@ -117,6 +121,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 .filter(|leader| *leader != self.node());
             return Err(TransferError::NotLeader { leader });
         }
+
         if !metrics
             .membership_config
             .membership()
@@ -125,6 +130,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         {
             return Err(TransferError::NotVoter(to));
         }
+
         Ok(metrics.current_term)
     }
 

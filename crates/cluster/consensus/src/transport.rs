@@ -1,4 +1,5 @@
-//! Transport interface between peers. [`crate::grpc`] is the production transport; tests and the simulation have their own.
+//! Transport interface between peers. [`crate::grpc`] is the production transport; tests and the
+//! simulation have their own.
 
 mod connection_pair;
 
@@ -64,7 +65,8 @@ impl From<MessageRejection> for TransportError {
     }
 }
 
-/// Delivers messages to peers. A response must come from the named peer, not merely from its address.
+/// Delivers messages to peers. A response must come from the named peer, not merely from its
+/// address.
 ///
 /// The caller applies a timeout to every call. Dropping the future cancels the call.
 pub trait Transport: Clone + Send + Sync + 'static {

@@ -198,6 +198,7 @@ mod fuzz {
             pb::entry::Payload::Command(b"a command".to_vec().into()),
             pb::entry::Payload::Membership(members()),
         ];
+
         payloads
             .map(|payload| {
                 encode(&pb::Entry {

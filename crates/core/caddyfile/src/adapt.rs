@@ -1,12 +1,13 @@
-//! Translates a Caddyfile: sites become routes, backends become upstreams, and differences from Caddy become warnings.
+//! Translates a Caddyfile: sites become routes, backends become upstreams, and differences from
+//! Caddy become warnings.
 //!
 //! ```text
 //!  Document ── options.rs (global options) ── address.rs (sites) ── directive.rs (directives, sorted by order.rs)
 //!           ── walk.rs (each branch through a site's directives is a route) ── rooms.rs ── check.rs ──► Adapted
 //! ```
 //!
-//! No setting is dropped silently. An unsupported setting is an error, and one run reports all errors. A
-//! supported setting with surprising behaviour is a [`AdaptWarning`].
+//! No setting is dropped silently. An unsupported setting is an error, and one run reports all
+//! errors. A supported setting with surprising behaviour is a [`AdaptWarning`].
 
 mod acme;
 mod branch;
@@ -82,10 +83,12 @@ pub fn adapt(
     proxy::rooms::keep_polls_with_websockets(&mut routes, &mut notes);
     proxy::rooms::keep_together_on_whole_sites(&mut routes, adapt_options, &mut notes);
     proxy::rooms::keep_logins_with_rooms(&mut routes);
+
     let socket_io = proxy::rooms::socket_io_upstreams(&routes);
     if upstreams.iter().any(|upstream| upstream.probe.is_active()) {
         health.get_or_insert_default();
     }
+
     let with_probes = upstreams.into_iter().filter_map(|upstream| {
         let health = upstream
             .probe
@@ -99,6 +102,7 @@ pub fn adapt(
     if let Some(health) = &mut health {
         proxy::probe::hoist(&mut upstreams, health);
     }
+
     let mut adapted = AdaptedConfig {
         upstreams,
         routes: routes.iter().map(|route| route.spec.clone()).collect(),
@@ -121,6 +125,7 @@ pub fn adapt(
         traps: Vec::new(),
     };
     adapted.shorten_acme();
+
     if notes.errors.is_empty() {
         let places = check::SourceMap {
             routes: &routes,
@@ -130,6 +135,7 @@ pub fn adapt(
         };
         check::check(&adapted, &places, &mut notes);
     }
+
     let has_failed = !notes.errors.is_empty();
     for variable in &document.unset_variables {
         // An empty value may be intended, but it may also be the cause of the errors.
@@ -139,6 +145,7 @@ pub fn adapt(
             notes.warn(&variable.place, variable.problem(), variable.remedy());
         }
     }
+
     let (errors, traps) = notes.into_parts();
     if errors.is_empty() {
         Ok(AdaptedConfig { traps, ..adapted })

@@ -42,7 +42,8 @@ pub struct Word {
     pub place: SourceLocation,
     /// Whether the word was quoted or a heredoc. Braces in such a word do not delimit blocks.
     pub is_quoted: bool,
-    /// Whether the word is the first of its line. A continuation after `\` belongs to the same line.
+    /// Whether the word is the first of its line. A continuation after `\` belongs to the same
+    /// line.
     pub(crate) begins_line: bool,
     /// Import nesting depth.
     pub(crate) depth: usize,

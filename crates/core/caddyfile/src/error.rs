@@ -20,7 +20,8 @@ pub enum SyntaxErrorKind {
     TooLong(usize),
     /// `{$` without `}`.
     #[error(
-        "`{{$` begins an environment variable that does not end; close it with `}}`, as in `{{$NAME}}`"
+        "`{{$` begins an environment variable that does not end; close it with `}}`, as in \
+         `{{$NAME}}`"
     )]
     VariableWithoutEnd,
     /// An unterminated quotation.
@@ -28,7 +29,8 @@ pub enum SyntaxErrorKind {
     QuotationWithoutEnd(char),
     /// `<<` without a heredoc marker.
     #[error(
-        "`<<` begins a heredoc and needs a marker of letters, digits, `-` and `_` at the end of its line; write \"<<\" in quotation marks for the literal text"
+        "`<<` begins a heredoc and needs a marker of letters, digits, `-` and `_` at the end of \
+         its line; write \"<<\" in quotation marks for the literal text"
     )]
     NoMarker,
     /// An unterminated heredoc.
@@ -109,7 +111,8 @@ pub enum SyntaxErrorKind {
     },
     /// `{args[x]}`.
     #[error(
-        "`{0}` is not a valid argument; write `{{args[0]}}` for one, or `{{args[:]}}`, `{{args[1:]}}`, `{{args[:2]}}` as a separate word for several"
+        "`{0}` is not a valid argument; write `{{args[0]}}` for one, or `{{args[:]}}`, \
+         `{{args[1:]}}`, `{{args[:2]}}` as a separate word for several"
     )]
     BadArgument(String),
     /// Blocks are nested too deeply.

@@ -48,7 +48,8 @@ impl<'s> Imports<'s> {
         Ok(())
     }
 
-    /// Expands `import NAME [ARGUMENTS...] [{ BLOCK }]`. `import` holds all its words except the closing brace.
+    /// Expands `import NAME [ARGUMENTS...] [{ BLOCK }]`. `import` holds all its words except the
+    /// closing brace.
     pub(crate) fn resolve(&mut self, import: &[Word]) -> Result<Vec<Word>, CaddyfileError> {
         let [keyword, name, rest @ ..] = import else {
             return match import.first() {
@@ -56,6 +57,7 @@ impl<'s> Imports<'s> {
                 None => Ok(Vec::new()),
             };
         };
+
         let cut = rest.iter().position(Word::is_begin).unwrap_or(rest.len());
         let (arguments, block) = rest.split_at(cut);
         let block = block.get(1..).unwrap_or_default();
@@ -63,6 +65,7 @@ impl<'s> Imports<'s> {
         if depth > DEPTH_MAX {
             return Err(SyntaxErrorKind::ImportsTooDeep(DEPTH_MAX).at(&keyword.place));
         }
+
         let found = match self.snippets.get(&name.text) {
             Some(words) => words.clone(),
             None => self.files(name)?,
@@ -77,6 +80,7 @@ impl<'s> Imports<'s> {
                 return Err(SyntaxErrorKind::TooManyWords(WORDS_MAX).at(&keyword.place));
             }
         }
+
         self.imported += words.len();
         if let Some(first) = words.first_mut() {
             first.begins_line = true;
@@ -103,15 +107,18 @@ impl<'s> Imports<'s> {
     }
 }
 
-/// Substitutes the import's arguments into a word. A range of arguments or `{block}` expands to several words.
+/// Substitutes the import's arguments into a word. A range of arguments or `{block}` expands to
+/// several words.
 fn filled(word: Word, arguments: &[Word], block: &[Word]) -> Result<Vec<Word>, CaddyfileError> {
     if word.text == "{block}" && !word.is_quoted {
         return Ok(block.to_vec());
     }
+
     let inner = word
         .text
         .strip_prefix("{args[")
         .and_then(|rest| rest.strip_suffix("]}"));
+
     if let Some((from, to)) = inner.and_then(|range| range.split_once(':')) {
         let bound = |text: &str, open: usize| {
             if text.is_empty() {
@@ -126,6 +133,7 @@ fn filled(word: Word, arguments: &[Word], block: &[Word]) -> Result<Vec<Word>, C
         let some = arguments
             .get(from..to)
             .ok_or_else(|| missing(&word, &word.text, arguments))?;
+
         let place_of = |argument: &Word| Word {
             place: word.place.clone(),
             begins_line: false,
@@ -137,8 +145,10 @@ fn filled(word: Word, arguments: &[Word], block: &[Word]) -> Result<Vec<Word>, C
         }
         return Ok(words);
     }
+
     let mut text = String::new();
     let mut is_quoted = word.is_quoted;
+
     let mut rest = word.text.as_str();
     while let Some(begin) = rest.find("{args") {
         let placeholder = match rest[begin..].find('}') {
@@ -148,6 +158,7 @@ fn filled(word: Word, arguments: &[Word], block: &[Word]) -> Result<Vec<Word>, C
         let index = placeholder
             .trim_end_matches('}')
             .trim_start_matches("{args");
+
         // `{args.0}` is the older way to write it.
         let index = index.strip_prefix('.').or_else(|| {
             index
@@ -157,6 +168,7 @@ fn filled(word: Word, arguments: &[Word], block: &[Word]) -> Result<Vec<Word>, C
         let Some(index) = index else {
             return Err(SyntaxErrorKind::BadArgument(placeholder.to_owned()).at(&word.place));
         };
+
         let index: usize = index
             .parse()
             .map_err(|_| SyntaxErrorKind::BadArgument(placeholder.to_owned()).at(&word.place))?;
@@ -168,6 +180,7 @@ fn filled(word: Word, arguments: &[Word], block: &[Word]) -> Result<Vec<Word>, C
         is_quoted |= argument.is_quoted;
         rest = &rest[begin + placeholder.len()..];
     }
+
     text += rest;
     Ok(vec![Word {
         text,

@@ -36,6 +36,7 @@ impl Lexer<'_> {
         let Some(first) = self.text.get(self.at) else {
             return Ok(None);
         };
+
         let place = first.place.clone();
         let begins_line = std::mem::replace(&mut self.begins_line, false);
         let (text, is_quoted) = match first.is {
@@ -52,8 +53,8 @@ impl Lexer<'_> {
         }))
     }
 
-    /// Skips whitespace and comments. A comment starts only where a word could start. `\` at the end of a
-    /// line joins the next line.
+    /// Skips whitespace and comments. A comment starts only where a word could start. `\` at the
+    /// end of a line joins the next line.
     fn skip_space(&mut self) {
         while let Some(is) = self.peek(0) {
             match is {
@@ -83,8 +84,8 @@ impl Lexer<'_> {
         }
     }
 
-    /// Reads an unquoted word up to the next space. `\<` gives `<`, so that a word can begin with `<<`. Any
-    /// other `\` is literal.
+    /// Reads an unquoted word up to the next space. `\<` gives `<`, so that a word can begin with
+    /// `<<`. Any other `\` is literal.
     fn bare(&mut self) -> String {
         let mut text = String::new();
         while let Some(is) = self.peek(0) {
@@ -99,7 +100,8 @@ impl Lexer<'_> {
         text
     }
 
-    /// Reads a quoted word, which may span lines. Within `"`, `\"` gives `"`. Backtick quotations have no escapes.
+    /// Reads a quoted word, which may span lines. Within `"`, `\"` gives `"`. Backtick quotations
+    /// have no escapes.
     fn quotation(&mut self, quote: char, place: &SourceLocation) -> Result<String, CaddyfileError> {
         self.at += 1;
         let mut text = String::new();
@@ -118,8 +120,8 @@ impl Lexer<'_> {
         Err(SyntaxErrorKind::QuotationWithoutEnd(quote).at(place))
     }
 
-    /// Reads a heredoc: `<<WORD`, lines, and `WORD` on a line of its own. The indentation of that last line
-    /// is removed from all lines.
+    /// Reads a heredoc: `<<WORD`, lines, and `WORD` on a line of its own. The indentation of that
+    /// last line is removed from all lines.
     fn heredoc(&mut self, place: &SourceLocation) -> Result<String, CaddyfileError> {
         self.at += 2;
         let marker = self.line();
@@ -127,6 +129,7 @@ impl Lexer<'_> {
         if marker.is_empty() || !marker.chars().all(is_word) {
             return Err(SyntaxErrorKind::NoMarker.at(place));
         }
+
         let mut lines = Vec::new();
         while let Some(begin) = self.text.get(self.at) {
             let begin_at = self.at;
@@ -138,6 +141,7 @@ impl Lexer<'_> {
             }
             lines.push((line, begin.place.clone()));
         }
+
         Err(SyntaxErrorKind::TextWithoutEnd(marker).at(place))
     }
 
@@ -154,8 +158,8 @@ impl Lexer<'_> {
     }
 }
 
-/// Returns the indentation of the marker if this line closes the heredoc. Only whitespace and further words
-/// may follow the marker.
+/// Returns the indentation of the marker if this line closes the heredoc. Only whitespace and
+/// further words may follow the marker.
 fn ends_text<'l>(line: &'l str, marker: &str) -> Option<&'l str> {
     let inner = line.trim_start();
     let rest = inner.strip_prefix(marker)?;
@@ -209,13 +213,12 @@ mod tests {
         )?)
     }
 
-    /// Formats words as `line:column:text`. `"` marks a quoted word, and `>` the first word of a line.
+    /// Formats words as `line:column:text`. `"` marks a quoted word, and `>` the first word of a
+    /// line.
     fn format_words(text: &str) -> Vec<String> {
         let format_word = |word: &Word| {
-            let (begin, quote) = (
-                if word.begins_line { ">" } else { "" },
-                if word.is_quoted { "\"" } else { "" },
-            );
+            let begin = if word.begins_line { ">" } else { "" };
+            let quote = if word.is_quoted { "\"" } else { "" };
             format!(
                 "{}:{}:{begin}{quote}{}{quote}",
                 word.place.line, word.place.column, word.text
@@ -296,6 +299,7 @@ mod tests {
             place("a\n \"b"),
             (2, 2, SyntaxErrorKind::QuotationWithoutEnd('"'))
         );
+
         assert_eq!(place("a {$B"), (1, 3, SyntaxErrorKind::VariableWithoutEnd));
         assert_eq!(place("a <<"), (1, 3, SyntaxErrorKind::NoMarker));
         assert_eq!(place("a <<E b\nE"), (1, 3, SyntaxErrorKind::NoMarker));

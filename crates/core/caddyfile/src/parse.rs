@@ -31,6 +31,7 @@ impl<'s> Parser<'s> {
     pub(crate) fn document(mut self, words: Vec<Word>) -> Result<Document, CaddyfileError> {
         self.words = words.into();
         let mut document = Document::default();
+
         let mut is_first = true;
         while let Some(word) = self.words.front() {
             if word.is_begin() {
@@ -76,7 +77,8 @@ impl<'s> Parser<'s> {
         }
     }
 
-    /// Replaces an `import` line with the imported words. Like any directive, the import takes its whole line.
+    /// Replaces an `import` line with the imported words. Like any directive, the import takes its
+    /// whole line.
     fn import_here(&mut self) -> Result<(), CaddyfileError> {
         let import = self.directive_words()?;
         let imported = self.imports.resolve(&import)?;
@@ -95,6 +97,7 @@ impl<'s> Parser<'s> {
         let Some(header) = self.words.pop_front() else {
             return Ok(());
         };
+
         let name = header
             .text
             .strip_prefix('(')
@@ -102,6 +105,7 @@ impl<'s> Parser<'s> {
         let Some(name) = name.filter(|name| !name.is_empty()) else {
             return Err(SyntaxErrorKind::SnippetName.at(&header.place));
         };
+
         let begin = self
             .words
             .pop_front()
@@ -111,10 +115,12 @@ impl<'s> Parser<'s> {
         self.imports.define(name, &header, inner)
     }
 
-    /// Parses `address[, address] { ... }`, or a site without braces, which extends to the end of the file.
+    /// Parses `address[, address] { ... }`, or a site without braces, which extends to the end of
+    /// the file.
     fn site(&mut self) -> Result<Site, CaddyfileError> {
         let mut addresses: Vec<Word> = Vec::new();
         let mut another = true;
+
         loop {
             let Some(word) = self.words.front() else {
                 return match addresses.last().filter(|_| another) {
@@ -125,6 +131,7 @@ impl<'s> Parser<'s> {
                     }),
                 };
             };
+
             if word.begins_line && !another {
                 let directives = self.rest_of_file()?;
                 return Ok(Site {
@@ -132,6 +139,7 @@ impl<'s> Parser<'s> {
                     directives,
                 });
             }
+
             if word.is_begin() {
                 if let Some(last) = addresses.last().filter(|_| another) {
                     return Err(SyntaxErrorKind::AddressMissing.at(&last.place));
@@ -145,16 +153,19 @@ impl<'s> Parser<'s> {
                     directives,
                 });
             }
+
             if word.is_end() {
                 return Err(SyntaxErrorKind::EndWithoutBlock.at(&word.place));
             }
             let Some(mut word) = self.words.pop_front() else {
                 continue;
             };
+
             check_brace(&word)?;
             if word.text == "import" {
                 return Err(SyntaxErrorKind::ImportOfAddresses.at(&word.place));
             }
+
             another = word.text.ends_with(',');
             word.text.truncate(word.text.len() - usize::from(another));
             if word.text.contains(',') {
@@ -190,6 +201,7 @@ impl<'s> Parser<'s> {
         if self.line_goes_on() {
             return Err(SyntaxErrorKind::BeginWithinLine.at(&begin.place));
         }
+
         let mut directives = Vec::new();
         loop {
             let Some(word) = self.words.front() else {
@@ -217,15 +229,18 @@ impl<'s> Parser<'s> {
             self.import_here()?;
             return Ok(None);
         }
+
         if name.text.starts_with('(') && name.text.ends_with(')') && !name.is_quoted {
             return Err(SyntaxErrorKind::SitesWithinSite.at(&name.place));
         }
+
         check_brace(&name)?;
         let mut directive = Directive {
             name,
             arguments: Vec::new(),
             block: None,
         };
+
         while let Some(word) = self.next_of_line() {
             if word.is_begin() {
                 directive.block = Some(self.block(&word, depth + 1)?);
@@ -239,6 +254,7 @@ impl<'s> Parser<'s> {
             check_brace(&word)?;
             directive.arguments.push(word);
         }
+
         Ok(Some(directive))
     }
 
@@ -273,7 +289,8 @@ impl<'s> Parser<'s> {
 
     /// Consumes an open block and returns its words without the closing brace.
     fn words_of_block(&mut self, begin: &Word) -> Result<Vec<Word>, CaddyfileError> {
-        let (mut inner, mut depth) = (Vec::new(), 1_usize);
+        let mut inner = Vec::new();
+        let mut depth = 1_usize;
         while let Some(word) = self.words.pop_front() {
             depth += usize::from(word.is_begin());
             depth -= usize::from(word.is_end());
@@ -355,6 +372,7 @@ mod tests {
             .iter()
             .map(|option| format!("option {}", line(option)))
             .collect();
+
         for site in &document.sites {
             let addresses: Vec<_> = site
                 .addresses
@@ -424,6 +442,7 @@ mod tests {
             format_document("(s) {\n w {\n  {block}\n }\n}\na {\n import s {\n  p 1\n  q\n }\n}"),
             "a [w {p 1; q}]"
         );
+
         assert_eq!(
             format_document("import sites\na {\n import headers\n}"),
             "b.example [respond 2] | a [header A b; header C d]"
@@ -459,6 +478,7 @@ mod tests {
             syntax_error("a {\n}\n}"),
             (3, 1, SyntaxErrorKind::EndWithoutBlock)
         );
+
         assert_eq!(
             syntax_error("a { x\n}"),
             (1, 3, SyntaxErrorKind::BeginWithinLine)
@@ -471,6 +491,7 @@ mod tests {
             syntax_error("a {\n x{\n }\n}"),
             (2, 2, SyntaxErrorKind::BeginWithoutSpace("x{".to_owned()))
         );
+
         assert_eq!(
             syntax_error("a {\n {\n }\n}"),
             (2, 2, SyntaxErrorKind::BlockOfNothing)
@@ -483,6 +504,7 @@ mod tests {
             syntax_error("a {\n} b {\n}"),
             (2, 3, SyntaxErrorKind::WordAfterBlock("b".to_owned()))
         );
+
         assert_eq!(
             syntax_error("&(r) {\n}"),
             (1, 1, SyntaxErrorKind::NamedRoute("r".to_owned()))
@@ -495,6 +517,7 @@ mod tests {
             syntax_error("(s) {\n}\n(s) {\n}"),
             (3, 1, SyntaxErrorKind::SnippetTwice("s".to_owned()))
         );
+
         assert_eq!(
             syntax_error("a\nx\n(s) {\n}"),
             (3, 1, SyntaxErrorKind::SiteWithoutBraces)
@@ -503,6 +526,7 @@ mod tests {
             syntax_error("a {\n import\n}"),
             (2, 2, SyntaxErrorKind::ImportOfNothing)
         );
+
         assert_eq!(
             syntax_error("a {\n import no\n}"),
             (
@@ -514,6 +538,7 @@ mod tests {
                 }
             )
         );
+
         assert_eq!(
             syntax_error("a import s {\n}"),
             (1, 3, SyntaxErrorKind::ImportOfAddresses)
@@ -549,10 +574,12 @@ mod tests {
             syntax_error("(s) {\n import s\n}\na {\n import s\n}").2,
             SyntaxErrorKind::ImportsTooDeep(32)
         );
+
         let mut twice = String::new();
         for n in 0..20 {
             twice += &format!("(s{}) {{\n import s{n}\n import s{n}\n}}\n", n + 1);
         }
+
         let text = format!("(s0) {{\n x\n}}\n{twice}a {{\n import s20\n}}");
         assert_eq!(
             syntax_error(&text).2,

@@ -1,4 +1,5 @@
-//! Preprocesses the text for the lexer: expands environment variables and gives each character its source location.
+//! Preprocesses the text for the lexer: expands environment variables and gives each character its
+//! source location.
 
 use crate::environment::SourceEnvironment;
 use crate::error::{CaddyfileError, SyntaxErrorKind};
@@ -11,7 +12,8 @@ pub const BYTES_MAX: usize = 1 << 20;
 /// Maximum number of unset variables that are reported.
 const UNSET_MAX: usize = 100;
 
-/// A character and its source location. Characters of a variable's value have the location of the variable.
+/// A character and its source location. Characters of a variable's value have the location of the
+/// variable.
 #[derive(Debug, Clone)]
 pub(crate) struct Character {
     pub(crate) is: char,
@@ -43,8 +45,8 @@ impl fmt::Display for UnsetVariable {
 
 /// Returns all characters, with `{$NAME}` and `{$NAME:default}` expanded.
 ///
-/// As in Caddy, variables are also expanded in quotations and comments, and values are not expanded again.
-/// The first use of each unset variable outside a comment is added to `unset`.
+/// As in Caddy, variables are also expanded in quotations and comments, and values are not expanded
+/// again. The first use of each unset variable outside a comment is added to `unset`.
 pub(crate) fn characters(
     file: &Arc<str>,
     text: &str,
@@ -62,6 +64,7 @@ pub(crate) fn characters(
     if bytes > BYTES_MAX {
         return Err(SyntaxErrorKind::TooLong(BYTES_MAX).at(&place));
     }
+
     let mut context = Context::Space;
     while let Some(is) = rest.chars().next() {
         if let Some(named) = rest.strip_prefix("{$") {
@@ -89,10 +92,12 @@ pub(crate) fn characters(
             if bytes > BYTES_MAX {
                 return Err(SyntaxErrorKind::TooLong(BYTES_MAX).at(&place));
             }
+
             all.extend(value.chars().map(|is| Character {
                 is,
                 place: place.clone(),
             }));
+
             let written = &rest[..=2 + end];
             written.chars().for_each(|is| place.pass(is));
             rest = &rest[written.len()..];
@@ -106,6 +111,7 @@ pub(crate) fn characters(
             rest = &rest[is.len_utf8()..];
         }
     }
+
     Ok(all)
 }
 

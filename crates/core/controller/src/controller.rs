@@ -1,8 +1,8 @@
 //! The controller: a single entry point for all events.
 //!
-//! After each input the controller re-evaluates everything that it may have affected: the journals and owners
-//! of the addresses ([`crate::decide`]), verdicts, records, alarms and leader placement. The logic is
-//! level-triggered, so a lost input delays a decision but never loses it.
+//! After each input the controller re-evaluates everything that it may have affected: the journals
+//! and owners of the addresses ([`crate::decide`]), verdicts, records, alarms and leader placement.
+//! The logic is level-triggered, so a lost input delays a decision but never loses it.
 
 use crate::duties::drills;
 use crate::duties::leadership::TransferPlanner;
@@ -33,14 +33,14 @@ use twinsite_model::{
     UpstreamName, WallTime,
 };
 
-/// Makes the cluster's decisions while its node is the leader. It runs on every node and holds no state that
-/// must survive a restart.
+/// Makes the cluster's decisions while its node is the leader. It runs on every node and holds no
+/// state that must survive a restart.
 #[derive(Debug, Clone)]
 pub struct Controller {
     pub(crate) me: NodeId,
     pub(crate) faults: DisabledRules,
-    /// The term in which this node is the leader, and the election time. Evidence is collected once there is
-    /// a specification.
+    /// The term in which this node is the leader, and the election time. Evidence is collected once
+    /// there is a specification.
     leading: Option<(u64, BootTime)>,
     pub(crate) leader_term: Option<LeaderTerm>,
     pub(crate) index: Index,
@@ -97,10 +97,11 @@ impl Controller {
         }
     }
 
-    /// Processes one input and returns its effects. `now` must be monotonic, and `state` is the latest
-    /// locally applied state.
+    /// Processes one input and returns its effects. `now` must be monotonic, and `state` is the
+    /// latest locally applied state.
     ///
-    /// The controller performs no effect itself. Here a node that does not lead refuses to renew a lease:
+    /// The controller performs no effect itself. Here a node that does not lead refuses to renew a
+    /// lease:
     ///
     /// ```
     /// use twinsite_controller::{CallId, Controller, ControllerEffect, Input, Renewal, RenewalAnswer, RenewalRefusal};
@@ -127,8 +128,8 @@ impl Controller {
         self.step_all(now, wall, state, vec![input])
     }
 
-    /// Processes inputs in order, and evaluates once after the last. A takeover of many addresses completes many
-    /// proposals together.
+    /// Processes inputs in order, and evaluates once after the last. A takeover of many addresses
+    /// completes many proposals together.
     pub fn step_all(
         &mut self,
         now: BootTime,
@@ -140,7 +141,9 @@ impl Controller {
         self.sync_with_state(state);
         self.clock
             .observe(now, wall, state, self.me, self.leading.is_some());
-        let (own_wall, wall) = (wall, self.clock.time(now, wall));
+
+        let own_wall = wall;
+        let wall = self.clock.time(now, wall);
         let mut affected = EvaluationScope::Nothing;
         for input in inputs {
             self.follow_leadership(now, &input, &mut effects);
@@ -151,6 +154,7 @@ impl Controller {
             }
             affected = affected.union(self.apply_input(now, wall, state, input, &mut effects));
         }
+
         self.correct_clock(now, own_wall, state, &mut effects);
         // An automatic decision that has waited for the same reports must not overtake an operator.
         self.resume_held_requests(now, wall, state, &mut effects);
@@ -219,6 +223,7 @@ impl Controller {
         let (Some(spec), Some(leader_term)) = (&state.spec, &self.leader_term) else {
             return crate::ProviderDigest::default();
         };
+
         let wall = self.clock.time(now, wall);
         provider_calls::digest(&View {
             leader_term,
@@ -249,7 +254,8 @@ impl Controller {
         plan.unwrap_or(Err(OperatorRefusal::NoSpec))
     }
 
-    /// Returns the reason why a drill of this length may not begin now, if any. Has no side effects.
+    /// Returns the reason why a drill of this length may not begin now, if any. Has no side
+    /// effects.
     pub fn drill_forbidden(
         &self,
         now: BootTime,
@@ -290,7 +296,8 @@ impl Controller {
             .collect()
     }
 
-    /// Sets the nodes that have a vote in the consensus. Without this, all voters of the specification count.
+    /// Sets the nodes that have a vote in the consensus. Without this, all voters of the
+    /// specification count.
     pub fn set_voters(&mut self, voters: BTreeSet<NodeId>) {
         self.index.voters = voters;
     }
@@ -315,7 +322,8 @@ impl Controller {
         }
     }
 
-    /// Returns the reports of the nodes that are heard. Nothing follows from a missing report: see [`Self::contacts`].
+    /// Returns the reports of the nodes that are heard. Nothing follows from a missing report: see
+    /// [`Self::contacts`].
     pub fn reports(&self, now: BootTime, wall: WallTime, state: &State) -> Vec<NodeReport> {
         self.with_view(now, wall, state, |view, _| {
             view.heard_reports().cloned().collect()
@@ -351,6 +359,7 @@ impl Controller {
         let wall = self.clock.time(now, wall);
         let mut index = self.index.clone();
         index.refresh(state);
+
         let nothing;
         let (leader_term, leads) = if let Some(leader_term) = &self.leader_term {
             (leader_term, true)
@@ -362,6 +371,7 @@ impl Controller {
             );
             (&nothing, false)
         };
+
         let view = View {
             leader_term,
             index: &index,
@@ -379,9 +389,11 @@ impl Controller {
         if let Some(leader_term) = &mut self.leader_term {
             leader_term.opinions.count_again(changes.verdicts);
         }
+
         let Some(spec) = state.spec.as_ref().filter(|_| changes.spec) else {
             return;
         };
+
         self.timing = spec.timing();
         if let Some(leader_term) = &mut self.leader_term {
             leader_term.lease_manager.extend_wait(state.lease_bound());
@@ -392,8 +404,8 @@ impl Controller {
         }
     }
 
-    /// Starts the leader's term state once there is a specification. The wait for earlier leaders' grants
-    /// still counts from the election.
+    /// Starts the leader's term state once there is a specification. The wait for earlier leaders'
+    /// grants still counts from the election.
     fn begin_leader_term(&mut self, state: &State) {
         if self.leader_term.is_some() || state.spec.is_none() {
             return;
@@ -475,12 +487,14 @@ impl Controller {
         let Some(leader_term) = &mut self.leader_term else {
             return EvaluationScope::Nothing;
         };
+
         let seen: BTreeSet<_> = report.floating_ips.keys().cloned().collect();
         let node = report.node;
         let news = leader_term.take_report(now, &self.timing, report);
         if news == ReportChange::None {
             return EvaluationScope::Nothing;
         }
+
         self.note_attachment(now, state, node);
         self.note_differences(now, wall, state, &seen);
         self.propose_records(now, wall, state, node, effects);
@@ -491,25 +505,30 @@ impl Controller {
         }
     }
 
-    /// Records since when an owner with a granted lease has been reporting that it does not hold its address.
+    /// Records since when an owner with a granted lease has been reporting that it does not hold
+    /// its address.
     fn note_attachment(&mut self, now: BootTime, state: &State, node: NodeId) {
         let Some(leader_term) = &mut self.leader_term else {
             return;
         };
+
         let owned = state
             .floating_ips
             .iter()
             .filter_map(|(ip, entry)| Some((ip, entry.owner.as_ref()?)));
+
         let owned: Vec<_> = owned.filter(|(_, owner)| owner.node == node).collect();
         for (ip, owner) in owned {
             let Some((_, report)) = leader_term.report(node) else {
                 return;
             };
+
             let holds = report.floating_ips.get(ip).and_then(|view| view.held) == Some(owner.token);
             let granted = leader_term
                 .lease_manager
                 .last_grant(ip, owner.token)
                 .is_some();
+
             let same_incarnation = report.incarnation == owner.incarnation;
             if holds || owner.revoked || !granted || !same_incarnation {
                 leader_term.unattached.remove(ip);
@@ -539,10 +558,12 @@ impl Controller {
             .iter()
             .filter(|ip| seen.contains(&ip.name))
         {
-            let (timing, index) = (&self.timing, &self.index);
+            let timing = &self.timing;
+            let index = &self.index;
             let Some(leader_term) = &self.leader_term else {
                 return;
             };
+
             let view = View {
                 leader_term,
                 index,
@@ -557,6 +578,7 @@ impl Controller {
             let Some(leader_term) = &mut self.leader_term else {
                 return;
             };
+
             leader_term.unreached.remove(&ip.name);
             leader_term
                 .unreached
@@ -590,6 +612,7 @@ impl Controller {
             effects.push(ControllerEffect::AnswerRenewal { call, answer });
             return;
         };
+
         grant(
             leader_term
                 .lease_manager
@@ -611,6 +634,7 @@ impl Controller {
         let Some(leader_term) = &mut self.leader_term else {
             return;
         };
+
         leader_term.caught_up |= outcome.is_ok();
         grant(
             leader_term
@@ -644,6 +668,7 @@ impl Controller {
         {
             return EvaluationScope::Nothing;
         }
+
         match release.by {
             ReleaseSource::Holder | ReleaseSource::ReloadingHolder => {
                 EvaluationScope::Addresses(BTreeSet::from([release.ip.clone()]))
@@ -684,6 +709,7 @@ fn grant(grant_outcome: GrantOutcome, timing: &Timing, effects: &mut Vec<Control
         },
     );
     effects.extend(near_failover);
+
     let answers = grant_outcome.answers.into_iter();
     effects.extend(answers.map(|(call, answer)| ControllerEffect::AnswerRenewal { call, answer }));
     effects.extend(

@@ -1,5 +1,5 @@
-//! Derives decisions from the current evidence. The evaluation runs after every input, and schedules a
-//! wake-up for decisions that are not due yet.
+//! Derives decisions from the current evidence. The evaluation runs after every input, and
+//! schedules a wake-up for decisions that are not due yet.
 
 use crate::controller::{Controller, EvaluationScope};
 use crate::duties::{drills, format, longer_leases, pause, rooms};
@@ -31,6 +31,7 @@ impl Controller {
         let (Some(spec), Some(_)) = (&state.spec, &self.leader_term) else {
             return;
         };
+
         let mut round = EvaluationPass {
             controller: self,
             now,
@@ -44,6 +45,7 @@ impl Controller {
             // The end of an outage enters the log before the end of its move.
             round.outages();
         }
+
         match affected {
             EvaluationScope::Nothing => {}
             EvaluationScope::Addresses(seen) => {
@@ -57,6 +59,7 @@ impl Controller {
                         round.routing(ip);
                     }
                 }
+
                 round.withdrawals();
                 round.redis();
                 round.verdicts();
@@ -76,11 +79,13 @@ impl Controller {
                 round.leadership();
             }
         }
+
         let wake = round.wake;
         self.note_wake(now, matches!(affected, EvaluationScope::Everything), wake);
     }
 
-    /// Updates the wake-up time. A full evaluation replaces it; a partial one can only bring it forward.
+    /// Updates the wake-up time. A full evaluation replaces it; a partial one can only bring it
+    /// forward.
     fn note_wake(&mut self, now: BootTime, everything: bool, wake: Option<BootTime>) {
         let freshness = report_freshness(&self.timing);
         let lost_round = 2 * self.timing.lease;
@@ -91,6 +96,7 @@ impl Controller {
             leader_term.wake = earliest([leader_term.wake, wake, leader_term.next_retry(now)]);
             return;
         }
+
         // Also wake up when a report goes stale, and in time to abandon a stuck quorum round.
         let stale = leader_term
             .reports()
@@ -155,10 +161,12 @@ impl EvaluationPass<'_> {
         {
             return; // The address is evaluated again when the pending proposal completes.
         }
+
         let Some(view) = self.view() else { return };
         if withdrawal::concerns(&view, &ip.name) {
             return; // `withdrawals` first takes the address from its owner.
         }
+
         if let Some(operation) = view.operation(&ip.name) {
             let next = journal::next(&view, ip, operation);
             self.wake_at(next.wake);
@@ -174,6 +182,7 @@ impl EvaluationPass<'_> {
         if !ip.provider.needs_calls() {
             return;
         }
+
         let subject = Subject::Routing(ip.name.clone());
         let Some(view) = self
             .view()
@@ -181,6 +190,7 @@ impl EvaluationPass<'_> {
         else {
             return;
         };
+
         let next = provider_calls::next(&view, ip, &self.controller.faults);
         self.wake_at(next.wake);
         if !next.commands.is_empty() {
@@ -197,12 +207,14 @@ impl EvaluationPass<'_> {
         {
             leader_term.redis_down_at = Some(self.now);
         }
+
         let Some(view) = self
             .view()
             .filter(|view| !view.leader_term.is_busy(&Subject::Redis))
         else {
             return;
         };
+
         let next = redis::next(&view);
         self.wake_at(next.wake);
         if !next.commands.is_empty() {
@@ -252,6 +264,7 @@ impl EvaluationPass<'_> {
                     self.notify_once(ip, format!("{decision:?}"), Notice::WouldHave(decision));
                     return;
                 }
+
                 let command = self
                     .view()
                     .map(|view| wanted.command(&view, ip, owner, Vec::new()));
@@ -274,6 +287,7 @@ impl EvaluationPass<'_> {
                     unfit: blocked.unfit,
                 };
                 self.notify_once(ip, notice_key, notice);
+
                 // A breaker or a pause ends by wall-clock time, without any input, so poll.
                 self.wake_at(Some(self.now + LOOK_AGAIN));
             }
@@ -291,7 +305,8 @@ impl EvaluationPass<'_> {
         }
     }
 
-    /// Proposes the verdicts that differ from the committed ones. A new leader first waits for all reports.
+    /// Proposes the verdicts that differ from the committed ones. A new leader first waits for all
+    /// reports.
     fn verdicts(&mut self) {
         let Some(view) = self.view() else { return };
         let open = view
@@ -305,15 +320,20 @@ impl EvaluationPass<'_> {
             self.wake_at(Some(until));
             return;
         }
+
         if !view.leader_term.may_propose(self.now, &Subject::Verdicts) {
             return;
         }
+
         let due = {
             let controller = &mut *self.controller;
-            let (index, state, spec) = (&controller.index, self.state, self.spec);
+            let index = &controller.index;
+            let state = self.state;
+            let spec = self.spec;
             let Some(leader_term) = &mut controller.leader_term else {
                 return;
             };
+
             let known = |upstream: &twinsite_model::UpstreamName| {
                 index.upstream_site(upstream)?;
                 Some(
@@ -330,6 +350,7 @@ impl EvaluationPass<'_> {
             };
             leader_term.opinions.due(self.now, &observers, known, name)
         };
+
         if !due.is_empty() {
             self.propose(
                 &Subject::Verdicts,
@@ -338,7 +359,8 @@ impl EvaluationPass<'_> {
         }
     }
 
-    /// Maintains pauses, drills, the storage format, the lease bound and rooms, and resolves revocations with an unknown outcome.
+    /// Maintains pauses, drills, the storage format, the lease bound and rooms, and resolves
+    /// revocations with an unknown outcome.
     fn maintenance(&mut self) {
         let Some(view) = self.view() else { return };
         let wakes = [pause::wake(&view), drills::wake(&view)];
@@ -349,6 +371,7 @@ impl EvaluationPass<'_> {
             .chain(format::upgrade(&view))
             .chain(longer_leases::expiry(&view))
             .collect();
+
         let barrier = view.leader_term.needs_barrier().then(barrier);
         for wake in wakes {
             self.wake_at(wake);
@@ -364,11 +387,13 @@ impl EvaluationPass<'_> {
         let Some(interval) = rooms::interval(&view) else {
             return;
         };
+
         let next = view.leader_term.rooms_tended + interval;
         if self.now < next {
             self.wake_at(Some(next));
             return;
         }
+
         let commands: Vec<_> = rooms::commands(&view)
             .into_iter()
             .map(|(_, command)| command)
@@ -391,6 +416,7 @@ impl EvaluationPass<'_> {
             self.wake_at(Some(settled));
             return;
         }
+
         let delay = alarms::delay(&view);
         let pause = delay / 4;
         if let Some(evaluated_at) = view
@@ -401,6 +427,7 @@ impl EvaluationPass<'_> {
             self.wake_at(Some(evaluated_at + pause));
             return;
         }
+
         let mut conditions = alarms::conditions(&view, self.controller.me);
         // Kept out of `conditions`, because those forbid drills.
         conditions.extend(certificates::alarm(&view));
@@ -411,6 +438,7 @@ impl EvaluationPass<'_> {
             conditions
                 .retain(|alarm| !alarm.is_critical() || view.leader_term.alarms.contains(alarm));
         }
+
         let candidates = view
             .spec
             .floating_ips
@@ -419,22 +447,23 @@ impl EvaluationPass<'_> {
         let grades = candidates
             .map(|(ip, node)| ((ip.name.clone(), node), grade::of(&view, ip, node)))
             .collect();
-        let (now, inherited) = (
-            self.now,
-            std::mem::take(&mut self.controller.inherited_alarms),
-        );
+        let now = self.now;
+        let inherited = std::mem::take(&mut self.controller.inherited_alarms);
         let Some(leader_term) = &mut self.controller.leader_term else {
             return;
         };
+
         (leader_term.alarms_evaluated_at, leader_term.grades) = (Some(now), grades);
         leader_term
             .pending_alarms
             .retain(|alarm, _| conditions.contains(alarm));
+
         let over: Vec<_> = leader_term
             .alarms
             .difference(&conditions)
             .cloned()
             .collect();
+
         let mut raised = BTreeSet::new();
         for alarm in conditions {
             let since = *leader_term
@@ -446,6 +475,7 @@ impl EvaluationPass<'_> {
                 raised.insert(alarm);
             }
         }
+
         for alarm in over {
             leader_term.alarms.remove(&alarm);
             self.effects
@@ -464,6 +494,7 @@ impl EvaluationPass<'_> {
         let Some(leader_term) = &mut self.controller.leader_term else {
             return;
         };
+
         let mut meter = std::mem::take(&mut leader_term.outages);
         let Some(view) = self.view() else { return };
         let next = meter.measure(&view, self.controller.me);
@@ -487,6 +518,7 @@ impl EvaluationPass<'_> {
         let Some(view) = self.view().filter(|_| has_any) else {
             return;
         };
+
         let mut judge = view.leader_term.entrances.clone();
         let commands = judge.judge(&view);
         self.wake_at(Some(judge.next_judgement));
@@ -506,6 +538,7 @@ impl EvaluationPass<'_> {
         else {
             return;
         };
+
         let mut judge = view.leader_term.trial;
         let command = judge.judge(&view, self.controller.me);
         if let Some(leader_term) = &mut self.controller.leader_term {
@@ -523,6 +556,7 @@ impl EvaluationPass<'_> {
             .view()
             .map_or(Err(None), |view| planner.next(&view, self.controller.me));
         self.controller.transfer_planner = planner;
+
         match next {
             Err(wake) => self.wake_at(wake),
             Ok(transfer) => {

@@ -6,7 +6,8 @@ use crate::operator::{OperatorRefusal, OperatorRequest};
 use std::time::Duration;
 use twinsite_model::{BootTime, State, WallTime};
 
-/// Longest time for which a request is held. The caller then gets a refusal, and repeats the request.
+/// Longest time for which a request is held. The caller then gets a refusal, and repeats the
+/// request.
 ///
 /// A client waits 1.5 s for a response. A longer hold would leave it with an unknown outcome.
 const HOLD_MAX: Duration = Duration::from_millis(1_000);

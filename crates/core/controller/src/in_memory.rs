@@ -1,5 +1,5 @@
-//! An in-memory cluster, for `twinsite shadow` and for tests. Proposals commit immediately, and quorum rounds
-//! always succeed.
+//! An in-memory cluster, for `twinsite shadow` and for tests. Proposals commit immediately, and
+//! quorum rounds always succeed.
 
 use crate::controller::Controller;
 use crate::input::{CallId, ControllerEffect, Input};
@@ -33,7 +33,8 @@ pub enum Output {
 }
 
 impl InMemoryCluster {
-    /// Creates a cluster without a leader. The first incarnation of a node is 100 times its position in the specification.
+    /// Creates a cluster without a leader. The first incarnation of a node is 100 times its
+    /// position in the specification.
     pub fn new(spec: ClusterSpec, wall: WallTime) -> Self {
         let leader = Controller::new(NodeId(1));
         let mut cluster = Self {
@@ -50,6 +51,7 @@ impl InMemoryCluster {
                 spec: Arc::clone(&spec),
             },
         ));
+
         for (position, node) in (1..).zip(&spec.nodes) {
             cluster.commit(&Proposal::by_controller(
                 wall,
@@ -84,7 +86,9 @@ impl InMemoryCluster {
         wall: WallTime,
         mut effects: Vec<ControllerEffect>,
     ) -> Vec<Output> {
-        let (mut inputs, mut outputs) = (VecDeque::new(), Vec::new());
+        let mut inputs = VecDeque::new();
+        let mut outputs = Vec::new();
+
         loop {
             // All commands of one step enter the log before the controller gets the first result.
             for effect in effects {
@@ -108,6 +112,7 @@ impl InMemoryCluster {
                     effect => outputs.push(Output::Effect(effect)),
                 }
             }
+
             let Some(input) = inputs.pop_front() else {
                 return outputs;
             };
@@ -132,15 +137,14 @@ impl InMemoryCluster {
 
     /// An owner's next renewal.
     pub fn renewal(&mut self, ip: &FloatingIpName, owner: &Owner) -> Input {
-        let (
-            Owner {
-                node,
-                incarnation,
-                token,
-                ..
-            },
-            seq,
-        ) = (owner.clone(), self.next_number());
+        let Owner {
+            node,
+            incarnation,
+            token,
+            ..
+        } = owner.clone();
+
+        let seq = self.next_number();
         Input::Renew {
             call: CallId(seq),
             renewal: Renewal {
@@ -154,7 +158,8 @@ impl InMemoryCluster {
         }
     }
 
-    /// Returns the report of a node that has applied the whole log, holds its addresses, and drains them immediately.
+    /// Returns the report of a node that has applied the whole log, holds its addresses, and drains
+    /// them immediately.
     pub fn basic_report(&mut self, node: NodeId) -> NodeReport {
         let incarnation = self
             .state
@@ -163,6 +168,7 @@ impl InMemoryCluster {
             .map_or(Incarnation(0), |recorded| recorded.incarnation);
         let mut report = NodeReport::empty(node, incarnation, self.next_number());
         report.applied = self.state.revision;
+
         for (ip, entry) in &self.state.floating_ips {
             if let Some(owner) = entry.owner.as_ref().filter(|owner| owner.node == node) {
                 let is_draining =

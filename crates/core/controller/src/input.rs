@@ -18,7 +18,8 @@ pub struct RoundId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProposalId(pub u64);
 
-/// A quorum round failed, because there is no quorum or this node is not the leader. No conclusion follows from it.
+/// A quorum round failed, because there is no quorum or this node is not the leader. No conclusion
+/// follows from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("no quorum confirmed this leader")]
 pub struct QuorumRoundError;
@@ -55,7 +56,8 @@ pub enum Input {
         /// The renewal request.
         renewal: Renewal,
     },
-    /// A quorum round ended. On success, the accompanying `state` is applied at least up to its read index.
+    /// A quorum round ended. On success, the accompanying `state` is applied at least up to its
+    /// read index.
     RoundDone {
         round: RoundId,
         outcome: Result<(), QuorumRoundError>,
@@ -80,14 +82,15 @@ pub enum Input {
 /// An action that the controller asks its caller to perform.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ControllerEffect {
-    /// Write a command to the log, and respond with one [`Input::ProposalDone`]. The commands of one step
-    /// should enter the log in order. Otherwise the model rejects the early one, and it is retried.
+    /// Write a command to the log, and respond with one [`Input::ProposalDone`]. The commands of
+    /// one step should enter the log in order. Otherwise the model rejects the early one, and it is
+    /// retried.
     Propose {
         /// ID for the response.
         ticket: ProposalId,
         /// The term of the decision. The log must reject the command in any other term (openraft:
-        /// `with_leader`). A decision rests on one term's evidence, and this node may have lost and regained
-        /// the leadership unnoticed.
+        /// `with_leader`). A decision rests on one term's evidence, and this node may have lost and
+        /// regained the leadership unnoticed.
         term: u64,
         /// The command.
         proposal: Box<Proposal>,

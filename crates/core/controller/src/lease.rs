@@ -1,5 +1,5 @@
-//! The owner's side of the lease protocol: a pure state machine that decides when a node may serve a floating
-//! IP and when it must stop. See `docs/explanation/how-it-works.md`.
+//! The owner's side of the lease protocol: a pure state machine that decides when a node may serve
+//! a floating IP and when it must stop. See `docs/explanation/how-it-works.md`.
 
 pub(crate) mod manager;
 pub(crate) mod messages;
@@ -42,25 +42,27 @@ pub enum LeaseClientInput {
         /// The reason for the rejection.
         why: RenewalRefusal,
     },
-    /// The machine was paused for this long and its clock did not count it, as in a guest paused together
-    /// with its clocks. Pauses that the clock counts need no input, because the lease keeps running.
+    /// The machine was paused for this long and its clock did not count it, as in a guest paused
+    /// together with its clocks. Pauses that the clock counts need no input, because the lease
+    /// keeps running.
     ///
-    /// Production never sends this input, because Linux gives no sign of such a pause. `CLOCK_BOOTTIME`
-    /// counts a suspended host, but no guest clock counts a pause that stopped them all. The protocol assumes
-    /// that this does not happen within a lease.
+    /// Production never sends this input, because Linux gives no sign of such a pause.
+    /// `CLOCK_BOOTTIME` counts a suspended host, but no guest clock counts a pause that stopped
+    /// them all. The protocol assumes that this does not happen within a lease.
     Suspended {
         /// Estimated length of the pause.
         gap: Duration,
     },
-    /// The token is fully stopped: listeners are closed and the address is verified to be gone. Responds to
-    /// [`LeaseClientAction::Stop`].
+    /// The token is fully stopped: listeners are closed and the address is verified to be gone.
+    /// Responds to [`LeaseClientAction::Stop`].
     Stopped {
         token: Token,
-        /// Number of the completed stop. The address may have been held again between an earlier stop and the latest one.
+        /// Number of the completed stop. The address may have been held again between an earlier
+        /// stop and the latest one.
         number: u64,
     },
-    /// The leader has changed. The new leader has no renewal from this client yet, and the election has used
-    /// up much of the lease.
+    /// The leader has changed. The new leader has no renewal from this client yet, and the election
+    /// has used up much of the lease.
     NewLeader,
     /// The address cannot be held here, so give up the token. A new token may be assigned later.
     Release,
@@ -81,7 +83,8 @@ pub enum LeaseClientAction {
         /// End of the lease, on this machine's clock.
         until: BootTime,
     },
-    /// Stop serving, and respond with [`LeaseClientInput::Stopped`] when all resources are released.
+    /// Stop serving, and respond with [`LeaseClientInput::Stopped`] when all resources are
+    /// released.
     Stop {
         token: Token,
         /// Sequence number of this stop.
@@ -95,7 +98,8 @@ pub enum LeaseClientAction {
 /// Reason why an owner stops serving.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum LeaseStopReason {
-    /// The cluster revoked the address, or the node is shutting down. There is time for a graceful stop.
+    /// The cluster revoked the address, or the node is shutting down. There is time for a graceful
+    /// stop.
     Planned,
     /// The lease has expired. The stop must be immediate.
     Involuntary,
@@ -133,7 +137,8 @@ pub struct LeaseClient {
     /// Send times of the unanswered renewals.
     sent: BTreeMap<u64, BootTime>,
     last_sent: Option<BootTime>,
-    /// Time at which the renewal after the last granted one was due, unless the leader or the token has changed since.
+    /// Time at which the renewal after the last granted one was due, unless the leader or the token
+    /// has changed since.
     due: Option<BootTime>,
     /// The time from `due` to the last grant, until the caller takes it.
     renewal_delay: Option<Duration>,
@@ -172,19 +177,20 @@ impl LeaseClient {
         (self.timing, self.due) = (timing, None);
     }
 
-    /// Returns the time by which the last grant was late, once. An election does not count, because it lasts as long as
-    /// the timings say.
+    /// Returns the time by which the last grant was late, once. An election does not count, because
+    /// it lasts as long as the timings say.
     pub fn take_renewal_delay(&mut self) -> Option<Duration> {
         self.renewal_delay.take()
     }
 
-    /// Sets the number of floating IPs in the cluster. Many addresses renew at the same times, so that their renewals
-    /// share packets and quorum rounds.
+    /// Sets the number of floating IPs in the cluster. Many addresses renew at the same times, so
+    /// that their renewals share packets and quorum rounds.
     pub fn set_address_count(&mut self, count: usize) {
         self.is_aligned = count >= ALIGNED_ADDRESSES_MIN;
     }
 
-    /// Processes one input and returns the resulting actions. `now` is this machine's monotonic clock.
+    /// Processes one input and returns the resulting actions. `now` is this machine's monotonic
+    /// clock.
     pub fn step(&mut self, now: BootTime, input: LeaseClientInput) -> Vec<LeaseClientAction> {
         let mut out = Vec::new();
         // Check for expiry before handling any input.
@@ -194,6 +200,7 @@ impl LeaseClient {
             self.expire(now, &mut out);
         }
         self.measure_lapse(now, &input);
+
         match input {
             LeaseClientInput::State { owner } => self.state(owner.as_ref(), &mut out),
             LeaseClientInput::Granted { token, seq, lease } => {
@@ -219,6 +226,7 @@ impl LeaseClient {
     /// Measures a stall that has cost the lease. It ends with the first news from the cluster.
     fn measure_lapse(&mut self, now: BootTime, input: &LeaseClientInput) {
         use LeaseClientInput::{NewLeader, Refused, State};
+
         if matches!(
             (self.phase, input),
             (
@@ -261,6 +269,7 @@ impl LeaseClient {
         {
             return; // This state is older than the one that assigned the token.
         }
+
         match self.mine(owner) {
             Some(owner) if self.token() == Some(owner.token) => {
                 if owner.revoked {
@@ -291,7 +300,8 @@ impl LeaseClient {
         }
     }
 
-    /// Stops immediately because there is a new owner. Resources under the former token must not remain.
+    /// Stops immediately because there is a new owner. Resources under the former token must not
+    /// remain.
     fn stop_immediately(&mut self, out: &mut Vec<LeaseClientAction>) {
         if let Phase::Holding { token, .. }
         | Phase::Acquiring {
@@ -319,7 +329,9 @@ impl LeaseClient {
         let (Phase::Acquiring { token, .. } | Phase::Holding { token, .. }) = self.phase else {
             return;
         };
-        // Stop even if the address was never held, so that `Released` always rests on an observation.
+
+        // Stop even if the address was never held, so that `Released` always rests on an
+        // observation.
         self.stop(token, LeaseStopReason::Planned, out);
         self.ended = self.ended.max(Some(token));
         self.last_sent = None;
@@ -349,6 +361,7 @@ impl LeaseClient {
         if token != granted {
             return;
         }
+
         let from = if self.faults.has(DisabledRule::LeaseFromReceipt) {
             now
         } else {
@@ -359,6 +372,7 @@ impl LeaseClient {
             Phase::Holding { until: current, .. } => until > current,
             _ => true,
         };
+
         if later && now < until {
             self.renewal_delay = self
                 .due
@@ -389,12 +403,14 @@ impl LeaseClient {
         if self.faults.has(DisabledRule::IgnoreSuspend) {
             return;
         }
+
         self.sent.clear(); // The recorded send times are too late by the gap.
         self.last_sent = None;
         if let Phase::Ending { token } = self.phase {
             // The time for a graceful stop may have run out during the pause.
             self.stop(token, LeaseStopReason::Involuntary, out);
         }
+
         if let Phase::Holding { token, until } = self.phase {
             let until = until - gap;
             self.phase = Phase::Holding { token, until };
@@ -410,6 +426,7 @@ impl LeaseClient {
         if number != self.stops && !self.faults.has(DisabledRule::AnyStopCounts) {
             return;
         }
+
         match self.phase {
             Phase::Ending { token } if token == gone => {
                 self.phase = Phase::Released { token };
@@ -429,6 +446,7 @@ impl LeaseClient {
         if now < self.next_send() {
             return;
         }
+
         match self.phase {
             Phase::Acquiring { token, .. } | Phase::Holding { token, .. } => {
                 self.seq += 1;
@@ -465,6 +483,7 @@ impl LeaseClient {
         let Some(sent) = self.last_sent else {
             return BootTime::default();
         };
+
         let is_aligned = self.is_aligned && matches!(self.phase, Phase::Holding { .. });
         let offset = sent
             .0
@@ -523,7 +542,8 @@ mod tests {
     }
 
     fn mine(epoch: u64) -> LeaseClientInput {
-        let (token, incarnation) = (Token::new(1, epoch), Incarnation(7));
+        let token = Token::new(1, epoch);
+        let incarnation = Incarnation(7);
         LeaseClientInput::State {
             owner: Some(Owner {
                 node: ME,
@@ -539,14 +559,21 @@ mod tests {
         BootTime(Duration::from_millis(millis))
     }
 
-    /// Returns the times in milliseconds of the first three renewals. The leader grants each immediately.
+    /// Returns the times in milliseconds of the first three renewals. The leader grants each
+    /// immediately.
     fn renewal_times(addresses: usize, first: u64) -> [u128; 3] {
-        let (mut holder, token, lease) = (holder(), Token::new(1, 1), Duration::from_millis(320));
+        let mut holder = holder();
+        let token = Token::new(1, 1);
+        let lease = Duration::from_millis(320);
         holder.set_address_count(addresses);
+
         let mut now = at(first);
         [1, 2, 3].map(|seq| {
-            let (sent, actions) = (now, holder.step(now, mine(1)));
-            assert!(matches!(&actions[..], [LeaseClientAction::SendRenew(renewal)] if renewal.seq == seq));
+            let sent = now;
+            let actions = holder.step(now, mine(1));
+            assert!(
+                matches!(&actions[..], [LeaseClientAction::SendRenew(renewal)] if renewal.seq == seq)
+            );
             holder.step(now, LeaseClientInput::Granted { token, seq, lease });
             now = holder.next_wake().unwrap();
             sent.0.as_millis()
@@ -564,7 +591,8 @@ mod tests {
     /// A token that cannot be held is given up permanently, but the next token is still accepted.
     #[test]
     fn a_release_is_sent_only_after_the_stop_completes() {
-        let (mut holder, token) = (holder(), Token::new(1, 1));
+        let mut holder = holder();
+        let token = Token::new(1, 1);
         let actions = holder.step(at(1_000), mine(1));
         assert!(
             matches!(&actions[..], [LeaseClientAction::SendRenew(renewal)] if renewal.seq == 1)

@@ -59,10 +59,12 @@ pub enum OperatorAction {
         serial: CertificateSerial,
         /// The reason for the withdrawal.
         reason: String,
-        /// Whether the leader uses the certificate now. Its last report may be older than a renewal.
+        /// Whether the leader uses the certificate now. Its last report may be older than a
+        /// renewal.
         is_used_by_leader: bool,
     },
-    /// Change nothing, and respond when each node is heard or silent. A query that needs all reports sends this first.
+    /// Change nothing, and respond when each node is heard or silent. A query that needs all
+    /// reports sends this first.
     AwaitReports,
     /// Make another server of the managed Redis primary.
     SwitchRedis {
@@ -134,7 +136,8 @@ pub enum OperatorRefusal {
     UnknownSite(SiteName),
     /// The address is a host's own.
     #[error(
-        "`{0}` is a host's own address, and never moves; `twinsite switchover --to SITE --empty` closes it"
+        "`{0}` is a host's own address, and never moves; `twinsite switchover --to SITE \
+         --empty` closes it"
     )]
     Fixed(FloatingIpName),
     /// The address is being moved already.
@@ -164,7 +167,8 @@ pub enum OperatorRefusal {
         /// The results of all evaluated rules, including the failing ones.
         Vec<RuleResult>,
     ),
-    /// Forced moves only follow a forced recovery: the owner's token must be of an older generation.
+    /// Forced moves only follow a forced recovery: the owner's token must be of an older
+    /// generation.
     #[error(
         "the owner's token belongs to the current generation: use failover instead of a forced move"
     )]
@@ -176,14 +180,18 @@ pub enum OperatorRefusal {
     #[error("no drill runs")]
     NoDrill,
     /// A drill requires a cluster without alarms.
-    #[error("no drill can start: the cluster has alarms ({}); `twinsite status` shows them", .0.join(", "))]
+    #[error(
+        "no drill can start: the cluster has alarms ({}); `twinsite status` shows them",
+        .0.join(", ")
+    )]
     Unwell(
         /// The names of the alarms.
         Vec<&'static str>,
     ),
     /// The server could not take over from the primary Redis without a loss.
     #[error(
-        "the Redis beside {node} cannot become primary now: {why}; `twinsite redis show` shows when it can"
+        "the Redis beside {node} cannot become primary now: {why}; `twinsite redis show` shows \
+         when it can"
     )]
     RedisNotReady {
         /// The name of its node.
@@ -195,8 +203,9 @@ pub enum OperatorRefusal {
     LastVoter(String),
     /// Too few of the remaining voters are heard.
     #[error(
-        "{node} cannot be removed: the cluster would lose its quorum. Of the {} voters that remain, {needed} are needed, \
-         and heard are: {}. Not heard: {}; bring them back, or remove them first",
+        "{node} cannot be removed: the cluster would lose its quorum. Of the {} voters that \
+         remain, {needed} are needed, and heard are: {}. Not heard: {}; bring them back, or \
+         remove them first",
         .heard.len() + .silent.len(),
         list_or_none(.heard),
         list_or_none(.silent)
@@ -210,11 +219,12 @@ pub enum OperatorRefusal {
     },
     /// The node with this name uses the certificate, and the quorum needs its vote.
     #[error(
-        "the certificate of {0} cannot be withdrawn: the quorum needs its vote; `twinsite members remove` the voters \
-         that are not heard, and then {0}"
+        "the certificate of {0} cannot be withdrawn: the quorum needs its vote; `twinsite \
+         members remove` the voters that are not heard, and then {0}"
     )]
     WithdrawalEndsQuorum(String),
-    /// The request needs reports that the new leader has not received yet. Clients repeat the request.
+    /// The request needs reports that the new leader has not received yet. Clients repeat the
+    /// request.
     #[error("the leader is new and has not received all reports yet; try again in a moment")]
     LeaderYoung,
     /// The model refused the command.
@@ -223,9 +233,11 @@ pub enum OperatorRefusal {
     /// The command was not applied; retry it.
     #[error("the command was not applied; try again")]
     NotDone,
-    /// The command may or may not have been applied. Check the state, or retry with the same request ID.
+    /// The command may or may not have been applied. Check the state, or retry with the same
+    /// request ID.
     #[error(
-        "it is unknown whether the command was applied: check the state, or repeat the command with the same request id"
+        "it is unknown whether the command was applied: check the state, or repeat the command \
+         with the same request id"
     )]
     OutcomeUnknown,
 }

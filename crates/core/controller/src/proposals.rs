@@ -1,4 +1,5 @@
-//! Tracks proposals from submission to outcome. An operator request is a proposal with a waiting caller.
+//! Tracks proposals from submission to outcome. An operator request is a proposal with a waiting
+//! caller.
 
 use crate::controller::Controller;
 use crate::duties::{drills, records};
@@ -14,8 +15,8 @@ use twinsite_model::{
 };
 
 impl Controller {
-    /// Proposes commands for one subject, in order. Skips them if the subject has a pending proposal or is
-    /// backing off. Returns whether they were proposed.
+    /// Proposes commands for one subject, in order. Skips them if the subject has a pending
+    /// proposal or is backing off. Returns whether they were proposed.
     pub(crate) fn propose_own(
         &mut self,
         now: BootTime,
@@ -31,6 +32,7 @@ impl Controller {
         if !may || (self.clock.is_correcting() && *subject != Subject::Clock) {
             return false;
         }
+
         for command in commands {
             let revokes = match (&command, subject) {
                 (command, Subject::Journal(ip)) if journal::revokes(command) => Some(ip.clone()),
@@ -48,6 +50,7 @@ impl Controller {
             };
             self.submit(pending, Proposal::by_controller(wall, command), effects);
         }
+
         true
     }
 
@@ -84,6 +87,7 @@ impl Controller {
         let Some(pending) = leader_term.remove_proposal(ticket) else {
             return;
         };
+
         let done = matches!(&outcome, Ok(ApplyResult { result: Ok(_), .. }));
         if let Ok(applied) = &outcome {
             leader_term.conclusive(ticket);
@@ -93,6 +97,7 @@ impl Controller {
                 leader_term.attested.insert(ip.clone(), *operation);
             }
         }
+
         if let Some(ip) = pending.revokes {
             match &outcome {
                 Ok(applied) if done => leader_term.revocation_applied(ip, ticket, applied.revision),
@@ -102,6 +107,7 @@ impl Controller {
                 Err(ProposalFailure::Unknown) => leader_term.revocation_unknown(ip, ticket, next),
             }
         }
+
         if done {
             leader_term.succeeded(&pending.subject);
             if pending.subject == Subject::Outages {
@@ -116,6 +122,7 @@ impl Controller {
                 leader_term.opinions.count_all_again();
             }
         }
+
         if let Some(call) = pending.call {
             effects.push(ControllerEffect::AnswerOperator {
                 call,
@@ -124,8 +131,8 @@ impl Controller {
         }
     }
 
-    /// Proposes the records that follow from a node's latest report: its incarnation and the announcements
-    /// that it read back.
+    /// Proposes the records that follow from a node's latest report: its incarnation and the
+    /// announcements that it read back.
     pub(crate) fn propose_records(
         &mut self,
         now: BootTime,
@@ -137,7 +144,9 @@ impl Controller {
         let (Some(spec), Some(leader_term)) = (&state.spec, &self.leader_term) else {
             return;
         };
-        let (timing, index) = (&self.timing, &self.index);
+
+        let timing = &self.timing;
+        let index = &self.index;
         let view = View {
             leader_term,
             index,
@@ -150,6 +159,7 @@ impl Controller {
         let Some((_, report)) = leader_term.report(node) else {
             return;
         };
+
         for (subject, command) in records::from_report(&view, report) {
             self.propose_own(now, wall, &subject, vec![command], effects);
         }
@@ -196,7 +206,8 @@ impl Controller {
         if let PreparedRequest::Propose(_, proposal) =
             self.prepare(now, wall, state, CallId(0), request)?
         {
-            // A copy of the state applies the command, because separate checks could diverge from the state machine.
+            // A copy of the state applies the command, because separate checks could diverge from
+            // the state machine.
             state
                 .clone()
                 .apply(state.revision.0 + 1, &proposal)
@@ -228,9 +239,11 @@ impl Controller {
                 revision,
             }));
         }
+
         if self.clock.is_correcting() {
             return Err(OperatorRefusal::NotDone);
         }
+
         let pending = PendingProposal {
             call: Some(call),
             ..PendingProposal::own(Subject::Request(call))
@@ -241,6 +254,7 @@ impl Controller {
                 Box::new(proposal(wall, state, request, command)?),
             ))
         };
+
         let plain = |command| propose(pending.clone(), command);
         let view = View {
             leader_term,
@@ -251,6 +265,7 @@ impl Controller {
             now,
             wall,
         };
+
         match &request.action {
             OperatorAction::Propose(command) => plain(command.clone()),
             OperatorAction::Move(wanted) => {
@@ -366,7 +381,8 @@ enum PreparedRequest {
     Propose(Box<PendingProposal>, Box<Proposal>),
 }
 
-/// Returns the proposal of a request. Rejects one that a member with an older version could not decode.
+/// Returns the proposal of a request. Rejects one that a member with an older version could not
+/// decode.
 fn proposal(
     at: WallTime,
     state: &State,
@@ -386,6 +402,7 @@ fn proposal(
         preconditions: request.preconditions.clone(),
         command,
     };
+
     let required = proposal.required_format();
     if required > state.format {
         Err(Refusal::FormatTooNew(required))

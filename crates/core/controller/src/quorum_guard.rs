@@ -1,6 +1,8 @@
-//! Refuses the removal of a voter, or the withdrawal of its certificate, unless the other voters are a quorum.
+//! Refuses the removal of a voter, or the withdrawal of its certificate, unless the other voters
+//! are a quorum.
 //!
-//! Only a voter that is heard counts for that quorum. A refusal also needs the first reports of all other voters.
+//! Only a voter that is heard counts for that quorum. A refusal also needs the first reports of all
+//! other voters.
 
 use crate::evidence::view::View;
 use crate::operator::OperatorRefusal;
@@ -40,8 +42,8 @@ pub(crate) fn check_removal(
     })
 }
 
-/// Checks that the voters with other certificates are a quorum of all voters. A voter whose certificate is withdrawn
-/// still counts for the size of the quorum.
+/// Checks that the voters with other certificates are a quorum of all voters. A voter whose
+/// certificate is withdrawn still counts for the size of the quorum.
 pub(crate) fn check_withdrawal(
     view: &View<'_>,
     me: NodeId,

@@ -1,8 +1,9 @@
 //! Selects the primary of the managed Redis.
 //!
-//! Revoking a primary is cheap, because commands wait at the endpoints. It is therefore revoked as soon as it
-//! is not seen, and appointed again if it turns out to be healthy. Another server is appointed only when no
-//! endpoint can use the last one (see `twinsite_model::redis`), and only if that keeps a good copy (see `copies`).
+//! Revoking a primary is cheap, because commands wait at the endpoints. It is therefore revoked as
+//! soon as it is not seen, and appointed again if it turns out to be healthy. Another server is
+//! appointed only when no endpoint can use the last one (see `twinsite_model::redis`), and only if
+//! that keeps a good copy (see `copies`).
 
 mod copies;
 mod forecast;
@@ -26,12 +27,15 @@ use twinsite_model::{
     RedisPrimary, RedisSwitch, Token,
 };
 
-/// Timeout for two servers to swap roles gracefully, after which the old primary continues. Together with the
-/// earlier steps it stays within the default wait for commands, so a failed swap causes no client errors.
+/// Timeout for two servers to swap roles gracefully, after which the old primary continues.
+/// Together with the earlier steps it stays within the default wait for commands, so a failed swap
+/// causes no client errors.
 const CHANGE_MAX: Duration = Duration::from_secs(3);
-/// Time that an owner must hold the floating IP after an automatic move before the primary follows. Each change pauses all commands.
+/// Time that an owner must hold the floating IP after an automatic move before the primary follows.
+/// Each change pauses all commands.
 const FOLLOW_DELAY: Duration = Duration::from_mins(10);
-/// Start of the reason of a switch by which an operator discards a silent server's data. Later leaders recognise it.
+/// Start of the reason of a switch by which an operator discards a silent server's data. Later
+/// leaders recognise it.
 const DISCARD_PREFIX: &str = "without a good copy: ";
 
 fn is_managed(view: &View<'_>) -> bool {
@@ -52,7 +56,8 @@ pub(crate) fn next(view: &View<'_>) -> NextAction {
     }
 }
 
-/// Returns the command for an operator's request for another primary; `None` if that server already is the primary.
+/// Returns the command for an operator's request for another primary; `None` if that server already
+/// is the primary.
 pub(crate) fn switch_command(
     view: &View<'_>,
     to: NodeId,
@@ -83,8 +88,9 @@ pub(crate) fn switch_command(
     }))
 }
 
-/// Returns whether an operator's request for another primary would change the state. Fails if the current
-/// primary is healthy and the target is not a linked replica with a working disk. Without a primary, any server is accepted.
+/// Returns whether an operator's request for another primary would change the state. Fails if the
+/// current primary is healthy and the target is not a linked replica with a working disk. Without a
+/// primary, any server is accepted.
 fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRefusal> {
     let (Some(_), Some(primary)) = (view.spec.redis_server(to), view.state.redis.usable()) else {
         return Ok(true); // The model validates the command.
@@ -95,6 +101,7 @@ fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRefusal> {
     if primary.node == to {
         return Ok(false);
     }
+
     let why = match server(view, to).map(|server| (server.part, server.condition.disk_failing)) {
         // Such a primary would reject all writes, and also the replica that could replace it.
         Some((_, Some(_))) => "it cannot write to its disk",
@@ -140,6 +147,7 @@ pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
     if !is_managed(view) {
         return None;
     }
+
     // A lost primary stays the primary until there is a better one.
     let answers = |primary: &&RedisPrimary| {
         server(view, primary.node).is_some_and(|server| server.incarnation == primary.incarnation)
@@ -167,7 +175,8 @@ fn appointment(
     loss: Option<RedisLoss>,
 ) -> RedisCommand {
     // Start in solo mode until a replica is seen to follow.
-    let (mode, permit) = (RedisMode::Solo, view.timing.permit());
+    let mode = RedisMode::Solo;
+    let permit = view.timing.permit();
     RedisCommand::Appoint {
         after,
         node,
@@ -198,15 +207,18 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         if let Contact::Awaited { until } = view.contact(primary.node) {
             return NextAction::wait(Some(until), "everybody to be heard");
         }
-        // Without a successor the endpoints keep their permits, because the server may still run without its node.
+        // Without a successor the endpoints keep their permits, because the server may still run
+        // without its node.
         if !is_automatic || best(view, Some(primary)).is_none() || copies::awaited(view).is_some() {
             return NextAction::wait(None, "the primary Redis or another server to respond");
         }
         return begin(primary, None, lost(view, primary));
     };
+
     let RedisRole::Primary { replicas } = seen.part else {
         return NextAction::wait(None, "the server to become primary");
     };
+
     let mode = if replicas > 0 {
         RedisMode::Paired
     } else {
@@ -218,6 +230,7 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
             mode,
         })]);
     }
+
     let is_stopping = view
         .contact(primary.node)
         .heard()
@@ -232,6 +245,7 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
             format!("{} is stopping", view.name(primary.node)),
         );
     }
+
     // Only the owner's report shows whether its host reaches a successor.
     if let Contact::Awaited { until } = impairment::owner_contact(view) {
         return NextAction::wait(Some(until), "the owner to be heard");
@@ -239,6 +253,7 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     if let Some((to, why)) = impairment::takeover(view, primary, seen).filter(|_| is_automatic) {
         return begin(primary, Some(to), why);
     }
+
     match follower(view, primary) {
         Some(to) if is_automatic => begin(
             primary,
@@ -271,14 +286,16 @@ fn begin(primary: &RedisPrimary, to: Option<NodeId>, why: String) -> NextAction 
     })])
 }
 
-/// Returns a replica at the site to which the floating IP moved after this primary's appointment, so that
-/// sessions follow the meetings. A primary that an operator or a failover moved elsewhere stays there.
+/// Returns a replica at the site to which the floating IP moved after this primary's appointment,
+/// so that sessions follow the meetings. A primary that an operator or a failover moved elsewhere
+/// stays there.
 fn follower(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
     let ip = view.spec.floating_ips.first()?;
     let is_moving = view.operation(&ip.name).is_some();
     let owner = view
         .owner(&ip.name)
         .filter(|owner| owner.since > primary.since)?;
+
     // An operator may be about to shut the former site down.
     let is_manual = view
         .state
@@ -288,13 +305,14 @@ fn follower(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
     if !is_stable || is_moving || is_at_owner(view, primary.node) {
         return None;
     }
+
     let is_fit =
         |node| server(view, node).is_some_and(|server| impairment::is_fit(view, node, server));
     successors(view).find(|node| is_at_owner(view, *node) && is_fit(*node))
 }
 
-/// Returns the nodes that can take over as primary without loss: their server is a linked replica, and they
-/// are not stopping.
+/// Returns the nodes that can take over as primary without loss: their server is a linked replica,
+/// and they are not stopping.
 fn successors<'v>(view: &'v View<'_>) -> impl Iterator<Item = NodeId> + 'v {
     let linked =
         servers(view).filter(|(_, server)| server.part == RedisRole::Replica { linked: true });
@@ -318,6 +336,7 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         Some(EndpointView::None) | None => node.kind.serves(),
     };
     let wait = view.timing.outlast(primary.permit);
+
     // Every permit stems from a request made before the primary was revoked.
     let ended = view.leader_term.redis_since() + wait;
     if view.now < ended && !DisabledRules::for_thread().has(DisabledRule::RedisNotWaitedFor) {
@@ -330,6 +349,7 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
                 ),
             );
         }
+
         if view
             .leader_term
             .removals
@@ -342,6 +362,7 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
             );
         }
     }
+
     NextAction::propose([Command::Redis(RedisCommand::Fence {
         token: primary.token,
     })])
@@ -352,6 +373,7 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
     if let Some(until) = awaits_hosts(view) {
         return NextAction::wait(Some(until), "everybody to be heard");
     }
+
     let after = Some(last.token);
     if let Some(to) = switch.to.filter(|to| *to != last.node)
         && let Some(target) = server(view, to)
@@ -359,6 +381,7 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
         if matches!(target.part, RedisRole::Primary { .. }) && has_handed_over(view, last) {
             return appoint(view, after, (to, target), None);
         }
+
         let limit = view.leader_term.redis_since() + CHANGE_MAX;
         let is_forced = impairment::is_forced(view, last, switch, to);
         let may_swap = !is_forced
@@ -371,6 +394,7 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
             return appoint(view, after, (to, target), loss(view, last, (to, target)));
         }
     }
+
     if let Some(silent) = copies::awaited(view) {
         let chosen = switch.to.filter(|_| switch.why.starts_with(DISCARD_PREFIX));
         return match chosen.and_then(|to| Some((to, server(view, to)?))) {
@@ -378,7 +402,9 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
             None => NextAction::wait(None, format!("the Redis beside {silent} to respond")),
         };
     }
-    // A solo primary has more data on its disk than any other server, and restarts quickly if its host is alive.
+
+    // A solo primary has more data on its disk than any other server, and restarts quickly if its
+    // host is alive.
     let limit = view.leader_term.redis_since() + CHANGE_MAX;
     let may_return =
         last.mode == RedisMode::Solo && view.contact(last.node).is_heard() && view.now < limit;
@@ -392,20 +418,21 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
     }
 }
 
-/// Whether the last primary has promoted its replica, which then has all of its data. The other server's
-/// primary role is no proof, because its node may have missed an earlier replacement.
+/// Whether the last primary has promoted its replica, which then has all of its data. The other
+/// server's primary role is no proof, because its node may have missed an earlier replacement.
 fn has_handed_over(view: &View<'_>, last: &RedisPrimary) -> bool {
     view.leader_term
         .redis_last_seen(last.node, last.incarnation)
         .is_some_and(|(at, server)| {
-            // The server was also a replica before it became primary. In paired mode it has since been seen as primary.
+            // The server was also a replica before it became primary. In paired mode it has since
+            // been seen as primary.
             let has_led = last.mode == RedisMode::Paired || at >= view.leader_term.redis_since();
             has_led && matches!(server.part, RedisRole::Replica { .. })
         })
 }
 
-/// Returns an upper bound on the writes that the next primary lacks, because the last one acknowledged writes before
-/// replicating or saving them.
+/// Returns an upper bound on the writes that the next primary lacks, because the last one
+/// acknowledged writes before replicating or saving them.
 fn loss(
     view: &View<'_>,
     last: &RedisPrimary,
@@ -414,6 +441,7 @@ fn loss(
     if (node, server.incarnation) == (last.node, last.incarnation) {
         return None;
     }
+
     let window = view
         .leader_term
         .redis_last_seen(node, server.incarnation)
@@ -427,8 +455,11 @@ fn loss(
                     .filter(|progress| progress.token == last.token)?
                     .behind
             };
-            // One node's link may be slower than a quorum's. Its reports time out only after a lease.
+
+            // One node's link may be slower than a quorum's. Its reports time out only after a
+            // lease.
             let age = view.timing.outlast(behind) + view.timing.lease;
+
             // No write was acknowledged after the fence.
             let fenced = view.leader_term.redis_since();
             Some(
@@ -437,6 +468,7 @@ fn loss(
                     .max(view.timing.lease),
             )
         });
+
     Some(RedisLoss {
         last: window,
         bytes: 0,

@@ -30,14 +30,14 @@ pub const UNABLE_LENGTH_MAX: usize = 400;
 /// Maximum number of rooms in use per report. A node with more rotates through them.
 pub const REPORT_ROOMS_MAX: usize = 2_048;
 
-/// Returns the interval between periodic reports. A node also reports immediately when its held addresses,
-/// drains, external probes or announcements change, because failovers wait for those.
+/// Returns the interval between periodic reports. A node also reports immediately when its held
+/// addresses, drains, external probes or announcements change, because failovers wait for those.
 pub fn report_interval(timing: &Timing) -> Duration {
     (timing.lease / 5).clamp(Duration::from_millis(20), Duration::from_secs(1))
 }
 
-/// Returns the time for which a report stays fresh. It is shorter than a lease, so that nodes which failed
-/// together with an owner are no longer candidates when its silence is detected.
+/// Returns the time for which a report stays fresh. It is shorter than a lease, so that nodes which
+/// failed together with an owner are no longer candidates when its silence is detected.
 pub fn report_freshness(timing: &Timing) -> Duration {
     timing.lease / 4 * 3
 }
@@ -48,7 +48,8 @@ pub struct NodeReport {
     pub node: NodeId,
     /// The node's current incarnation.
     pub incarnation: Incarnation,
-    /// Sequence number within this incarnation. The leader ignores a report older than the latest one.
+    /// Sequence number within this incarnation. The leader ignores a report older than the latest
+    /// one.
     pub seq: u64,
     /// The newest format that the node can read.
     pub format_max: Format,
@@ -56,15 +57,18 @@ pub struct NodeReport {
     pub version: String,
     /// Revision of the node's state, which shows whether it has caught up.
     pub applied: Revision,
-    /// Reason why the node cannot take an address now, such as a missing certificate or upstream pool; `None` if it can.
+    /// Reason why the node cannot take an address now, such as a missing certificate or upstream
+    /// pool; `None` if it can.
     pub not_ready: Option<String>,
     /// Whether the node is shutting down or being drained by an operator, and must get no address.
     pub draining: bool,
     /// Whether the node reaches the session store.
     pub store: StoreView,
-    /// The other nodes that this node reaches, according to its own probes or the traffic between them.
+    /// The other nodes that this node reaches, according to its own probes or the traffic between
+    /// them.
     pub peers_heard: BTreeSet<NodeId>,
-    /// All of the node's health votes; `None` leaves them unchanged. Nodes send it before [`Format::SCALE`].
+    /// All of the node's health votes; `None` leaves them unchanged. Nodes send it before
+    /// [`Format::SCALE`].
     pub upstreams: Option<Vec<UpstreamView>>,
     /// The node's health votes that the leader has not acknowledged, and some repeated ones.
     pub vote_changes: Box<VoteChanges>,
@@ -72,7 +76,8 @@ pub struct NodeReport {
     pub floating_ips: BTreeMap<FloatingIpName, FloatingIpView>,
     /// Announcements read back from the meeting instances of the node's site.
     pub announced: Vec<AnnouncedView>,
-    /// Instances of its site that announce no address: with their invalid text, or `None` if they do not report one.
+    /// Instances of its site that announce no address: with their invalid text, or `None` if they
+    /// do not report one.
     pub unannounced: BTreeMap<UpstreamName, Option<String>>,
     /// Whether an upstream of its own site accepts connections, healthy or not.
     pub site_reachable: bool,
@@ -91,7 +96,8 @@ pub struct NodeReport {
     pub quorum_gap: Option<QuorumGap>,
 }
 
-/// A time in which a node knew of no quorum and served no address. It includes a time in which the node was off.
+/// A time in which a node knew of no quorum and served no address. It includes a time in which the
+/// node was off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QuorumGap {
     /// Time since its start.
@@ -138,7 +144,8 @@ pub enum StoreView {
 /// A node's observations of one floating IP.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FloatingIpView {
-    /// The token under which this node serves the address, as read back from the kernel or provider.
+    /// The token under which this node serves the address, as read back from the kernel or
+    /// provider.
     pub held: Option<Token>,
     /// The token for which the drain has completed, with no traffic left in flight.
     pub drained: Option<Token>,
@@ -152,7 +159,8 @@ pub struct FloatingIpView {
     pub outside: Option<OutsideView>,
     /// A host outside the cluster that also answers for the address, as detected by the owner.
     pub foreign_host: Option<HardwareAddress>,
-    /// Time since this node last accepted a client at each port of the address. Cluster nodes do not count as clients.
+    /// Time since this node last accepted a client at each port of the address. Cluster nodes do
+    /// not count as clients.
     pub last_clients: BTreeMap<u16, Duration>,
     /// The same, for the clients that are not on this host's own networks.
     pub last_routed_clients: BTreeMap<u16, Duration>,
@@ -162,11 +170,12 @@ pub struct FloatingIpView {
     pub path: PathView,
     /// Further results of this node's probes from outside.
     pub observer: ObserverView,
-    /// Instances that media sent to this address reaches, if media forwarding is on and this node has probed
-    /// it from outside.
+    /// Instances that media sent to this address reaches, if media forwarding is on and this node
+    /// has probed it from outside.
     pub media: Option<MediaView>,
-    /// Why this node could not serve this address now: one line with the remedy. `None`: it could, or does not know. It is
-    /// found by inspecting certificates, ports and interface, without an attempt to hold the address.
+    /// Why this node could not serve this address now: one line with the remedy. `None`: it could,
+    /// or does not know. It is found by inspecting certificates, ports and interface, without an
+    /// attempt to hold the address.
     pub unable: Option<String>,
 }
 
@@ -178,7 +187,8 @@ pub const REPORT_MEDIA_MAX: usize = 16;
 pub struct MediaView {
     /// Number of instances reached.
     pub reached: u32,
-    /// Up to [`REPORT_MEDIA_MAX`] instances that were not reached, each with a line about the failure.
+    /// Up to [`REPORT_MEDIA_MAX`] instances that were not reached, each with a line about the
+    /// failure.
     pub lost: BTreeMap<UpstreamName, String>,
 }
 
@@ -232,7 +242,8 @@ impl RoutingView {
     }
 }
 
-/// The leader's summary of all reports about providers. Every node receives it in response to its own report.
+/// The leader's summary of all reports about providers. Every node receives it in response to its
+/// own report.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProviderDigest {
     /// The node to which each address is routed. Unsettled and expired routings are omitted.
@@ -243,7 +254,8 @@ pub struct ProviderDigest {
     pub requests: RequestLog,
 }
 
-/// The leader's findings that other nodes act on. Every node receives them in response to its own report.
+/// The leader's findings that other nodes act on. Every node receives them in response to its own
+/// report.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HealthDigest {
     /// The addresses that their owners should announce again, because observers fail.
@@ -283,7 +295,8 @@ pub struct AnnouncedView {
     pub upstream: UpstreamName,
     /// The media address that the instance gives to its clients.
     pub address: IpAddr,
-    /// The token under which that was derived ([`State::session_token`](twinsite_model::State::session_token)).
+    /// The token under which that was derived
+    /// ([`State::session_token`](twinsite_model::State::session_token)).
     pub token: Token,
 }
 

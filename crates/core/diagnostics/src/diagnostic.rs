@@ -1,4 +1,5 @@
-//! Messages about files, one line each: `FILE:LINE:COLUMN: KEY: problem; remedy`. Editors open this format.
+//! Messages about files, one line each: `FILE:LINE:COLUMN: KEY: problem; remedy`. Editors open this
+//! format.
 
 use crate::escape::escaped;
 use std::fmt::{self, Display};
@@ -135,6 +136,7 @@ mod tests {
             TextPosition::at("a\r\nb", 3),
             TextPosition { line: 2, column: 1 }
         );
+
         assert_eq!(
             TextPosition::at("é", 1),
             TextPosition { line: 1, column: 1 }

@@ -1,4 +1,5 @@
-//! Decodes the bytes of a text file. Only UTF-8 is accepted, and the error names any other encoding.
+//! Decodes the bytes of a text file. Only UTF-8 is accepted, and the error names any other
+//! encoding.
 
 use crate::diagnostic::{Diagnostic, TextPosition};
 
@@ -14,18 +15,22 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, Diagnostic> {
             "the file is saved as {encoding}; save it as UTF-8"
         )));
     }
+
     if bytes.contains(&0) {
         return Err(Diagnostic::new(
             "the file is binary; name a text file in UTF-8",
         ));
     }
+
     let Some(chunk) = without_byte_order_mark(bytes).utf8_chunks().next() else {
         return Ok(String::new());
     };
+
     let text = chunk.valid();
     if let Some(byte) = chunk.invalid().first() {
         let message = format!(
-            "the byte {byte:#04x} is not UTF-8, so the file probably uses a code page such as Windows-1252; save it as UTF-8"
+            "the byte {byte:#04x} is not UTF-8, so the file probably uses a code page such as \
+             Windows-1252; save it as UTF-8"
         );
         return Err(Diagnostic {
             position: Some(TextPosition::at(text, text.len())),
@@ -33,15 +38,18 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, Diagnostic> {
             message,
         });
     }
+
     if text.trim_end().contains('\r') && !text.trim_end().contains('\n') {
         return Err(Diagnostic::new(
             "the lines end with CR alone, as on old Macs; save the file with LF or CRLF",
         ));
     }
+
     Ok(text.to_owned())
 }
 
-/// Detects UTF-16 and UTF-32, by their byte-order mark or by the zero bytes of two ASCII characters.
+/// Detects UTF-16 and UTF-32, by their byte-order mark or by the zero bytes of two ASCII
+/// characters.
 fn wide_encoding(bytes: &[u8]) -> Option<&'static str> {
     match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Some("UTF-32"),

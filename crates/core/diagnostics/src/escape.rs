@@ -5,12 +5,14 @@ use std::path::Path;
 /// Maximum length of a person's text on a terminal, in bytes.
 const LINE_BYTES_MAX: usize = 256;
 
-/// Returns a person's text as one line of limited length. The text cannot fake other lines or control the terminal.
+/// Returns a person's text as one line of limited length. The text cannot fake other lines or
+/// control the terminal.
 pub fn one_line(text: &str) -> String {
     escaped(text, LINE_BYTES_MAX)
 }
 
-/// Escapes control characters, and replaces the middle of a longer text with `...`. The end often has the remedy.
+/// Escapes control characters, and replaces the middle of a longer text with `...`. The end often
+/// has the remedy.
 pub(crate) fn escaped(text: &str, bytes_max: usize) -> String {
     let mut line = String::new();
     for character in text.chars() {
@@ -20,6 +22,7 @@ pub(crate) fn escaped(text: &str, bytes_max: usize) -> String {
             line.push(character);
         }
     }
+
     if line.len() > bytes_max {
         let half = (bytes_max - 3) / 2;
         line.replace_range(
@@ -27,6 +30,7 @@ pub(crate) fn escaped(text: &str, bytes_max: usize) -> String {
             "...",
         );
     }
+
     line
 }
 
@@ -48,7 +52,8 @@ fn is_control(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Quotes a path for a POSIX shell, if necessary. A command does not mistake the result for an option.
+/// Quotes a path for a POSIX shell, if necessary. A command does not mistake the result for an
+/// option.
 pub fn shell_path(path: &Path) -> String {
     let path = path.to_string_lossy().replace('\0', "");
     // `scp` reads a colon before the first slash as the end of a host name.
@@ -80,6 +85,7 @@ mod tests {
             "l'été à Köln, 停电 \"x\""
         );
         assert_eq!(printable_document("é\u{9b}\u{202e}\n"), "é\\u009b\\u202e\n");
+
         let long = one_line(&format!("start{}end", "é".repeat(50_000)));
         assert!(
             long.len() <= 256 && long.starts_with("starté") && long.ends_with("éend"),
@@ -93,6 +99,7 @@ mod tests {
             shell_path(Path::new("meet/hosts/gra-1")),
             "meet/hosts/gra-1"
         );
+
         for (path, word) in [
             ("my folder", "my folder"),
             ("a;b$(id)'", "a;b$(id)'"),

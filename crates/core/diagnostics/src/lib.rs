@@ -1,4 +1,5 @@
-//! Text that people write: reads their files, locates their mistakes, and escapes their text for output.
+//! Text that people write: reads their files, locates their mistakes, and escapes their text for
+//! output.
 //!
 //! | module | job |
 //! |---|---|

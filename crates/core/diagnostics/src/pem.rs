@@ -1,6 +1,8 @@
-//! Repairs PEM files as people join them. The parser silently skips a section whose first line is not exact.
+//! Repairs PEM files as people join them. The parser silently skips a section whose first line is
+//! not exact.
 
-/// Returns the text with each boundary at the start of its own line. Fails if a certificate would still be skipped.
+/// Returns the text with each boundary at the start of its own line. Fails if a certificate would
+/// still be skipped.
 pub fn tidy_pem(pem: &str) -> Result<String, &'static str> {
     let mut tidy = String::new();
     for line in pem
@@ -16,6 +18,7 @@ pub fn tidy_pem(pem: &str) -> Result<String, &'static str> {
         };
         tidy.extend([separate, "\n"]);
     }
+
     let begins_certificate = |line: &&str| {
         line.contains("-BEGIN ") && line.contains("CERTIFICATE-") && !line.starts_with('#')
     };
@@ -26,9 +29,10 @@ pub fn tidy_pem(pem: &str) -> Result<String, &'static str> {
     {
         return Err(
             "a certificate does not begin with the line `-----BEGIN CERTIFICATE-----`; \
-                    convert each part with `openssl x509 -in PART`, and join the results",
+             convert each part with `openssl x509 -in PART`, and join the results",
         );
     }
+
     Ok(tidy)
 }
 
@@ -47,6 +51,7 @@ mod tests {
                 "{joint:?}"
             );
         }
+
         for second in [
             PART.replace("CERT", "TRUSTED CERT"),
             format!("issuer: {PART}"),

@@ -26,6 +26,7 @@ fn diagnose(error: &toml::de::Error, text: &str) -> Diagnostic {
     let Some(span) = error.span() else {
         return Diagnostic::new(values::explain(&problem, "", ""));
     };
+
     let position = TextPosition::at(text, span.start);
     let line = text.split('\n').nth(position.line - 1).unwrap_or_default();
     let keys = KeyPositions::of(text);

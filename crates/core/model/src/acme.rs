@@ -1,7 +1,8 @@
-//! The replicated state of automatic HTTPS: accounts, orders and certificates. Private keys are never part of it.
+//! The replicated state of automatic HTTPS: accounts, orders and certificates. Private keys are
+//! never part of it.
 //!
-//! One serving node, the issuer, talks to the certificate authority. It commits each step of an order before the
-//! next one, so that another node can continue the same order.
+//! One serving node, the issuer, talks to the certificate authority. It commits each step of an
+//! order before the next one, so that another node can continue the same order.
 
 mod host_names;
 mod schedule;
@@ -83,7 +84,8 @@ pub struct AcmeState {
     pub accounts: BTreeMap<String, AcmeAccount>,
     /// The certificates. One that the specification no longer names stays until it expires.
     pub certificates: BTreeMap<HostNames, Arc<ManagedCertificate>>,
-    /// The reason for which the last check of an authority and its account failed, by directory URL.
+    /// The reason for which the last check of an authority and its account failed, by directory
+    /// URL.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub authority_errors: BTreeMap<String, String>,
 }
@@ -121,7 +123,8 @@ pub struct AcmeAccount {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ManagedCertificate {
-    /// The revision of the last change. An update must name it, so that updates of a stale issuer are rejected.
+    /// The revision of the last change. An update must name it, so that updates of a stale issuer
+    /// are rejected.
     pub revision: Revision,
     /// The newest certificate.
     pub current: Option<IssuedCertificate>,
@@ -201,7 +204,8 @@ pub struct IssuedCertificate {
 pub struct AcmeOrder {
     /// Directory URL of the authority.
     pub authority: String,
-    /// The order's URL. While it is `None`, the request for the order may or may not have been sent.
+    /// The order's URL. While it is `None`, the request for the order may or may not have been
+    /// sent.
     pub url: Option<String>,
     /// The key of the future certificate.
     pub key: KeyId,
@@ -209,7 +213,8 @@ pub struct AcmeOrder {
     pub challenges: Vec<ChallengeResponse>,
 }
 
-/// The response to one challenge. It is public: it proves control only for the account that it names.
+/// The response to one challenge. It is public: it proves control only for the account that it
+/// names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChallengeResponse {
@@ -252,7 +257,8 @@ pub enum AcmeCommand {
         /// The account; `None` if the authority no longer accepts it.
         account: Option<AcmeAccount>,
     },
-    /// Replaces the record of a certificate, if it is still at the revision that the new record names.
+    /// Replaces the record of a certificate, if it is still at the revision that the new record
+    /// names.
     Update {
         /// The proposer, which must be the issuer.
         issuer: NodeId,

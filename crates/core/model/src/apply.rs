@@ -1,5 +1,5 @@
-//! The state machine. Applying is total and deterministic: the same commands in the same order give the same
-//! state on every node. An invalid command is rejected without side effects.
+//! The state machine. Applying is total and deterministic: the same commands in the same order give
+//! the same state on every node. An invalid command is rejected without side effects.
 
 mod acme;
 mod automation;
@@ -35,7 +35,8 @@ use std::sync::Arc;
 pub struct ApplyResult {
     /// The state's revision afterwards.
     pub revision: Revision,
-    /// The resulting events. Empty if the command was rejected, was a duplicate, or changed no watched data.
+    /// The resulting events. Empty if the command was rejected, was a duplicate, or changed no
+    /// watched data.
     pub events: Vec<Event>,
     /// The command's effect, or the reason for its rejection.
     pub result: Result<Effect, Refusal>,
@@ -67,9 +68,11 @@ impl State {
             "log entries are applied in order: {index} after {}",
             self.revision
         );
+
         if proposal.moves_clock() {
             self.wall = self.wall.max(proposal.at);
         }
+
         let former_spec = self.spec.clone();
         let handled = self
             .admit(proposal)
@@ -113,6 +116,7 @@ impl State {
     fn carry_out(&mut self, revision: Revision, proposal: &Proposal) -> HandlerResult {
         let now = self.wall;
         let by = &proposal.by;
+
         match &proposal.command {
             Command::ApplySpec { spec } => self.apply_spec(revision, spec, by),
             Command::TrySpec { spec, duration } => self.try_spec(revision, spec, by, *duration),

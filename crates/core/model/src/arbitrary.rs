@@ -1,4 +1,5 @@
-//! Arbitrary proposals and states for property tests. The values are well-typed but not necessarily consistent.
+//! Arbitrary proposals and states for property tests. The values are well-typed but not necessarily
+//! consistent.
 
 mod certificates;
 mod redis;
@@ -167,6 +168,7 @@ fn spec() -> impl Strategy<Value = Arc<ClusterSpec>> {
         of(text()),
         any::<bool>(),
     );
+
     parts.prop_map(|(profile, lease, room_ttl, nodes, url, audit)| {
         let mut spec = samples::spec();
         spec.profile = profile;
@@ -211,6 +213,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         vec(step_record(), 0..4),
         of((wall(), outcome())),
     );
+
     (what, who, how).prop_map(|(what, who, how)| Operation {
         id: what.0,
         ip: what.1,
@@ -619,6 +622,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
         by,
         deadline,
     });
+
     let announced = (address(), token(), wall(), node()).prop_map(|(address, token, since, by)| {
         AnnouncedRecord {
             address,
@@ -633,6 +637,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
         by,
         reason,
     });
+
     let tables = (
         btree_map(node(), node_incarnation(), 0..3),
         btree_set(node(), 0..3),
@@ -641,6 +646,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
         btree_map(ip(), floating_ip(), 0..3),
         btree_map(upstream(), announced, 0..3),
     );
+
     let rest = (
         of(pause),
         vec_deque(wall(), 0..3),
@@ -657,6 +663,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             certificates::withdrawn(),
         ),
     );
+
     (numbers, tables, rest).prop_map(|((numbers, spec), tables, rest)| {
         in_its_format(State {
             revision: Revision(numbers[0]),
@@ -720,6 +727,7 @@ fn in_its_format(mut state: State) -> State {
             (ip.last_call, ip.call) = (ProviderCallId(0), None)
         });
     }
+
     if state.format < Format::DRILLS {
         state.drill = None;
         state.drills.clear();
@@ -734,6 +742,7 @@ fn in_its_format(mut state: State) -> State {
     if state.format < Format::REDIS {
         state.redis = RedisState::default();
     }
+
     if state.format < Format::AVAILABILITY {
         state.pending_spec = None;
         state.spec_settled = Revision(0);
@@ -743,6 +752,7 @@ fn in_its_format(mut state: State) -> State {
         });
         state.withdrawn_certificates.clear();
     }
+
     if state.format < Format::FOUNDING {
         state.clock_corrections = 0;
     }

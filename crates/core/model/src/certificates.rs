@@ -20,7 +20,8 @@ pub struct CertificateSerial(String);
 /// Error for a text that is not a serial number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not a serial number: write up to 40 hexadecimal digits, as `twinsite credentials list` prints them"
+    "not a serial number: write up to 40 hexadecimal digits, as `twinsite credentials list` \
+     prints them"
 )]
 pub struct SerialParseError;
 
@@ -72,11 +73,13 @@ mod tests {
         assert_eq!(serial.as_str(), "a3f00b1");
         assert_eq!("0a3f00b1".parse(), Ok(serial.clone()));
         assert_eq!(serial.to_string().parse(), Ok(serial));
+
         let longest = "f".repeat(DIGITS_MAX);
         assert_eq!(
             longest.parse::<CertificateSerial>().unwrap().as_str(),
             longest
         );
+
         for wrong in [
             "",
             "0",

@@ -74,8 +74,8 @@ impl Proposal {
         self.by.starts_with("node ")
     }
 
-    /// Whether the proposal carries the leader's clock. Session store proposals can come from any node: see
-    /// [`State::wall`](crate::State::wall).
+    /// Whether the proposal carries the leader's clock. Session store proposals can come from any
+    /// node: see [`State::wall`](crate::State::wall).
     pub(crate) fn moves_clock(&self) -> bool {
         let of_sessions = matches!(
             self.command,
@@ -221,7 +221,8 @@ pub enum Command {
         /// Each upstream, its address, and the token under which the address was derived.
         announced: Vec<(UpstreamName, IpAddr, Token)>,
     },
-    /// Places a room in the embedded store, if the room is unplaced or is on the upstream `replace`.
+    /// Places a room in the embedded store, if the room is unplaced or is on the upstream
+    /// `replace`.
     PinRoom {
         room: RoomKey,
         /// The upstream for the room.
@@ -242,7 +243,8 @@ pub enum Command {
         /// Rooms last touched before this time expire.
         before: WallTime,
     },
-    /// Orders a node to call the provider. Rejected while another provider call for the address is in progress.
+    /// Orders a node to call the provider. Rejected while another provider call for the address is
+    /// in progress.
     SendProviderCall {
         ip: FloatingIpName,
         /// The node that makes the call.
@@ -293,7 +295,8 @@ pub enum Command {
         /// The report as JSON; empty if there is none.
         summary: String,
     },
-    /// Rotates the secret from which TLS session ticket keys derive. Has no effect before the rotation is due.
+    /// Rotates the secret from which TLS session ticket keys derive. Has no effect before the
+    /// rotation is due.
     RotateTicketKey { secret: TicketSecret },
     /// Withdraws a certificate before it expires.
     WithdrawCertificate {
@@ -312,9 +315,11 @@ pub enum Command {
         upstream: UpstreamName,
         addresses: BTreeSet<IpAddr>,
     },
-    /// Sets the cluster's time, which was [`Proposal::at`] at that moment. Running timers keep their length.
+    /// Sets the cluster's time, which was [`Proposal::at`] at that moment. Running timers keep
+    /// their length.
     CorrectClock {
-        /// Number of corrections before this one. The command has no effect at another count, so a retry is safe.
+        /// Number of corrections before this one. The command has no effect at another count, so a
+        /// retry is safe.
         after: u64,
         /// The new time.
         to: WallTime,
@@ -347,8 +352,8 @@ pub enum Command {
         /// How the service failed. The former specification then returns.
         failure: Option<String>,
     },
-    /// Records that the longer leases of earlier specifications have expired, so that no new leader waits for them.
-    /// It has no effect after a later change of the specification.
+    /// Records that the longer leases of earlier specifications have expired, so that no new leader
+    /// waits for them. It has no effect after a later change of the specification.
     ForgetLongerLeases {
         /// The [`State::spec_changed`](crate::State::spec_changed) that the leader saw.
         spec_changed: Revision,
@@ -398,7 +403,8 @@ impl Command {
             {
                 Format::TWO_SITES
             }
-            // A late member with an older program must stop at this entry, because it would refuse it.
+            // A late member with an older program must stop at this entry, because it would refuse
+            // it.
             Self::RaiseFormat { format } if *format >= Format::EXCLUSIONS => *format,
             Self::TrySpec { spec, .. } => spec.required_format().max(Format::EXCLUSIONS),
             Self::ApplySpec { spec } => spec.required_format(),

@@ -1,5 +1,6 @@
-//! Address translation for reaching other sites across a 1:1 NAT, a relay, or a VPN with overlapping ranges.
-//! The cluster agrees on one address per target, and each node maps it when it dials.
+//! Address translation for reaching other sites across a 1:1 NAT, a relay, or a VPN with
+//! overlapping ranges. The cluster agrees on one address per target, and each node maps it when it
+//! dials.
 
 use crate::spec::Cidr;
 use schemars::JsonSchema;

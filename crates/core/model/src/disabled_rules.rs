@@ -1,5 +1,6 @@
-//! Seeded bugs that each disable one safety rule, to show that the tests and the simulation detect the
-//! omission. Without the feature `seeded-faults` no rule is disabled, and the checks have no cost.
+//! Seeded bugs that each disable one safety rule, to show that the tests and the simulation detect
+//! the omission. Without the feature `seeded-faults` no rule is disabled, and the checks have no
+//! cost.
 
 use std::cell::Cell;
 
@@ -14,7 +15,8 @@ pub enum DisabledRule {
     GrantAfterProposedRevoke,
     /// Lease manager: keeps granting after a revocation is committed.
     GrantAfterRevoke,
-    /// Lease manager: lets a later incarnation renew the token of an earlier one (and lease clients try).
+    /// Lease manager: lets a later incarnation renew the token of an earlier one (and lease clients
+    /// try).
     OldIncarnationRenews,
     /// Lease manager: grants a released token again.
     ReleasedGrantedAgain,
@@ -38,7 +40,8 @@ pub enum DisabledRule {
     StopNotWaitedFor,
     /// Floating IP driver: holds an address before the guardian knows of it.
     HoldBeforeGuardian,
-    /// Membership reconciler: does not finish a membership change that an earlier leader left half done.
+    /// Membership reconciler: does not finish a membership change that an earlier leader left half
+    /// done.
     HalfDoneChangeStays,
     /// Founding: a founder with an empty disk does not ask its peers.
     FoundsWithoutAsking,
@@ -90,9 +93,11 @@ pub enum DisabledRule {
     RedisTakeoversUnlimited,
     /// Managed Redis: a replica counts as long as it responds, however far behind it is.
     RedisLagIgnored,
-    /// Managed Redis: the reported loss begins at the replica's last contact, regardless of its offset.
+    /// Managed Redis: the reported loss begins at the replica's last contact, regardless of its
+    /// offset.
     RedisLossFromContact,
-    /// Managed Redis: a replica that is not in step replaces a primary that the owner does not reach.
+    /// Managed Redis: a replica that is not in step replaces a primary that the owner does not
+    /// reach.
     RedisStaleTakesOver,
     /// Managed Redis: any server becomes primary while the one with the data does not respond.
     RedisSilentCopyIgnored,
@@ -106,7 +111,8 @@ pub enum DisabledRule {
     SilenceMovesNothing,
     /// Controller: an owner that did not serve the address is not remembered.
     FailedOwnersForgotten,
-    /// Controller: a site with too few healthy upstreams gets no address, even one without an owner.
+    /// Controller: a site with too few healthy upstreams gets no address, even one without an
+    /// owner.
     UnhealthySiteNeverOwns,
     /// Controller: an owner that reports an expired certificate keeps the address.
     UnableOwnerStays,
@@ -231,6 +237,20 @@ thread_local! {
 /// The disabled rule, if any.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DisabledRules(Option<DisabledRule>);
+
+impl DisabledRule {
+    /// Whether a test has seeded this bug on this thread. Always false in a released program.
+    pub fn is_seeded(self) -> bool {
+        DisabledRules::for_thread().has(self)
+    }
+
+    /// Returns `correct`, or `wrong` if a test has seeded this bug.
+    ///
+    /// Call this in a statement of its own after the true rule, so that the rule stays readable.
+    pub fn hook<T>(self, correct: T, wrong: T) -> T {
+        if self.is_seeded() { wrong } else { correct }
+    }
+}
 
 impl DisabledRules {
     /// Whether this build can disable rules. Tests can, and a plain `cargo build --release` cannot.

@@ -1,8 +1,8 @@
 //! Records of running and past drills on the live cluster.
 //!
-//! One node, the runner, runs a drill and requests moves as an operator does. The record prevents a second
-//! drill from starting, and makes the drill visible to all nodes. Real failovers ignore it. If the runner
-//! dies, the drill ends automatically.
+//! One node, the runner, runs a drill and requests moves as an operator does. The record prevents a
+//! second drill from starting, and makes the drill visible to all nodes. Real failovers ignore it.
+//! If the runner dies, the drill ends automatically.
 
 use crate::ids::{DrillId, Incarnation, NodeId};
 use crate::time::WallTime;
@@ -55,7 +55,8 @@ pub enum DrillOutcome {
     Passed,
     /// The drill completed, but a limit or expectation did not hold.
     Failed,
-    /// The drill was stopped early: a limit was exceeded, the cluster was unhealthy, or an operator requested it.
+    /// The drill was stopped early: a limit was exceeded, the cluster was unhealthy, or an operator
+    /// requested it.
     Aborted,
     /// No outcome was reported: the runner is gone, or the deadline passed.
     Abandoned,

@@ -1,11 +1,13 @@
 //! Encoding of log entries and snapshots.
 //!
-//! Every encoding has a four-byte header: two letters for the kind (`tp` for a proposal, `ts` for a state),
-//! then the format as a big-endian number. A protobuf message follows
-//! (`proto/twinsite/internal/v1/log.proto`). It embeds the specification as JSON, with a separate version.
+//! Every encoding has a four-byte header: two letters for the kind (`tp` for a proposal, `ts` for a
+//! state), then the format as a big-endian number. A protobuf message follows
+//! (`proto/twinsite/internal/v1/log.proto`). It embeds the specification as JSON, with a separate
+//! version.
 //!
-//! Decoding is strict: an unknown format, command, field or enum value yields [`DecodeError::Newer`]. The
-//! node must then stop, because skipping or guessing would make its state diverge from the other nodes.
+//! Decoding is strict: an unknown format, command, field or enum value yields
+//! [`DecodeError::Newer`]. The node must then stop, because skipping or guessing would make its
+//! state diverge from the other nodes.
 
 mod acme;
 mod certificate;
@@ -98,6 +100,7 @@ pub fn decode_proposal_as(bytes: &[u8], newest: Format) -> Result<Proposal, Deco
             "there is no request id",
         ));
     }
+
     let proposal = Proposal {
         command: read_command(message.command)?,
         at: WallTime(message.at_ms),
@@ -119,6 +122,7 @@ pub fn decode_proposal_as(bytes: &[u8], newest: Format) -> Result<Proposal, Deco
             "it needs a newer format than the header names",
         ));
     }
+
     Ok(proposal)
 }
 
@@ -175,11 +179,13 @@ fn without_header<M: Message + Default>(
             expected: kind.word(),
         });
     };
+
     if [*first, *second] != kind.letters() {
         return Err(DecodeError::NotThis {
             expected: kind.word(),
         });
     }
+
     let format = Format(u32::from(u16::from_be_bytes([*high, *low])));
     if format > newest {
         return Err(DecodeError::newer(format!("format {}", format.0)));
@@ -187,6 +193,7 @@ fn without_header<M: Message + Default>(
     if format < Format::FIRST {
         return Err(DecodeError::invalid("format", "there is no format 0"));
     }
+
     let message = M::decode(body)?;
     // Protobuf skips unknown fields. A different re-encoded length reveals them.
     if message.encoded_len() == body.len() {

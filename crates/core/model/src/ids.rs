@@ -11,7 +11,8 @@ pub const NAME_LENGTH_MAX: usize = 48;
 /// Why a string is not a name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{given}` is not a name: use 1 to {NAME_LENGTH_MAX} of a-z, 0-9 and `-`, beginning with a letter or digit"
+    "`{given}` is not a name: use 1 to {NAME_LENGTH_MAX} of a-z, 0-9 and `-`, beginning with a \
+     letter or digit"
 )]
 pub struct NameError {
     /// The input, truncated to a printable length.
@@ -43,7 +44,8 @@ macro_rules! name_type {
         pub struct $name(String);
 
         impl $name {
-            /// Checks and wraps a name: 1 to 48 of `a-z`, `0-9` and `-`, beginning with a letter or digit.
+            /// Checks and wraps a name: 1 to 48 of `a-z`, `0-9` and `-`, beginning with a letter or
+            /// digit.
             pub fn new(name: impl Into<String>) -> Result<Self, NameError> {
                 let name = name.into();
                 check_name(&name)?;
@@ -130,8 +132,8 @@ pub const INTERFACE_NAME_LENGTH_MAX: usize = 15;
 /// Why a string is not the name of a network interface.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{given}` is not the name of a network interface: 1 to {INTERFACE_NAME_LENGTH_MAX} printable characters without \
-     `/`, `:` and spaces (`ip link` lists them)"
+    "`{given}` is not the name of a network interface: 1 to {INTERFACE_NAME_LENGTH_MAX} \
+     printable characters without `/`, `:` and spaces (`ip link` lists them)"
 )]
 pub struct InterfaceNameError {
     /// The input, truncated to a printable length.
@@ -148,8 +150,8 @@ impl fmt::Display for HardwareAddress {
     }
 }
 
-/// The name of a network interface of a host, as the kernel allows it (`dev_valid_name` in `net/core/dev.c`; narrower:
-/// printable ASCII only).
+/// The name of a network interface of a host, as the kernel allows it (`dev_valid_name` in
+/// `net/core/dev.c`; narrower: printable ASCII only).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct InterfaceName(String);
@@ -252,8 +254,9 @@ number_type! {
     DrillId
 }
 
-/// Identifies one start of a process. The upper half counts the starts on one disk, so later incarnations are
-/// larger. The lower half is random, so that a restored copy of a disk differs from the original.
+/// Identifies one start of a process. The upper half counts the starts on one disk, so later
+/// incarnations are larger. The lower half is random, so that a restored copy of a disk differs
+/// from the original.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 
@@ -305,8 +308,8 @@ impl FromStr for Token {
     }
 }
 
-/// The hash of a room name. Room names may be secret, so they never leave the process in clear text. See
-/// `docs/explanation/how-it-works.md`.
+/// The hash of a room name. Room names may be secret, so they never leave the process in clear
+/// text. See `docs/explanation/how-it-works.md`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RoomKey(pub [u8; 16]);
 

@@ -12,7 +12,8 @@ pub struct MoveRequest {
     pub to: MoveTarget,
     /// Safety rules to override, by name.
     pub overrides: Vec<SafetyRule>,
-    /// Whether the present clients reconnect, also those whose connections were kept in earlier moves.
+    /// Whether the present clients reconnect, also those whose connections were kept in earlier
+    /// moves.
     pub closes: bool,
 }
 

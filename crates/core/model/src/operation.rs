@@ -1,5 +1,6 @@
-//! The journal of a floating IP's move (see `docs/explanation/how-it-works.md`). The replicated state records each step's
-//! start and result, so that a new leader resumes where the old one stopped.
+//! The journal of a floating IP's move (see `docs/explanation/how-it-works.md`). The replicated
+//! state records each step's start and result, so that a new leader resumes where the old one
+//! stopped.
 
 use crate::ids::{FloatingIpName, Incarnation, NodeId, OperationId, Token};
 use crate::state::owner::Owner;
@@ -35,7 +36,8 @@ impl OperationKind {
         }
     }
 
-    /// Returns the name for people. A graceful stop takes the steps of a failover, but nothing has failed.
+    /// Returns the name for people. A graceful stop takes the steps of a failover, but nothing has
+    /// failed.
     pub const fn title(self, reason: Reason) -> &'static str {
         if matches!((self, reason), (Self::Failover, Reason::OwnerStopped)) {
             "handover"
@@ -93,13 +95,14 @@ impl Reason {
         matches!(self, Self::Operator | Self::OperatorClose)
     }
 
-    /// Whether the owner is alive, holds the address and is reachable. Such a move is precautionary, so an
-    /// open breaker blocks it.
+    /// Whether the owner is alive, holds the address and is reachable. Such a move is
+    /// precautionary, so an open breaker blocks it.
     pub const fn leaves_living_owner(self) -> bool {
         matches!(self, Self::SiteUnhealthy | Self::Preference)
     }
 
-    /// Whether [`Format::AVAILABILITY`](crate::format::Format::AVAILABILITY) introduced this reason.
+    /// Whether [`Format::AVAILABILITY`](crate::format::Format::AVAILABILITY) introduced this
+    /// reason.
     pub(crate) const fn is_of_format_9(self) -> bool {
         matches!(self, Self::Reconfigured | Self::Unreachable)
     }
@@ -178,8 +181,8 @@ impl StepResult {
 pub enum Fence {
     /// There was no owner to fence.
     NoOwner,
-    /// The owner reported the release, or its guardian did after the process ended. A released token is never
-    /// granted again.
+    /// The owner reported the release, or its guardian did after the process ended. A released
+    /// token is never granted again.
     Released,
     /// `W` has passed since the last grant, or since the leader's election.
     LeaseEnded,
@@ -286,7 +289,8 @@ pub struct Operation {
     pub by: String,
     /// Safety rules that were overridden by name.
     pub overrides: Vec<SafetyRule>,
-    /// Time from the start of the outage to the decision. Zero if the owner served until then, or reported its own end.
+    /// Time from the start of the outage to the decision. Zero if the owner served until then, or
+    /// reported its own end.
     pub detection: Duration,
     /// How the old owner was fenced, once it was.
     pub fence: Option<Fence>,
@@ -303,7 +307,8 @@ impl Operation {
         self.steps.iter().find(|record| record.step == step)
     }
 
-    /// Returns the end and the result of a step. The last step ends with the move, and has no record of that.
+    /// Returns the end and the result of a step. The last step ends with the move, and has no
+    /// record of that.
     pub fn end_of(&self, record: &StepRecord) -> Option<(WallTime, StepResult)> {
         let result = |outcome| match outcome {
             Outcome::Verified => StepResult::Done,
@@ -315,13 +320,14 @@ impl Operation {
             .or(self.ended.map(|(at, outcome)| (at, result(outcome))))
     }
 
-    /// Whether an operator or a policy chose the time of the move. That includes a graceful stop of the owner.
+    /// Whether an operator or a policy chose the time of the move. That includes a graceful stop of
+    /// the owner.
     pub fn is_planned(&self) -> bool {
         self.kind.drains() || self.reason == Reason::OwnerStopped
     }
 
-    /// Returns the detection, and the time from the fence until the target held the address. It stands for the outage
-    /// of a move that is older than the record of outages.
+    /// Returns the detection, and the time from the fence until the target held the address. It
+    /// stands for the outage of a move that is older than the record of outages.
     pub(crate) fn gap(&self) -> Option<Duration> {
         let (arrived, _) = self.end_of(self.step(Step::Observe)?)?;
         self.from

@@ -82,7 +82,8 @@ impl Principal {
         (holder.uri(cluster) == uri).then_some(holder)
     }
 
-    /// Returns the role on the public API. Nodes are operators, because they request moves in drills.
+    /// Returns the role on the public API. Nodes are operators, because they request moves in
+    /// drills.
     pub const fn role(&self) -> Role {
         match self {
             Self::Node(_) => Role::Operator,
@@ -109,6 +110,7 @@ mod tests {
     fn a_principal_has_one_spelling() {
         let meet = ClusterName::new("meet").unwrap();
         let ada = PersonName::new("ada").unwrap();
+
         for (holder, uri, display) in [
             (
                 Principal::Node(NodeId(3)),
@@ -132,6 +134,7 @@ mod tests {
             );
             assert_eq!(Principal::of_uri(&meet, uri), Some(holder));
         }
+
         for wrong in [
             "twinsite://meet/node/+3",
             "twinsite://meet/node/03",

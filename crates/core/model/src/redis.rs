@@ -1,9 +1,9 @@
 //! The managed Redis that meeting servers share. The cluster selects its primary.
 //!
-//! Every node runs an endpoint, which uses a primary only under a permit. A permit proves that a quorum named
-//! that primary a moment ago. Once the state names no primary, all permits expire within a known time, and
-//! the next primary can be appointed. The switch needs no acknowledgements, so a partitioned node cannot
-//! block it.
+//! Every node runs an endpoint, which uses a primary only under a permit. A permit proves that a
+//! quorum named that primary a moment ago. Once the state names no primary, all permits expire
+//! within a known time, and the next primary can be appointed. The switch needs no
+//! acknowledgements, so a partitioned node cannot block it.
 
 use crate::ids::{Epoch, NodeId, Token};
 use crate::time::WallTime;
@@ -67,7 +67,8 @@ impl RedisState {
 pub struct RedisPrimary {
     /// The node on whose host the server runs.
     pub node: NodeId,
-    /// The server's incarnation. After a restart the server has different data, and is no longer this primary.
+    /// The server's incarnation. After a restart the server has different data, and is no longer
+    /// this primary.
     pub incarnation: RedisIncarnation,
     /// The token under which endpoints use the primary.
     pub token: Token,
@@ -75,14 +76,16 @@ pub struct RedisPrimary {
     pub since: WallTime,
     /// Whether writes wait for a replica.
     pub mode: RedisMode,
-    /// Validity of a permit, counted from before the quorum request. It is stored here because a switch must wait it out.
+    /// Validity of a permit, counted from before the quorum request. It is stored here because a
+    /// switch must wait it out.
     pub permit: Duration,
 }
 
 /// A switch of the primary that is in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RedisSwitch {
-    /// The node of the next primary. `None` selects the server with the most data, because the last primary is lost.
+    /// The node of the next primary. `None` selects the server with the most data, because the last
+    /// primary is lost.
     pub to: Option<NodeId>,
     pub why: String,
     /// The requester.
@@ -113,10 +116,12 @@ pub struct RedisMove {
     pub loss: Option<RedisLoss>,
 }
 
-/// The writes that a new primary may lack, because Redis acknowledges a write before a replica has it.
+/// The writes that a new primary may lack, because Redis acknowledges a write before a replica has
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RedisLoss {
-    /// Length of the old primary's final interval, whose writes may be lost. `None` if unknown: any data may be missing.
+    /// Length of the old primary's final interval, whose writes may be lost. `None` if unknown: any
+    /// data may be missing.
     pub last: Option<Duration>,
     /// Number of additional bytes of replication history that may be missing before that interval.
     pub bytes: u64,

@@ -1,10 +1,12 @@
-//! Rendezvous hashing (highest random weight, Thaler and Ravishankar 1998). Losing an upstream moves only its
-//! own keys. Every node computes the same choice from the same list, without a shared table.
+//! Rendezvous hashing (highest random weight, Thaler and Ravishankar 1998). Losing an upstream
+//! moves only its own keys. Every node computes the same choice from the same list, without a
+//! shared table.
 
 use xxhash_rust::xxh64::Xxh64;
 
-/// Returns an upstream's score for a key: XXH64 with seed 0 of the address followed by the key. Caddy's
-/// `ip_hash` uses the same function, so clients keep their upstream after a migration from Caddy.
+/// Returns an upstream's score for a key: XXH64 with seed 0 of the address followed by the key.
+/// Caddy's `ip_hash` uses the same function, so clients keep their upstream after a migration from
+/// Caddy.
 pub fn score(address: &str, key: &[u8]) -> u64 {
     let mut hasher = Xxh64::new(0);
     hasher.update(address.as_bytes());
@@ -12,8 +14,9 @@ pub fn score(address: &str, key: &[u8]) -> u64 {
     hasher.digest()
 }
 
-/// Chooses among weighted candidates by weighted rendezvous hashing. The winner has the greatest `weight /
-/// -ln(score)`, with the score as a fraction. With equal weights the result equals that of [`choose`].
+/// Chooses among weighted candidates by weighted rendezvous hashing. The winner has the greatest
+/// `weight / -ln(score)`, with the score as a fraction. With equal weights the result equals that
+/// of [`choose`].
 pub fn choose_weighted<'a, T>(
     candidates: impl IntoIterator<Item = T>,
     address_and_weight: impl Fn(&T) -> (&'a str, u32),
@@ -31,7 +34,8 @@ pub fn fraction(score: u64) -> f64 {
     ((score >> 12) as f64 + 0.5) / (1_u64 << 52) as f64
 }
 
-/// Chooses the candidate with the highest score for the key, the earlier one on a tie. `None` if there are no candidates.
+/// Chooses the candidate with the highest score for the key, the earlier one on a tie. `None` if
+/// there are no candidates.
 pub fn choose<'a, T>(
     candidates: impl IntoIterator<Item = T>,
     address: impl Fn(&T) -> &'a str,
@@ -65,7 +69,8 @@ mod tests {
             .unwrap()
     }
 
-    /// The vectors of Caddy's own test of `ip_hash`, and three with the addresses of the meeting service.
+    /// The vectors of Caddy's own test of `ip_hash`, and three with the addresses of the meeting
+    /// service.
     #[test]
     fn places_clients_as_caddy_does() {
         let plain = ["0.0.0.1", "0.0.0.2", "0.0.0.3"];
@@ -73,6 +78,7 @@ mod tests {
         assert_eq!(place(&plain, "172.0.0.2"), 1);
         assert_eq!(place(&plain, "172.0.0.3"), 0);
         assert_eq!(place(&plain, "172.0.0.4"), 1);
+
         let meeting = [
             "multiparty-1:3443",
             "multiparty-2:3443",
@@ -102,9 +108,11 @@ mod tests {
         for (name, share) in [("a:1", 5_000), ("b:1", 10_000), ("c:1", 5_000)] {
             assert!(count(name).abs_diff(share) < 400, "{name}: {}", count(name));
         }
+
         let heavier = [("a:1", 3), ("b:1", 2), ("c:1", 1)];
         for key in (0..2_000_u32).map(|key| key.to_string()) {
-            let (before, after) = (place(&all, &key), place(&heavier, &key));
+            let before = place(&all, &key);
+            let after = place(&heavier, &key);
             assert!(before == after || after == "a:1");
         }
     }

@@ -1,14 +1,17 @@
-//! Safeguards of a change that a caller requests: its idempotency key, and the revisions that it expects.
+//! Safeguards of a change that a caller requests: its idempotency key, and the revisions that it
+//! expects.
 
 use crate::ids::{FloatingIpName, Revision, UpstreamName};
 use std::fmt;
 use std::sync::Arc;
 
-/// The caller's idempotency key for a change, so that a retry is recognised. See `docs/reference/api.md`.
+/// The caller's idempotency key for a change, so that a retry is recognised. See
+/// `docs/reference/api.md`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
     key: Arc<str>,
-    /// Digest of the call that used the key. Formats before [`Format::API`](crate::Format::API) have none.
+    /// Digest of the call that used the key. Formats before [`Format::API`](crate::Format::API)
+    /// have none.
     pub digest: Option<CallDigest>,
 }
 
@@ -37,7 +40,8 @@ impl RequestId {
     }
 }
 
-/// Hash of a call's caller, method and content. It distinguishes a retry from another call with the same id.
+/// Hash of a call's caller, method and content. It distinguishes a retry from another call with the
+/// same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallDigest(pub [u8; 16]);
 

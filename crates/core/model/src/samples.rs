@@ -1,6 +1,8 @@
-//! Test values: a typical specification, one command of every kind, and a state with every field set.
+//! Test values: a typical specification, one command of every kind, and a state with every field
+//! set.
 //!
-//! The golden files are generated from these values, so add new ones and never change existing ones.
+//! The golden files are generated from these values, so add new ones and never change existing
+//! ones.
 
 mod acme;
 mod requests;
@@ -142,7 +144,8 @@ name = "all"
 path = "/*"
 "#;
 
-/// Parses the sample without validation. Its second floating IP dates from when any `on_quorum_unknown` was allowed.
+/// Parses the sample without validation. Its second floating IP dates from when any
+/// `on_quorum_unknown` was allowed.
 pub(crate) fn spec() -> ClusterSpec {
     toml::from_str(SPEC).unwrap()
 }
@@ -154,7 +157,8 @@ pub(crate) fn spec_with_windows() -> ClusterSpec {
     toml::from_str(&format!("{SPEC}\n{windows}")).unwrap()
 }
 
-/// The sample specification with a trusted proxy, and routes that redirect, respond and edit headers.
+/// The sample specification with a trusted proxy, and routes that redirect, respond and edit
+/// headers.
 pub(crate) fn spec_with_routes() -> ClusterSpec {
     let more = r#"
 [[route]]
@@ -205,6 +209,7 @@ site = "sbg"
 address = "meet-8.internal:3443"
 protocol = "h2c"
 "#;
+
     let mut spec: ClusterSpec = toml::from_str(&format!("{SPEC}\n{more}")).unwrap();
     spec.nodes[0].https = vec!["10.1.0.11:8443".parse().unwrap()];
     spec.floating_ips[0].ports.push(443);
@@ -221,6 +226,7 @@ pub(crate) fn spec_with_routed() -> ClusterSpec {
         node.provider_server =
             Some(ServerName::new(format!("ns300000{number}.ip-203-0-113.eu")).unwrap());
     }
+
     let ip = &mut spec.floating_ips[0];
     ip.address = "203.0.113.9".parse().unwrap();
     ip.block = Some("203.0.113.8/29".parse().unwrap());
@@ -267,6 +273,7 @@ pub(crate) fn spec_with_redis() -> ClusterSpec {
 /// The example with probe settings, a sticky route and rooms by path.
 fn spec_with_meetings() -> ClusterSpec {
     use crate::spec::{ProbeKind, ProbeOverrides, Sticky};
+
     let mut spec = spec();
     spec.health.probe = ProbeKind::SocketIo;
     spec.upstreams[0].health = ProbeOverrides {
@@ -301,6 +308,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
     let ip = || "public".parse().unwrap();
     let operation = OperationId(40);
     let room = RoomKey([7; 16]);
+
     let token = Token::new(1, 7);
     let commands = vec![
         (
@@ -690,6 +698,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
             }),
         ),
     ];
+
     let proposal = |(name, command)| {
         let proposal = Proposal {
             at: WallTime(1_800_000_000_000),
@@ -701,6 +710,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         };
         (name, proposal)
     };
+
     commands
         .into_iter()
         .chain(acme_commands())

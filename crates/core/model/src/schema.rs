@@ -1,5 +1,5 @@
-//! JSON Schemas of the configuration values that are written as strings. All other schemas derive from the
-//! types and their comments.
+//! JSON Schemas of the configuration values that are written as strings. All other schemas derive
+//! from the types and their comments.
 
 pub(crate) mod former_key;
 

@@ -1,7 +1,8 @@
-//! The cluster specification: the configuration that operators write in `cluster.toml` and all nodes replicate.
+//! The cluster specification: the configuration that operators write in `cluster.toml` and all
+//! nodes replicate.
 //!
-//! The types here define the syntax; [`validate`] checks the semantics. Durations are written as text with a
-//! unit (`"250ms"`, `"3s"`, `"10m"`).
+//! The types here define the syntax; [`validate`] checks the semantics. Durations are written as
+//! text with a unit (`"250ms"`, `"3s"`, `"10m"`).
 
 mod acme;
 mod certificate;
@@ -285,7 +286,8 @@ impl ClusterSpec {
             || self.floating_ips.iter().any(|ip| !ip.tls_ports.is_empty())
     }
 
-    /// Returns the specification without the Redis servers of removed nodes. The cluster keeps them for the replacements.
+    /// Returns the specification without the Redis servers of removed nodes. The cluster keeps them
+    /// for the replacements.
     #[must_use]
     pub fn without_orphans(&self) -> Self {
         let mut spec = self.clone();

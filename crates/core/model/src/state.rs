@@ -52,8 +52,8 @@ pub const REQUESTS_MAX: usize = 1_024;
 pub const EMBEDDED_PINS_MAX: usize = 10_000;
 /// How far ahead a pause or the deadline of a drain may lie.
 pub const AHEAD_MAX: Duration = Duration::from_hours(30 * 24);
-/// Maximum number and total JSON size of earlier specifications. They are bounded because every snapshot includes them.
-/// The newest one stays at any size, so that a rollback is always possible.
+/// Maximum number and total JSON size of earlier specifications. They are bounded because every
+/// snapshot includes them. The newest one stays at any size, so that a rollback is always possible.
 pub const EARLIER_SPECS_MAX: usize = 20;
 /// See [`EARLIER_SPECS_MAX`].
 pub const EARLIER_SPECS_BYTES_MAX: usize = 1_000_000;
@@ -69,15 +69,17 @@ pub struct State {
     pub format: Format,
     /// How many forced recoveries there have been, plus one.
     pub generation: Generation,
-    /// The cluster's time as of the last command. Only [`crate::Command::CorrectClock`] sets it back.
+    /// The cluster's time as of the last command. Only [`crate::Command::CorrectClock`] sets it
+    /// back.
     ///
-    /// Only the leader's own proposals advance it. Session commands carry the clock of any node, so they are
-    /// recorded at the state's time. One wrong clock therefore cannot affect the whole cluster.
+    /// Only the leader's own proposals advance it. Session commands carry the clock of any node, so
+    /// they are recorded at the state's time. One wrong clock therefore cannot affect the whole
+    /// cluster.
     pub wall: WallTime,
     /// Number of corrections of [`Self::wall`].
     pub clock_corrections: u64,
-    /// The specification in force; none until the first one is applied. It has one upstream for each address
-    /// of a dynamic upstream.
+    /// The specification in force; none until the first one is applied. It has one upstream for
+    /// each address of a dynamic upstream.
     pub spec: Option<Arc<ClusterSpec>>,
     /// The specification in force with its dynamic upstreams as written, if `spec` differs from it.
     pub written_spec: Option<Arc<ClusterSpec>>,
@@ -85,15 +87,16 @@ pub struct State {
     pub resolved: ResolvedAddresses,
     /// The revision at which the specification was applied.
     pub spec_revision: Revision,
-    /// The most recently applied specification, while a floating IP that it changes may still be held. `spec`
-    /// keeps the old settings of that address.
+    /// The most recently applied specification, while a floating IP that it changes may still be
+    /// held. `spec` keeps the old settings of that address.
     pub pending_spec: Option<Arc<ClusterSpec>>,
-    /// The revision at which a fence last let more of a pending specification come into force, or the addresses
-    /// of a dynamic upstream changed.
+    /// The revision at which a fence last let more of a pending specification come into force, or
+    /// the addresses of a dynamic upstream changed.
     pub spec_settled: Revision,
-    /// The longest lease that any specification has allowed. A leader that is elected, restarted or loaded
-    /// from a snapshot after the lease was shortened must still wait out older grants. The value shrinks
-    /// only by [`Command::ForgetLongerLeases`](crate::Command::ForgetLongerLeases). Read it through [`State::lease_bound`].
+    /// The longest lease that any specification has allowed. A leader that is elected, restarted or
+    /// loaded from a snapshot after the lease was shortened must still wait out older grants. The
+    /// value shrinks only by [`Command::ForgetLongerLeases`](crate::Command::ForgetLongerLeases).
+    /// Read it through [`State::lease_bound`].
     pub longest: LeaseBound,
     /// Each node's current incarnation.
     pub nodes: BTreeMap<NodeId, NodeIncarnation>,
@@ -123,7 +126,8 @@ pub struct State {
     pub sessions: EmbeddedSessions,
     /// Outcomes of recent requests, oldest first.
     pub requests: Arc<VecDeque<(RequestId, Revision)>>,
-    /// The revision at which each floating IP and upstream last changed. Read it through [`State::revision_of`].
+    /// The revision at which each floating IP and upstream last changed. Read it through
+    /// [`State::revision_of`].
     pub object_revisions: SharedMap<StateObject, Revision>,
     /// The drill that runs on this cluster.
     pub drill: Option<RunningDrill>,
@@ -337,7 +341,8 @@ impl State {
         self.spec.as_ref().map(|spec| &spec.cluster)
     }
 
-    /// Returns the name of a node, also of a removed one. `node ID` stands for one that an older format removed.
+    /// Returns the name of a node, also of a removed one. `node ID` stands for one that an older
+    /// format removed.
     pub fn node_name(&self, node: NodeId) -> String {
         let member = self
             .spec
@@ -389,8 +394,8 @@ impl State {
         }
     }
 
-    /// Returns the token that guards session writes. It grows with every change of any owner and every forced
-    /// recovery, so that the store rejects a node that missed a change.
+    /// Returns the token that guards session writes. It grows with every change of any owner and
+    /// every forced recovery, so that the store rejects a node that missed a change.
     pub fn session_token(&self) -> Token {
         Token {
             generation: self.generation,
@@ -403,9 +408,9 @@ impl State {
         self.floating_ips.get(ip).and_then(|ip| ip.owner.as_ref())
     }
 
-    /// Returns the address that the upstreams of a site should announce, given the agreed owners. Nodes
-    /// derive the address from their own observations, and should converge on this one. `None` if it cannot
-    /// be determined.
+    /// Returns the address that the upstreams of a site should announce, given the agreed owners.
+    /// Nodes derive the address from their own observations, and should converge on this one.
+    /// `None` if it cannot be determined.
     pub fn expected_announcement(&self, site: &SiteName) -> Option<IpAddr> {
         let spec = self.spec.as_ref()?;
         let site = spec.site(site)?;
@@ -432,7 +437,8 @@ impl State {
             .filter(|closure| closure.ended.is_none())
     }
 
-    /// Returns the site that gets the new clients of an address: that of the first entrance's owner.
+    /// Returns the site that gets the new clients of an address: that of the first entrance's
+    /// owner.
     pub fn active_site(&self, ip: &FloatingIpSpec) -> Option<&SiteName> {
         let first = ip
             .joins
@@ -441,13 +447,14 @@ impl State {
         self.owner_site(first.unwrap_or(&ip.name))
     }
 
-    /// Returns the sites in order of preference for requests to this floating IP: the active site, then the
-    /// specification's order. The order comes from the replicated state, so that a hash selects the same
-    /// upstream on every node.
+    /// Returns the sites in order of preference for requests to this floating IP: the active site,
+    /// then the specification's order. The order comes from the replicated state, so that a hash
+    /// selects the same upstream on every node.
     pub fn site_preference(&self, ip: Option<&FloatingIpSpec>) -> Vec<SiteName> {
         let Some(spec) = &self.spec else {
             return Vec::new();
         };
+
         let owner_site = ip.and_then(|ip| self.active_site(ip));
         let rest = spec
             .sites
@@ -493,7 +500,8 @@ impl State {
             .find(|operation| operation.id == id)
     }
 
-    /// Whether the breaker has counted the loss of this owner already, with another address that it held.
+    /// Whether the breaker has counted the loss of this owner already, with another address that it
+    /// held.
     pub fn is_counted(&self, owner: &Owner, reason: Reason, now: WallTime) -> bool {
         let lost = self.lost_incarnations.get(&owner.node);
         self.format >= Format::AVAILABILITY
@@ -509,7 +517,8 @@ impl State {
             .find(|made| made.token == Some(owner.token) && made.ip == *ip)
     }
 
-    /// Whether the owner was verified to serve the address, or has held it long enough to count as a success.
+    /// Whether the owner was verified to serve the address, or has held it long enough to count as
+    /// a success.
     pub fn has_served(&self, ip: &FloatingIpName, owner: &Owner, now: WallTime) -> bool {
         let outcome = self
             .move_to(ip, owner)
@@ -518,7 +527,8 @@ impl State {
         outcome == Some(Outcome::Verified) || now.since(owner.since) >= SUCCESS_AFTER
     }
 
-    /// Returns the number of automatic failovers that began within `window` before `now`. The breaker uses this count.
+    /// Returns the number of automatic failovers that began within `window` before `now`. The
+    /// breaker uses this count.
     pub fn automatic_failovers_within(&self, window: Duration, now: WallTime) -> usize {
         self.automatic_failovers
             .iter()

@@ -5,9 +5,9 @@ use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// Milliseconds since the Unix epoch on the leader's wall clock. It serves for display, expiries and windows,
-/// but safety never depends on it (see `docs/explanation/safety.md`). Commands carry it, and only a
-/// correction sets the state's time back: see [`crate::State::wall`].
+/// Milliseconds since the Unix epoch on the leader's wall clock. It serves for display, expiries
+/// and windows, but safety never depends on it (see `docs/explanation/safety.md`). Commands carry
+/// it, and only a correction sets the state's time back: see [`crate::State::wall`].
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -60,8 +60,8 @@ impl fmt::Display for WallTime {
 /// The first instant of the year 10000, which RFC 3339 cannot write.
 const YEAR_10000_MS: u64 = 253_402_300_800_000;
 
-/// An instant on one machine's `CLOCK_BOOTTIME`, which keeps counting during suspend. Instants of different
-/// machines are not comparable.
+/// An instant on one machine's `CLOCK_BOOTTIME`, which keeps counting during suspend. Instants of
+/// different machines are not comparable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct BootTime(pub Duration);
 

@@ -1,19 +1,21 @@
-//! The timing of the lease and of elections, and the inequalities between them. See `docs/explanation/how-it-works.md`.
+//! The timing of the lease and of elections, and the inequalities between them. See
+//! `docs/explanation/how-it-works.md`.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
-/// The durations on which safety and fast recovery depend. A profile sets them, and each can be overridden.
+/// The durations on which safety and fast recovery depend. A profile sets them, and each can be
+/// overridden.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Timing {
     /// Interval between the Raft leader's heartbeats.
     pub heartbeat: Duration,
     /// The lower end of the random part of an election timeout.
     pub election_min: Duration,
-    /// The upper end of that random part, and the voters' lease: after contact with a leader, a voter rejects
-    /// other candidates for this long.
+    /// The upper end of that random part, and the voters' lease: after contact with a leader, a
+    /// voter rejects other candidates for this long.
     pub election_max: Duration,
     /// How often the owner of a floating IP renews its lease.
     pub renew: Duration,
@@ -25,7 +27,8 @@ pub struct Timing {
     pub provider_call: Duration,
     /// `r`: the bound on the rate error of any clock in the cluster, in parts per million.
     pub drift_ppm: u32,
-    /// The least [`Self::detection_unit`]. It keeps a short lease from shortening the delays for partial failures.
+    /// The least [`Self::detection_unit`]. It keeps a short lease from shortening the delays for
+    /// partial failures.
     pub detection_unit_min: Duration,
 }
 
@@ -57,8 +60,8 @@ impl fmt::Display for Profile {
     }
 }
 
-/// The rate error that no working clock exceeds: 0.1 % is far above what crystals and `adjtimex` slewing
-/// (500 ppm) reach together.
+/// The rate error that no working clock exceeds: 0.1 % is far above what crystals and `adjtimex`
+/// slewing (500 ppm) reach together.
 const DRIFT_PPM_DEFAULT: u32 = 1_000;
 
 impl Timing {
@@ -77,7 +80,8 @@ impl Timing {
                 drift_ppm: DRIFT_PPM_DEFAULT,
                 detection_unit_min: Duration::ZERO,
             },
-            // Probes and providers cross the same public networks as with `wan`, and get the same time.
+            // Probes and providers cross the same public networks as with `wan`, and get the same
+            // time.
             Profile::Region => Self {
                 heartbeat: ms(75),
                 election_min: ms(150),
@@ -89,8 +93,9 @@ impl Timing {
                 drift_ppm: DRIFT_PPM_DEFAULT,
                 detection_unit_min: ms(3_000),
             },
-            // Heartbeat and voters' lease are long enough for a round trip of 0.35 s between the sites. They
-            // are short enough to recover within `lease + 1.5 s` if leader and owner are lost together.
+            // Heartbeat and voters' lease are long enough for a round trip of 0.35 s between the
+            // sites. They are short enough to recover within `lease + 1.5 s` if leader and owner
+            // are lost together.
             Profile::Wan => Self {
                 heartbeat: ms(350),
                 election_min: ms(500),
@@ -105,13 +110,14 @@ impl Timing {
         }
     }
 
-    /// `W = L·(1+r)/(1-r) + K`: how long a leader waits after its last grant (or after its election) until no
-    /// clock within the bound can still show a valid lease. Rounded up.
+    /// `W = L·(1+r)/(1-r) + K`: how long a leader waits after its last grant (or after its
+    /// election) until no clock within the bound can still show a valid lease. Rounded up.
     pub fn wait(&self) -> Duration {
         self.outlast(self.lease)
     }
 
-    /// `T` of the liveness rule: longest time without service after the loss of an owner, while a quorum and a candidate are healthy.
+    /// `T` of the liveness rule: longest time without service after the loss of an owner, while a
+    /// quorum and a candidate are healthy.
     pub fn takeover_limit(&self) -> Duration {
         let elections = self.election_max.saturating_mul(6);
         elections
@@ -124,7 +130,8 @@ impl Timing {
         self.lease.max(self.detection_unit_min)
     }
 
-    /// `D` of the liveness rule: time for which a running owner must be unreachable before its address moves.
+    /// `D` of the liveness rule: time for which a running owner must be unreachable before its
+    /// address moves.
     pub fn detection_time(&self) -> Duration {
         self.detection_unit()
             .saturating_mul(3)
@@ -138,12 +145,14 @@ impl Timing {
             .max(Duration::from_secs(5))
     }
 
-    /// Time that the liveness rule adds for each candidate that gets the address and fails to serve it.
+    /// Time that the liveness rule adds for each candidate that gets the address and fails to serve
+    /// it.
     pub fn attempt_limit(&self) -> Duration {
         self.verify_timeout().saturating_add(self.wait())
     }
 
-    /// Returns the wait after which `time` has elapsed on every clock within the drift bound. Rounded up.
+    /// Returns the wait after which `time` has elapsed on every clock within the drift bound.
+    /// Rounded up.
     pub fn outlast(&self, time: Duration) -> Duration {
         const MILLION: u128 = 1_000_000;
         let drift = u128::from(self.drift_ppm).min(MILLION - 1);
@@ -152,16 +161,16 @@ impl Timing {
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)).saturating_add(self.slack)
     }
 
-    /// Validity of a permit to use the primary Redis, counted from before the quorum request. It is long
-    /// enough for an orderly leader election. It does not exceed a lease, because it is waited out when a
-    /// site is lost.
+    /// Validity of a permit to use the primary Redis, counted from before the quorum request. It is
+    /// long enough for an orderly leader election. It does not exceed a lease, because it is waited
+    /// out when a site is lost.
     pub fn permit(&self) -> Duration {
         self.election_max.saturating_mul(2).min(self.lease)
     }
 
-    /// Maximum round trip between two nodes. openraft allows one heartbeat interval for a request and its
-    /// response (`HeartbeatWorker::do_run`, `RPCOption::hard_ttl`). With a longer round trip, no node can
-    /// lead.
+    /// Maximum round trip between two nodes. openraft allows one heartbeat interval for a request
+    /// and its response (`HeartbeatWorker::do_run`, `RPCOption::hard_ttl`). With a longer round
+    /// trip, no node can lead.
     pub fn round_trip_max(&self) -> Duration {
         self.heartbeat
     }
@@ -179,7 +188,8 @@ impl Timing {
         of(self) == of(other)
     }
 
-    /// Every inequality that must hold, with the numbers filled in. Printed by `twinsite check --timing`.
+    /// Every inequality that must hold, with the numbers filled in. Printed by
+    /// `twinsite check --timing`.
     pub fn inequalities(&self) -> Vec<Inequality> {
         let mut all = Vec::new();
         let mut less = |low: Duration, high: Duration, rule: &'static str, why: &'static str| {
@@ -191,6 +201,7 @@ impl Timing {
                 why,
             });
         };
+
         let times = Duration::saturating_mul;
         less(
             times(self.election_max, 2)
@@ -200,12 +211,15 @@ impl Timing {
             "2*election_max + renew + slack < lease",
             "losing the leader must not interrupt a healthy owner",
         );
+
         less(
             times(self.heartbeat, 9) / 4,
             self.election_max,
             "9/4*heartbeat < election_max",
-            "a leader must keep its followers through one heartbeat, a tick by which it is late, and the slowest response",
+            "a leader must keep its followers through one heartbeat, a tick by which it is \
+             late, and the slowest response",
         );
+
         less(
             self.heartbeat,
             self.election_min,
@@ -218,12 +232,14 @@ impl Timing {
             "election_min < election_max",
             "election timeouts are spread over the difference",
         );
+
         less(
             times(self.renew, 4),
             self.lease,
             "4*renew < lease",
             "the lease must survive several lost renewals",
         );
+
         less(
             times(self.slack, 4),
             self.lease,
@@ -236,6 +252,7 @@ impl Timing {
             "5ms < slack",
             "the slack must cover a kernel tick, a wake-up and a kill",
         );
+
         less(
             Duration::from_millis(4),
             self.heartbeat,
@@ -248,6 +265,7 @@ impl Timing {
             "lease < 10min",
             "an outage as long as the lease must be acceptable to users",
         );
+
         less(
             Duration::from_micros(u64::from(self.drift_ppm)),
             Duration::from_micros(100_001),
@@ -258,8 +276,8 @@ impl Timing {
     }
 }
 
-/// The longest lease that any leader may have granted, and the wait that outlasts it. A leader knows neither
-/// its predecessors' grants nor the specification that they used.
+/// The longest lease that any leader may have granted, and the wait that outlasts it. A leader
+/// knows neither its predecessors' grants nor the specification that they used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct LeaseBound {
     /// The longest `L`.
@@ -335,7 +353,8 @@ mod tests {
     fn the_wait_outlasts_the_lease_on_the_worst_clocks() {
         let timing = Timing::of(Profile::Wan);
         let r = f64::from(timing.drift_ppm) / 1e6;
-        // The owner's clock is slow: its lease lasts L/(1-r) of true time. The leader's is fast: it waits W/(1+r).
+        // The owner's clock is slow: its lease lasts L/(1-r) of true time. The leader's is fast: it
+        // waits W/(1+r).
         let owner_holds = timing.lease.as_secs_f64() / (1.0 - r);
         let leader_waits = timing.wait().as_secs_f64() / (1.0 + r);
         assert!(leader_waits > owner_holds);

@@ -53,6 +53,7 @@ impl ClientFile {
         if let Some(path) = named {
             return Self::read(path);
         }
+
         let places = PLACES.iter().map(PathBuf::from).chain([demo_path()]);
         match places
             .clone()
@@ -62,7 +63,8 @@ impl ClientFile {
             None => {
                 let looked: Vec<_> = places.map(|path| path.display().to_string()).collect();
                 Err(CliError::Usage(format!(
-                    "no client file found (tried {}); start `twinsite demo`, or name a file with --client",
+                    "no client file found (tried {}); start `twinsite demo`, or name a file \
+                     with --client",
                     looked.join(", ")
                 )))
             }
@@ -77,18 +79,21 @@ impl ClientFile {
         for path in [&mut file.tls.ca, &mut file.tls.cert, &mut file.tls.key] {
             *path = base.join(&*path);
         }
+
         if file.endpoints.is_empty() {
             let problem =
                 Diagnostic::new("endpoints: the list is empty; name at least one API address");
             return Err(FileError::new(path.display(), problem).into());
         }
+
         // A file with one endpoint stays with that node.
         file.members_file =
             (file.endpoints.len() > 1).then(|| real.with_added_extension("members"));
         Ok(file)
     }
 
-    /// Moves this thread into the cluster's network namespace, if it has one. Threads started later inherit it.
+    /// Moves this thread into the cluster's network namespace, if it has one. Threads started later
+    /// inherit it.
     pub fn enter(&self) -> Result<(), CliError> {
         let Some(namespace) = &self.namespace else {
             return Ok(());
@@ -96,12 +101,14 @@ impl ClientFile {
         if leftovers::own_namespace(std::slice::from_ref(namespace)).is_some() {
             return Ok(());
         }
+
         let gone = |why: &str| {
             let cluster = &self.cluster;
             CliError::Unreachable(format!(
                 "the cluster `{cluster}` is in a lab, in network namespace {namespace}, {why}"
             ))
         };
+
         match lab::enter(namespace) {
             Ok(()) => Ok(()),
             Err(LabError::Enter { source, .. }) => match source.kind() {
@@ -140,7 +147,8 @@ pub fn demo_path() -> PathBuf {
     std::env::temp_dir().join(format!("twinsite-demo-{user}.toml"))
 }
 
-/// Whether this user owns both the link and its target. Any user can write to the temporary directory.
+/// Whether this user owns both the link and its target. Any user can write to the temporary
+/// directory.
 fn is_mine(path: &Path) -> bool {
     use std::os::unix::fs::MetadataExt;
     let user = rustix::process::getuid().as_raw();
@@ -183,12 +191,14 @@ pub fn client(file: &ClientFile) -> Result<Client, CliError> {
             file.tls.cert.display()
         )));
     }
+
     let mut options = ClientOptions::new(
         file.endpoints.clone(),
         credentials.client(),
         server_name(&file.cluster),
     );
     options.dial = file.dial.clone();
+
     if let Some(path) = file.members_file.clone() {
         let stored = MembersFile {
             path,
@@ -200,5 +210,6 @@ pub fn client(file: &ClientFile) -> Result<Client, CliError> {
         options.membership = MembershipCheck::new(known.exclusions);
         options.observer = Some(Arc::new(stored));
     }
+
     Ok(Client::new(options)?)
 }

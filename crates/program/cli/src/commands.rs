@@ -117,7 +117,8 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
             operate::whole_sites::run(&arguments),
         ),
         CliCommand::Switchover(arguments) => {
-            let (common, closes) = (&arguments.common, arguments.close);
+            let common = &arguments.common;
+            let closes = arguments.close;
             at_cluster(
                 &common.client,
                 operate::moves::run(MoveKind::Switchover, common, closes),
@@ -200,7 +201,8 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
     }
 }
 
-/// Enters the network namespace of a folder's cluster, so that the command does not end up in an unrelated lab.
+/// Enters the network namespace of a folder's cluster, so that the command does not end up in an
+/// unrelated lab.
 fn enter_network_of_folder(folder: &Path, client: &ClientArguments) -> Result<(), CliError> {
     // The command itself reports an unusable file.
     client_file(&ClusterFolder::at(folder), client.client.as_deref())

@@ -138,13 +138,15 @@ from_node_error!(
     TlsError
 );
 
-/// Damaged, foreign or outdated data (`EX_CONFIG` of sysexits.h): a supervisor must not restart into it.
+/// Damaged, foreign or outdated data (`EX_CONFIG` of sysexits.h): a supervisor must not restart
+/// into it.
 const CODE_DATA: u8 = 78;
 /// The measurement is invalid because the machine stalled. Scripts may retry.
 pub(crate) const CODE_DISTURBED: u8 = 5;
 
 impl CliError {
-    /// Returns the error for `--json`. It has the API's form, and an error from elsewhere has no reason.
+    /// Returns the error for `--json`. It has the API's form, and an error from elsewhere has no
+    /// reason.
     pub fn to_json(&self) -> Value {
         let mut error = match self {
             Self::Api(error) => twinsite_api::json::error_json(error),

@@ -10,11 +10,13 @@ pub(crate) fn write_atomically(path: &Path, text: &str, mode: u32) -> io::Result
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     let new = path.with_file_name(name);
+
     // A leftover temporary file may have other permissions.
     match fs::remove_file(&new) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
+
     let mut file: File = OpenOptions::new()
         .write(true)
         .create_new(true)

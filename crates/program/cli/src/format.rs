@@ -63,7 +63,8 @@ pub(crate) fn time(unix_ms: u64) -> String {
         .to_string()
 }
 
-/// Formats the time elapsed since a timestamp, in whole seconds. The clocks of two machines may differ.
+/// Formats the time elapsed since a timestamp, in whole seconds. The clocks of two machines may
+/// differ.
 pub(crate) fn ago(unix_ms: u64) -> String {
     if unix_ms == 0 {
         return String::new();

@@ -30,6 +30,7 @@ pub fn run(
     let result =
         dispatch(CliArguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()));
     twinsite_node_config::telemetry::flush();
+
     match result {
         Ok(exit) => exit.into(),
         Err(error) => {

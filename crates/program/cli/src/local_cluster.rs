@@ -25,7 +25,8 @@ const HEALTHY_TIMEOUT: Duration = Duration::from_mins(1);
 /// Name of the client file in the cluster's folder.
 pub const CLIENT_FILE: &str = "client.toml";
 
-/// Returns the default session store: a dedicated Redis if one can be started, else the embedded store.
+/// Returns the default session store: a dedicated Redis if one can be started, else the embedded
+/// store.
 pub fn default_store(launcher: &Launcher) -> StoreChoice {
     if launcher.has_redis() {
         StoreChoice::OwnRedis
@@ -59,6 +60,7 @@ pub fn store(
         None if embedded => return Ok(StoreChoice::Embedded),
         None => {}
     }
+
     let store = default_store(launcher);
     if store == StoreChoice::Embedded {
         if scenario.is_some_and(|scenario| scenario.guards.store == StoreRequirement::OwnRedis) {
@@ -68,6 +70,7 @@ pub fn store(
         }
         anstream::eprintln!("{NO_REDIS}");
     }
+
     Ok(store)
 }
 
@@ -77,8 +80,8 @@ pub fn profile(wanted: Option<Profile>, scenario: Option<&Scenario>) -> Profile 
     wanted.or(of_scenario).unwrap_or(Profile::Lan)
 }
 
-/// Creates a lab for a cluster of this shape and moves this thread into its client namespace. Only threads
-/// started later inherit the namespace, so call this before creating a runtime.
+/// Creates a lab for a cluster of this shape and moves this thread into its client namespace. Only
+/// threads started later inherit the namespace, so call this before creating a runtime.
 pub fn enter_lab(shape: &ClusterShape) -> Result<Arc<LabNetwork>, CliError> {
     // Addresses in a lab do not depend on the loopback block, the timings or the store.
     let layout = Layout::on(
@@ -93,7 +96,8 @@ pub fn enter_lab(shape: &ClusterShape) -> Result<Arc<LabNetwork>, CliError> {
     Ok(lab)
 }
 
-/// A running cluster that commands find automatically, with its API client. Dropping it kills all its processes.
+/// A running cluster that commands find automatically, with its API client. Dropping it kills all
+/// its processes.
 pub struct LocalCluster {
     /// The processes.
     pub cluster: Cluster,
@@ -124,7 +128,8 @@ impl LocalCluster {
     }
 }
 
-/// Writes the client file into the cluster's folder. A cluster in a lab is reached from a network namespace.
+/// Writes the client file into the cluster's folder. A cluster in a lab is reached from a network
+/// namespace.
 pub fn write_client_file(
     directory: &Path,
     layout: &Layout,
@@ -146,7 +151,8 @@ pub fn write_client_file(
     Ok(file)
 }
 
-/// Waits until the cluster would accept a switchover. It serves clients earlier, before it has agreed on all verdicts.
+/// Waits until the cluster would accept a switchover. It serves clients earlier, before it has
+/// agreed on all verdicts.
 pub async fn wait_until_healthy(api: &DrillApi) -> Result<(), CliError> {
     let deadline = tokio::time::Instant::now() + HEALTHY_TIMEOUT;
     while let Some(why) = api
@@ -185,6 +191,7 @@ pub fn describe(layout: &Layout) -> String {
         StoreChoice::OtherRedis(_) => "your Redis".to_owned(),
         StoreChoice::Embedded => "the embedded session store".to_owned(),
     };
+
     let sites: Vec<_> = layout
         .sites
         .iter()

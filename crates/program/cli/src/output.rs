@@ -18,7 +18,8 @@ pub fn line(text: &str) -> Result<(), CliError> {
     ignore_broken_pipe(writeln!(anstream::stdout(), "{text}"))
 }
 
-/// Prints text that came from the cluster. Characters that change the direction of writing are escaped.
+/// Prints text that came from the cluster. Characters that change the direction of writing are
+/// escaped.
 pub(crate) fn escaped(text: &str) -> Result<(), CliError> {
     line(&twinsite_diagnostics::printable_document(text))
 }

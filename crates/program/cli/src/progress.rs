@@ -23,6 +23,7 @@ impl ProgressLine {
                 ProgressDrawTarget::hidden()
             },
         );
+
         if let Ok(style) = ProgressStyle::with_template("{spinner} {msg} ({elapsed})") {
             bar.set_style(style);
         }

@@ -27,6 +27,7 @@ pub(crate) fn load(name: &str) -> Result<LoadedScenario, CliError> {
         let scenario = Scenario::parse(name, &text).map_err(invalid)?;
         return Ok(LoadedScenario { scenario, text });
     }
+
     match scenario::builtin(name) {
         Ok(builtin) => {
             let scenario = builtin.scenario().map_err(invalid)?;
@@ -50,6 +51,7 @@ pub(crate) fn list(heading: &str, json: bool) -> Result<Exit, CliError> {
         .iter()
         .filter_map(|builtin| Some((builtin.name, builtin.scenario().ok()?)))
         .collect();
+
     if json {
         let entry = |(name, scenario): &(&str, Scenario)| {
             serde_json::json!({

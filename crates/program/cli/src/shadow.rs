@@ -5,8 +5,8 @@
 //! * `outages.rs` measures each address's downtime, both real and predicted.
 //! * `report.rs` prints the observations, the predictions and the comparison.
 //!
-//! The command opens connections like any client, and does not listen, write or change anything. It observes
-//! from one location, whereas a cluster would observe from all of its nodes.
+//! The command opens connections like any client, and does not listen, write or change anything. It
+//! observes from one location, whereas a cluster would observe from all of its nodes.
 
 mod outages;
 mod probes;
@@ -46,26 +46,32 @@ pub(crate) async fn run(
     let mut steps = interval(STEP);
     steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
     tokio::pin!(ended);
+
     let began = TokioRuntime::boot_now();
     let mut blind = OutageTracker::default();
     story.print_start()?;
+
     loop {
         tokio::select! {
             () = &mut ended => break,
             _ = steps.tick() => {}
         }
+
         let now = TokioRuntime::boot_now();
         let Some(seen) = address_listeners.snapshot() else {
             continue;
         };
+
         story.print_observation(&seen)?;
         for event in shadow_cluster.step(now, TokioRuntime::wall_now(), &seen) {
             story.print_prediction(&event, shadow_cluster.state())?;
         }
+
         let sees = shadow_cluster.reaches_quorum();
         if let Some(change) = blind.observe(now, sees) {
             story.print_quorum_change(change)?;
         }
+
         for (ip, answers) in &seen.addresses {
             let account = accounts.entry(ip.clone()).or_default();
             if !sees {
@@ -74,9 +80,11 @@ pub(crate) async fn run(
                 account.shadow_cluster.forget();
                 continue;
             }
+
             if let Some(change) = account.today.observe(now, *answers) {
                 story.print_real_outage(ip, change)?;
             }
+
             if let Some(OutageEvent::Over(away)) = account
                 .shadow_cluster
                 .observe(now, shadow_cluster.answers(now, ip))
@@ -85,6 +93,7 @@ pub(crate) async fn run(
             }
         }
     }
+
     let now = TokioRuntime::boot_now();
     blind.end(now);
     for account in accounts.values_mut() {

@@ -1,4 +1,5 @@
-//! Access to the console. Other users of the host, and pages of other origins, can reach its port too.
+//! Access to the console. Other users of the host, and pages of other origins, can reach its port
+//! too.
 
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, HOST, ORIGIN};
@@ -12,8 +13,9 @@ pub(crate) fn random_token() -> io::Result<String> {
     Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
 }
 
-/// Whether a request comes from the console's own origin, or from no page. Any port counts, because a tunnel may
-/// change it. Any other host name is rejected, because its owner can point it at loopback.
+/// Whether a request comes from the console's own origin, or from no page. Any port counts, because
+/// a tunnel may change it. Any other host name is rejected, because its owner can point it at
+/// loopback.
 pub(crate) fn is_own_origin(headers: &HeaderMap) -> bool {
     let Some(host) = headers
         .get(HOST)

@@ -1,4 +1,5 @@
-//! Keeps the newest responses of all nodes. Each node has its own task, so that a dead one delays no update.
+//! Keeps the newest responses of all nodes. Each node has its own task, so that a dead one delays
+//! no update.
 
 use crate::overview::{EventLine, Observations, Overview};
 use parking_lot::Mutex;
@@ -47,6 +48,7 @@ impl ClusterMonitor {
             .into_iter()
             .collect::<BTreeSet<_>>()
             .len();
+
         tasks.spawn(follow_endpoints(client.clone(), shared.clone()));
         tasks.spawn(read_certificates(client.clone(), shared));
         Self {
@@ -57,13 +59,15 @@ impl ClusterMonitor {
         }
     }
 
-    /// Waits for news, and returns the overview. The first one waits for the first response of every node.
+    /// Waits for news, and returns the overview. The first one waits for the first response of
+    /// every node.
     pub async fn next(&mut self) -> Overview {
         sleep(UPDATE_PAUSE).await;
         loop {
             if self.observations.changed().await.is_err() {
                 std::future::pending::<()>().await; // this monitor keeps the senders' tasks alive
             }
+
             let observations = self.observations.borrow_and_update();
             if observations.nodes.len() >= self.node_count {
                 let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -84,7 +88,8 @@ impl ClusterMonitor {
 
 /// Starts the tasks of each endpoint, also of those that the client learns later.
 async fn follow_endpoints(client: Client, shared: Shared) {
-    let (mut tasks, mut followed) = (JoinSet::new(), BTreeSet::new());
+    let mut tasks = JoinSet::new();
+    let mut followed = BTreeSet::new();
     loop {
         for address in client
             .endpoints()
@@ -123,6 +128,7 @@ async fn watch_node(node: Client, changed: Arc<Notify>, shared: Shared) {
             sleep(READ_INTERVAL).await;
             continue;
         };
+
         let mut names = NodeNames::default();
         while let Some(message) = messages.recv().await {
             match message {
@@ -167,7 +173,8 @@ const fn is_listed(event: &Event) -> bool {
         )
 }
 
-/// Adds the events of one revision, unless another node has delivered them. Returns whether they are new.
+/// Adds the events of one revision, unless another node has delivered them. Returns whether they
+/// are new.
 fn add_events(all: &mut Observations, lines: Vec<EventLine>) -> bool {
     // The time comes first, because a restored cluster counts its revisions again.
     let position = |line: &EventLine| (line.at_ms, line.revision);
@@ -196,7 +203,8 @@ async fn read_node(address: SocketAddr, node: Client, changed: Arc<Notify>, shar
     }
 }
 
-/// Adds the forecasts and the connection counts, if the node leads. A leader that fails meanwhile adds none.
+/// Adds the forecasts and the connection counts, if the node leads. A leader that fails meanwhile
+/// adds none.
 async fn with_leader_details(node: &Client, mut view: NodeView) -> NodeView {
     if view.leads() {
         let read = async {

@@ -1,4 +1,5 @@
-//! The facts that the page and the terminal show, derived from the nodes' responses. This module has no I/O.
+//! The facts that the page and the terminal show, derived from the nodes' responses. This module
+//! has no I/O.
 
 mod addresses;
 mod problems;
@@ -52,10 +53,8 @@ impl Overview {
     pub(crate) fn of(observations: &Observations, now_ms: u64) -> Self {
         let events = observations.events.iter().cloned().collect();
         let Some(view) = ClusterView::of(observations.nodes.values().flatten()) else {
-            let (headline, quorum) = (
-                Severity::Critical.of("No node responds"),
-                Severity::Unknown.of("Quorum unknown"),
-            );
+            let headline = Severity::Critical.of("No node responds");
+            let quorum = Severity::Unknown.of("Quorum unknown");
             let problems = vec![problems::unreachable(observations)];
             return Self {
                 now_ms,
@@ -66,10 +65,9 @@ impl Overview {
                 ..Self::default()
             };
         };
-        let (addresses, problems) = (
-            addresses::summaries(&view, now_ms),
-            problems::all(&view, now_ms),
-        );
+
+        let addresses = addresses::summaries(&view, now_ms);
+        let problems = problems::all(&view, now_ms);
         Self {
             cluster: view.state.cluster.clone(),
             has_quorum: view.newest.has_quorum,
@@ -106,6 +104,7 @@ impl Overview {
                 .map(|it| &mut it.status)
                 .chain(site.upstreams.iter_mut().map(|it| &mut it.status))
         });
+
         for fact in of_addresses
             .chain(of_sites)
             .chain(last.links.iter_mut().map(|it| &mut it.status))
@@ -113,6 +112,7 @@ impl Overview {
         {
             fact.severity = Severity::Unknown;
         }
+
         let headline =
             Severity::Critical.of(format!("No node responds. This is the state of {age} ago"));
         let Self {
@@ -122,6 +122,7 @@ impl Overview {
             events,
             ..
         } = self;
+
         Self {
             has_quorum: false,
             is_reachable: false,

@@ -53,7 +53,8 @@ struct Session {
 }
 
 impl ConsoleServer {
-    /// Listens on loopback; port 0 selects a free one. The port stays in the calling thread's network namespace.
+    /// Listens on loopback; port 0 selects a free one. The port stays in the calling thread's
+    /// network namespace.
     pub fn bind(port: u16) -> io::Result<Self> {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
         listener.set_nonblocking(true)?;
@@ -85,6 +86,7 @@ impl ConsoleServer {
                 response.unwrap_or_else(|error| error_response(&error))
             }
         };
+
         Ok(twinsite_http_server::serve(
             listener,
             Limits::new(CONNECTIONS_MAX, IDLE_TIMEOUT),
@@ -100,6 +102,7 @@ impl Session {
         if !is_own_origin(request.headers()) {
             return denied("the console accepts only its own page, at 127.0.0.1 or localhost");
         }
+
         let path = request.uri().path();
         if path == "/" {
             return page()
@@ -107,15 +110,18 @@ impl Session {
         }
         if !has_secret(request.headers(), &self.secret) {
             return denied(
-                "the secret is missing or outdated: open the whole address that the command printed",
+                "the secret is missing or outdated: open the whole address that the command \
+                 printed",
             );
         }
+
         if path == "/overview" {
             return Ok(self.overviews());
         }
         if let Some(id) = path.strip_prefix("/report/").and_then(|id| id.parse().ok()) {
             return self.report(DrillId(id)).await;
         }
+
         let call = JsonCall::read(request).await?;
         let response = self.client.send(call.grpc()).await?;
         call.respond(response).await
@@ -155,7 +161,8 @@ impl Session {
     }
 }
 
-/// Returns the page, which contains no data of the cluster. Only its own script may run, and it may call only this server.
+/// Returns the page, which contains no data of the cluster. Only its own script may run, and it may
+/// call only this server.
 fn page() -> io::Result<Response<Body>> {
     let nonce = random_token()?;
     let html = PAGE
@@ -166,6 +173,7 @@ fn page() -> io::Result<Response<Body>> {
         "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'unsafe-inline'; img-src data:; \
          connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     );
+
     let mut response = with_headers("text/html; charset=utf-8", Body::new(Full::from(html)));
     response.headers_mut().insert(
         CONTENT_SECURITY_POLICY,

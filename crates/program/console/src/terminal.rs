@@ -25,9 +25,11 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
             screen.row("available", Severity::Good, availability);
         }
     }
+
     if !overview.problems.is_empty() {
         screen.heading("Problems");
     }
+
     for problem in &overview.problems {
         screen.row(
             "",
@@ -41,6 +43,7 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
             screen.row("", problem.severity, &format!("- {line}"));
         }
     }
+
     for site in &overview.sites {
         screen.heading(&format!("Site {}", site.name));
         for node in &site.nodes {
@@ -60,6 +63,7 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
                 &format!("{}, {}{load}", node.kind, node.status.text),
             );
         }
+
         let is_healthy = |severity| severity == Severity::Good;
         let others: Vec<_> = site
             .upstreams
@@ -74,10 +78,12 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
                 &format!("{healthy} of {} healthy", site.upstream_count),
             );
         }
+
         for upstream in others {
             screen.fact(&upstream.name, &upstream.status);
         }
     }
+
     screen.heading("Links, Redis and certificates");
     overview
         .links
@@ -87,6 +93,7 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
         .redis
         .iter()
         .for_each(|fact| screen.fact("redis", fact));
+
     overview
         .certificates
         .iter()
@@ -99,17 +106,20 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
             &format!("{}: {}", drill.name, drill.outcome.text),
         );
     }
+
     let longest = overview
         .timeline
         .iter()
         .map(|entry| entry.duration_ms)
         .max()
         .unwrap_or(0);
+
     for entry in &overview.timeline {
         let age = format!(
             "{} ago",
             duration(overview.now_ms.saturating_sub(entry.began_ms))
         );
+
         let text = format!(
             "{} {} {}, {}",
             bar(entry, longest),
@@ -128,6 +138,7 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
         );
         screen.row(&age, entry.outcome.severity, &text);
     }
+
     screen.lines
 }
 
@@ -162,12 +173,12 @@ impl Screen {
             Severity::Warning => ("! ", AnsiColor::Yellow),
             Severity::Critical => ("!!", AnsiColor::Red),
         };
-        let (style, label) = (
-            colour.on_default().bold(),
-            format!("{:<12}", one_line(label)),
-        );
+        let style = colour.on_default().bold();
+        let label = format!("{:<12}", one_line(label));
         let indent = label.chars().count() + 4;
-        let (mut line, mut columns) = (format!(" {style}{mark}{style:#} {label}"), indent);
+        let mut line = format!(" {style}{mark}{style:#} {label}");
+
+        let mut columns = indent;
         for word in one_line(text).split(' ') {
             let length = word.chars().count() + 1;
             if columns + length > self.width && columns > indent {

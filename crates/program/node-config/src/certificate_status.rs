@@ -1,6 +1,8 @@
-//! Status of this process's own certificate: whether other nodes accept it now, and when it expires.
+//! Status of this process's own certificate: whether other nodes accept it now, and when it
+//! expires.
 //!
-//! Readiness, `check`, `status`, metrics and alarms share this module, so that they all give the same reason and remedy.
+//! Readiness, `check`, `status`, metrics and alarms share this module, so that they all give the
+//! same reason and remedy.
 
 use crate::config::HostConfig;
 use crate::identity::{CredentialsError, TlsCredentials, uri_names};
@@ -42,13 +44,15 @@ pub enum CertificateProblem {
     Unreadable,
     /// The certificate has expired.
     #[error(
-        "the certificate ended on {}: run `twinsite credentials renew` on the host that has the cluster's folder",
+        "the certificate ended on {}: run `twinsite credentials renew` on the host that has the \
+         cluster's folder",
         day(*.0)
     )]
     Ended(WallTime),
     /// The certificate is not valid yet.
     #[error(
-        "the certificate is not valid before {begins}, but this host's clock shows {now}: set the clock (`timedatectl set-ntp true`)"
+        "the certificate is not valid before {begins}, but this host's clock shows {now}: set \
+         the clock (`timedatectl set-ntp true`)"
     )]
     NotYetValid {
         /// Start of the validity period.
@@ -58,7 +62,8 @@ pub enum CertificateProblem {
     },
     /// The CA in `tls.ca` did not sign the certificate.
     #[error(
-        "the certificate was not signed by the authority in tls.ca: copy both files from the same folder"
+        "the certificate was not signed by the authority in tls.ca: copy both files from the \
+         same folder"
     )]
     OtherAuthority,
     /// The certificate belongs to another node.
@@ -93,6 +98,7 @@ impl CertificateStatus {
             let (_, authority) = X509Certificate::from_der(authority).ok()?;
             Some(wall_time(authority.validity().not_after))
         });
+
         let begins = wall_time(certificate.validity().not_before);
         Some(Self {
             serial: serial(own)?,
@@ -109,7 +115,8 @@ impl CertificateStatus {
         Self::read(certificate.as_bytes(), certificate.as_bytes())
     }
 
-    /// Returns the reason why peers would reject the certificate from `node` at `now`; `None` if they accept it.
+    /// Returns the reason why peers would reject the certificate from `node` at `now`; `None` if
+    /// they accept it.
     pub fn problem(
         &self,
         cluster: &ClusterName,
@@ -144,13 +151,15 @@ impl CertificateStatus {
         }
     }
 
-    /// Returns the earlier expiry of the certificate and its CA, once renewal is due ([`RENEWAL_DUE`]).
+    /// Returns the earlier expiry of the certificate and its CA, once renewal is due
+    /// ([`RENEWAL_DUE`]).
     pub fn renewal_due(&self, now: WallTime) -> Option<WallTime> {
         Some(self.ends.min(self.authority_ends)).filter(|end| end.since(now) <= RENEWAL_DUE)
     }
 }
 
-/// Adds the findings for `check`: a problem if peers would reject the certificate, a warning if it expires soon.
+/// Adds the findings for `check`: a problem if peers would reject the certificate, a warning if it
+/// expires soon.
 pub fn preflight_check(
     loaded: &HostConfig,
     problems: &mut Vec<String>,
@@ -164,11 +173,13 @@ pub fn preflight_check(
             return Ok(());
         }
     };
+
     if let Some(problem) = status.problem(&loaded.spec.cluster, loaded.me.id, now) {
         problems.push(problem.to_string());
     } else if let Some(end) = status.renewal_due(now) {
         warnings.push(format!(
-            "the certificate ends on {}: run `twinsite credentials renew` on the host that has the cluster's folder",
+            "the certificate ends on {}: run `twinsite credentials renew` on the host that has \
+             the cluster's folder",
             day(end)
         ));
     }
@@ -190,6 +201,7 @@ fn is_signed(
     else {
         return false;
     };
+
     let valid_at =
         UnixTime::since_unix_epoch(Duration::from_millis(begins.0) + Duration::from_secs(1));
     verifier
@@ -255,7 +267,9 @@ mod tests {
             problem(status.ends.plus(DAY)),
             Some(CertificateProblem::Ended(status.ends))
         );
-        let (begins, now) = (status.begins, WallTime(status.begins.0 - 1));
+
+        let begins = status.begins;
+        let now = WallTime(status.begins.0 - 1);
         assert_eq!(
             problem(now),
             Some(CertificateProblem::NotYetValid { begins, now })

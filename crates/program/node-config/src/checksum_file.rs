@@ -1,4 +1,5 @@
-//! Small files that are replaced atomically and durably. A checksum detects corruption such as a flipped bit.
+//! Small files that are replaced atomically and durably. A checksum detects corruption such as a
+//! flipped bit.
 
 use std::fs;
 use std::io::{self, Write};
@@ -29,7 +30,8 @@ pub fn write(directory: &Path, name: &str, content: &str) -> io::Result<()> {
 
 /// Gives a file that root wrote to the directory's owner, so that the service can read it.
 fn give_to_owner_of(directory: &Path, file: &fs::File) -> io::Result<()> {
-    let (wanted, has) = (fs::metadata(directory)?, file.metadata()?);
+    let wanted = fs::metadata(directory)?;
+    let has = file.metadata()?;
     if has.uid() == 0 && wanted.uid() != 0 {
         fchown(file, Some(wanted.uid()), Some(wanted.gid()))?;
     }
@@ -46,6 +48,7 @@ pub fn read(directory: &Path, name: &str) -> Result<Option<String>, ChecksumFile
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error.into()),
     };
+
     let damaged = |what: &str| ChecksumFileError::Damaged(format!("{name}: {what}"));
     let text = String::from_utf8(bytes).map_err(|_| damaged("the file is not valid UTF-8"))?;
     let parts = text
@@ -87,6 +90,7 @@ mod tests {
             read(folder.path(), "count").unwrap().as_deref(),
             Some("1234")
         );
+
         let path = folder.path().join("count");
         let whole = fs::read(&path).unwrap();
         for at in 0..whole.len() {
@@ -102,6 +106,7 @@ mod tests {
                     "{at}.{bit}"
                 );
             }
+
             fs::write(&path, &whole[..at]).unwrap();
             assert!(
                 matches!(

@@ -1,4 +1,5 @@
-//! `node.toml`: the local configuration of one host. All other settings are replicated by the cluster.
+//! `node.toml`: the local configuration of one host. All other settings are replicated by the
+//! cluster.
 
 mod providers;
 mod sizes;
@@ -25,7 +26,8 @@ use twinsite_notify::NotifyConfig;
 
 /// The largest configuration file that is read, in bytes.
 pub const FILE_BYTES_MAX: usize = 16 << 20;
-/// Maximum number of separators in `node.toml`. The parser needs far more memory for a value than its text has.
+/// Maximum number of separators in `node.toml`. The parser needs far more memory for a value than
+/// its text has.
 const SEPARATORS_MAX: usize = 200_000;
 
 /// A node's local configuration. Paths are relative to the file's directory. Secrets are looked up in the
@@ -241,7 +243,8 @@ pub struct LabConfig {
 }
 
 impl NodeConfig {
-    /// Returns the interface that has the address while this host owns it. `None` unless the provider is netlink.
+    /// Returns the interface that has the address while this host owns it. `None` unless the
+    /// provider is netlink.
     pub fn interface(&self, ip: &FloatingIpSpec) -> Option<InterfaceName> {
         (ip.provider == ProviderKind::Netlink)
             .then(|| self.named_interface(ip))
@@ -289,13 +292,15 @@ fn parse_node(path: &Path, text: &str) -> Result<NodeConfig, FileError> {
         .is_some()
     {
         let problem = format!(
-            "the file has more than {SEPARATORS_MAX} keys and values; check the path, or shorten the file"
+            "the file has more than {SEPARATORS_MAX} keys and values; check the path, or \
+             shorten the file"
         );
         return Err(FileError::new(
             path.display(),
             twinsite_diagnostics::Diagnostic::new(problem),
         ));
     }
+
     let mut node: NodeConfig = parse_toml(text)
         .map_err(|diagnostic| FileError::new(path.display(), with_right_file(diagnostic)))?;
     path.clone_into(&mut node.file);
@@ -369,6 +374,7 @@ pub fn load(path: &Path) -> Result<HostConfig, FileError> {
     if let Some((key, problem)) = sizes::oversized(&node) {
         return Err(contradiction(key, problem));
     }
+
     let announce = node
         .announce
         .iter()
@@ -384,9 +390,12 @@ pub fn load(path: &Path) -> Result<HostConfig, FileError> {
             format!("{listen} is reachable from other hosts; use 127.0.0.1 or [::1]"),
         ));
     }
+
     let exclusions =
         exclusions_file::read(&node.cluster_file.with_file_name(exclusions_file::NAME))?;
-    // A change in the cluster must not keep a node from starting, so `node.toml` is not checked against it.
+
+    // A change in the cluster must not keep a node from starting, so `node.toml` is not checked
+    // against it.
     if let Some(KnownSpec { node: id, spec, .. }) = KnownSpec::current(&node)
         && let Some(me) = spec.node(id).cloned()
     {
@@ -397,6 +406,7 @@ pub fn load(path: &Path) -> Result<HostConfig, FileError> {
             exclusions,
         });
     }
+
     let spec = read_cluster(&node.cluster_file)?;
     let me = own_entry(&node, &spec, contradiction)?;
     Ok(HostConfig {
@@ -424,6 +434,7 @@ fn own_entry(
         );
         contradiction("node", problem)
     })?;
+
     for name in node.interfaces.keys() {
         let known = spec.floating_ips.iter().find(|ip| ip.name == *name);
         if known.is_none_or(|ip| ip.provider == ProviderKind::Loopback) {
@@ -434,6 +445,7 @@ fn own_entry(
             return Err(contradiction("interfaces", problem));
         }
     }
+
     if node.redis.is_some() && EndpointSettings::of(spec).is_none() {
         let problem = format!(
             "{} names no Redis; write `url`, [redis.sentinel] or [[redis.server]] there",
@@ -441,6 +453,7 @@ fn own_entry(
         );
         return Err(contradiction("redis", problem));
     }
+
     for (index, instance) in node.instances.iter().enumerate() {
         let key = format!("instance[{}].upstream", index + 1);
         let upstream = spec.upstream(&instance.upstream).ok_or_else(|| {
@@ -453,12 +466,14 @@ fn own_entry(
         })?;
         if upstream.site != me.site {
             let problem = format!(
-                "`{}` is at site `{}`, but this node is at `{}`; configure the instance on a node at its own site",
+                "`{}` is at site `{}`, but this node is at `{}`; configure the instance on a \
+                 node at its own site",
                 upstream.name, upstream.site, me.site
             );
             return Err(contradiction(&key, problem));
         }
     }
+
     Ok(me)
 }
 
@@ -516,6 +531,7 @@ fn absolutize(node: &mut NodeConfig, base: &Path, credentials: Option<&Path>) {
         .chain(&mut node.sessions.ca_file)
         .for_each(resolve);
     short_secrets(node).for_each(resolve);
+
     let password = secret(Path::new("credentials/redis.password"), base, credentials);
     node.sessions.default_password_file = password.exists().then_some(password);
     let instances = node
@@ -526,6 +542,7 @@ fn absolutize(node: &mut NodeConfig, base: &Path, credentials: Option<&Path>) {
         .redis
         .iter_mut()
         .filter_map(|redis| redis.socket.as_mut());
+
     let others = [&mut node.cluster_file, &mut node.data]
         .into_iter()
         .chain(node.access_log.as_mut());
@@ -535,8 +552,9 @@ fn absolutize(node: &mut NodeConfig, base: &Path, credentials: Option<&Path>) {
     node.provider.absolutize(base, credentials);
 }
 
-/// Resolves the path of a secret. Prefers the service manager's credentials to the configured path. The same
-/// `node.toml` thus works for root and for the service, whose user cannot read the original files.
+/// Resolves the path of a secret. Prefers the service manager's credentials to the configured path.
+/// The same `node.toml` thus works for root and for the service, whose user cannot read the
+/// original files.
 fn secret(path: &Path, base: &Path, credentials: Option<&Path>) -> PathBuf {
     let given =
         credentials.and_then(|folder| Some(folder.join(service_manager::credential_name(path)?)));
@@ -558,6 +576,7 @@ mod tests {
                 .unwrap_err()
                 .to_string()
         };
+
         for text in [
             "[redis.sentinel]\nname = 'main'",
             "[acme]\naccept_terms = true",
@@ -583,9 +602,11 @@ mod tests {
     #[test]
     fn a_secret_is_taken_from_the_credentials_if_it_is_among_them() {
         let folder = tempfile::tempdir().unwrap();
-        let (base, credentials) = (folder.path().join("etc"), folder.path().join("given"));
+        let base = folder.path().join("etc");
+        let credentials = folder.path().join("given");
         fs::create_dir(&credentials).unwrap();
         fs::write(credentials.join("credentials_node.key"), "key").unwrap();
+
         let look = |path: &str| secret(Path::new(path), &base, Some(&credentials));
         assert_eq!(
             look("credentials/node.key"),
@@ -595,6 +616,7 @@ mod tests {
             look("credentials/node.pem"),
             base.join("credentials/node.pem")
         );
+
         assert_eq!(
             look("/elsewhere/node.key"),
             Path::new("/elsewhere/node.key")

@@ -1,4 +1,5 @@
-//! `exclusions.toml`: the withdrawn certificates and removed nodes that a restored cluster must still reject.
+//! `exclusions.toml`: the withdrawn certificates and removed nodes that a restored cluster must
+//! still reject.
 
 use crate::config::FILE_BYTES_MAX;
 use serde::{Deserialize, Deserializer};
@@ -48,7 +49,8 @@ fn serial<'de, D: Deserializer<'de>>(deserializer: D) -> Result<CertificateSeria
         .map_err(serde::de::Error::custom)
 }
 
-/// Reads the file. A missing file is an empty list. Any other failure is an error, and so is a dangling link.
+/// Reads the file. A missing file is an empty list. Any other failure is an error, and so is a
+/// dangling link.
 pub fn read(path: &Path) -> Result<Exclusions, FileError> {
     if path
         .symlink_metadata()
@@ -56,6 +58,7 @@ pub fn read(path: &Path) -> Result<Exclusions, FileError> {
     {
         return Ok(Exclusions::default());
     }
+
     let file: ExclusionsFile = read_toml(path, FILE_BYTES_MAX)?;
     let withdrawn = file.withdrawn.into_iter().map(|entry| {
         (
@@ -67,6 +70,7 @@ pub fn read(path: &Path) -> Result<Exclusions, FileError> {
             },
         )
     });
+
     let removed = file.removed.into_iter().map(|entry| (entry.id, entry.name));
     Ok(Exclusions {
         withdrawn: withdrawn.collect(),
@@ -83,12 +87,18 @@ pub fn to_text(exclusions: &Exclusions) -> String {
     let mut text = HEADING.to_owned();
     for (serial, Withdrawal { since, by, reason }) in &exclusions.withdrawn {
         text += &format!(
-            "\n[[withdrawn]]\nserial = \"{serial}\"\nsince_ms = {} # {since}\nby = {}\nreason = {}\n",
+            "\n\
+             [[withdrawn]]\n\
+             serial = \"{serial}\"\n\
+             since_ms = {} # {since}\n\
+             by = {}\n\
+             reason = {}\n",
             since.0,
             quoted(by),
             quoted(reason)
         );
     }
+
     for (id, name) in &exclusions.removed {
         text += &format!("\n[[removed]]\nid = {id}\n");
         text.extend(name.iter().map(|name| format!("name = \"{name}\"\n")));
@@ -109,7 +119,8 @@ mod tests {
     #[test]
     fn a_host_loads_its_exclusions_and_refuses_a_damaged_file() {
         let folder = tempfile::tempdir().unwrap();
-        let (config, file) = (folder.path().join("node.toml"), folder.path().join(NAME));
+        let config = folder.path().join("node.toml");
+        let file = folder.path().join(NAME);
         fs::write(&config, NODE).unwrap();
         fs::write(folder.path().join("cluster.toml"), CLUSTER).unwrap();
         assert!(load(&config).unwrap().exclusions.is_empty());

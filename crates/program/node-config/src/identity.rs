@@ -1,4 +1,5 @@
-//! This node's identity, as given by its certificate. All connections between nodes and to the API use mutual TLS.
+//! This node's identity, as given by its certificate. All connections between nodes and to the API
+//! use mutual TLS.
 
 use crate::config::TlsConfig;
 use rustls::server::WebPkiClientVerifier;
@@ -37,7 +38,11 @@ pub enum CredentialsError {
         problem: String,
     },
     /// The certificate belongs to another subject.
-    #[error("{}: the certificate belongs to {found}, this node is {expected}; give it its own certificate", path.display())]
+    #[error(
+        "{}: the certificate belongs to {found}, this node is {expected}; give it its own \
+         certificate",
+        path.display()
+    )]
     Other {
         path: PathBuf,
         /// The names in the certificate.
@@ -133,13 +138,15 @@ impl TlsCredentials {
         &self.key
     }
 
-    /// Returns a server configuration that accepts only clients with a certificate from the same CA.
+    /// Returns a server configuration that accepts only clients with a certificate from the same
+    /// CA.
     pub fn server(&self) -> Result<Arc<ServerConfig>, TlsError> {
         let own = |error: &dyn std::fmt::Display| TlsError::Own(error.to_string());
         let authority = |error: &dyn std::fmt::Display| TlsError::Authority(error.to_string());
         let mut roots = RootCertStore::empty();
         let authorities = CertificateDer::pem_slice_iter(&self.ca).collect::<Result<Vec<_>, _>>();
         roots.add_parsable_certificates(authorities.map_err(|error| authority(&error))?);
+
         let provider = Arc::new(twinsite_connector::crypto_provider());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
@@ -165,7 +172,8 @@ impl TlsCredentials {
         }
     }
 
-    /// Returns the TLS settings for peer connections. The peer's certificate must name the expected node.
+    /// Returns the TLS settings for peer connections. The peer's certificate must name the expected
+    /// node.
     pub fn peer_tls(&self) -> Result<PeerTls, TlsError> {
         PeerTls::from_pem(&self.ca, &self.cert, &self.key)
     }
@@ -182,12 +190,14 @@ fn first_certificate(path: &Path, pem: &[u8]) -> Result<CertificateDer<'static>,
 pub fn uri_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     use x509_parser::extensions::GeneralName;
     use x509_parser::prelude::{FromDer, X509Certificate};
+
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
         return Vec::new();
     };
     let Ok(Some(names)) = parsed.subject_alternative_name() else {
         return Vec::new();
     };
+
     let uris = names
         .value
         .general_names
@@ -199,7 +209,8 @@ pub fn uri_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     uris.collect()
 }
 
-/// Identifies the caller of the public API from its certificate: a node or a person of this cluster.
+/// Identifies the caller of the public API from its certificate: a node or a person of this
+/// cluster.
 pub fn caller(
     cluster: &ClusterName,
     certificates: &[CertificateDer<'_>],

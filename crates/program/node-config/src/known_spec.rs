@@ -1,5 +1,5 @@
-//! The agreed specification as the node last knew it. The node stores it in its data directory, and all programs of the
-//! host prefer it to `cluster.toml`. That file counts only for the first start.
+//! The agreed specification as the node last knew it. The node stores it in its data directory, and
+//! all programs of the host prefer it to `cluster.toml`. That file counts only for the first start.
 
 use crate::checksum_file;
 use crate::config::{NodeConfig, read_cluster, read_cluster_text};
@@ -36,7 +36,8 @@ impl KnownSpec {
         Self::read(&config.data).filter(|known| !known.is_foreign(config))
     }
 
-    /// Whether a changed `cluster.toml` makes this host a member of another cluster, or a node with another id.
+    /// Whether a changed `cluster.toml` makes this host a member of another cluster, or a node with
+    /// another id.
     fn is_foreign(&self, config: &NodeConfig) -> bool {
         let is_changed = file_checksum(config).is_some_and(|now| self.file_checksum != Some(now));
         is_changed
@@ -52,7 +53,8 @@ impl KnownSpec {
     pub fn foreign_data(config: &NodeConfig) -> Option<String> {
         let known = Self::read(&config.data).filter(|known| known.is_foreign(config))?;
         Some(format!(
-            "{} belongs to the node with the id {} in the cluster `{}`, which {} does not describe; move the directory away, or correct that file",
+            "{} belongs to the node with the id {} in the cluster `{}`, which {} does not \
+             describe; move the directory away, or correct that file",
             config.data.display(),
             known.node,
             known.spec.cluster,
@@ -60,14 +62,15 @@ impl KnownSpec {
         ))
     }
 
-    /// Returns a warning if `cluster.toml` has changed since the first start, and differs from the agreed
-    /// specification. Whoever changed it may expect an effect.
+    /// Returns a warning if `cluster.toml` has changed since the first start, and differs from the
+    /// agreed specification. Whoever changed it may expect an effect.
     pub fn ignored_file(config: &NodeConfig) -> Option<String> {
         let known = Self::current(config)?;
         let is_changed = known.file_checksum != Some(file_checksum(config)?);
         (is_changed && read_cluster(&config.cluster_file).ok() != Some(known.spec)).then(|| {
             format!(
-                "{} differs from the agreed specification, and has no effect; change the cluster with `twinsite apply`",
+                "{} differs from the agreed specification, and has no effect; change the \
+                 cluster with `twinsite apply`",
                 config.cluster_file.display()
             )
         })
@@ -114,10 +117,8 @@ mod tests {
     #[test]
     fn the_agreed_specification_replaces_the_file() {
         let folder = tempfile::tempdir().unwrap();
-        let (config, file) = (
-            folder.path().join("node.toml"),
-            folder.path().join("cluster.toml"),
-        );
+        let config = folder.path().join("node.toml");
+        let file = folder.path().join("cluster.toml");
         fs::write(&config, NODE).unwrap();
         fs::write(&file, CLUSTER).unwrap();
         let first = load(&config).unwrap();

@@ -1,8 +1,9 @@
-//! Certificates of a running process. They are reloaded when they change, so that a renewal needs no restart.
+//! Certificates of a running process. They are reloaded when they change, so that a renewal needs
+//! no restart.
 //!
-//! A node has two sources: the files that `node.toml` names, and its data directory. A renewal over the API
-//! and `twinsite credentials install` write to the data directory. That second source is needed because
-//! systemd passes a service its files only at startup, and the service cannot read
+//! A node has two sources: the files that `node.toml` names, and its data directory. A renewal over
+//! the API and `twinsite credentials install` write to the data directory. That second source is
+//! needed because systemd passes a service its files only at startup, and the service cannot read
 //! `/etc/twinsite/credentials`. The most recently issued certificate is used.
 
 use crate::certificate_status::{CertificateProblem, CertificateStatus, day};
@@ -42,7 +43,8 @@ pub enum InstallError {
     Refused(#[from] CertificateProblem),
     /// The files come from another CA.
     #[error(
-        "the new files come from a different authority than this node's: restart the node with the new files to change the authority"
+        "the new files come from a different authority than this node's: restart the node with \
+         the new files to change the authority"
     )]
     OtherAuthority,
     /// The files cannot be stored.
@@ -78,7 +80,8 @@ impl CredentialFiles {
         }
     }
 
-    /// Returns the most recently issued credentials that are valid now. Falls back to the configured files.
+    /// Returns the most recently issued credentials that are valid now. Falls back to the
+    /// configured files.
     pub fn newest(&self, now: WallTime) -> Result<TlsCredentials, CredentialsError> {
         let configured = TlsCredentials::load(&self.configured)?;
         let kept = self
@@ -120,7 +123,8 @@ impl CredentialFiles {
         Ok(status)
     }
 
-    /// Stores new credentials in the data directory, where the running processes of this host find them.
+    /// Stores new credentials in the data directory, where the running processes of this host find
+    /// them.
     pub fn install(
         &self,
         new: &TlsCredentials,
@@ -161,7 +165,8 @@ fn is_newer(kept: &TlsCredentials, configured: &TlsCredentials, now: WallTime) -
     new.names == old.names && trust_each_other(kept, configured) && rank(&new) >= rank(&old)
 }
 
-/// Whether each side's CA signed the other side's certificate. A renewed CA has a new certificate but the same key.
+/// Whether each side's CA signed the other side's certificate. A renewed CA has a new certificate
+/// but the same key.
 fn trust_each_other(one: &TlsCredentials, other: &TlsCredentials) -> bool {
     let signed = |authority: &[u8], certificate: &[u8]| {
         CertificateStatus::read(authority, certificate).is_some_and(|status| status.signed)
@@ -184,13 +189,15 @@ pub struct LiveCredentials {
 impl LiveCredentials {
     /// Starts with the credentials that were loaded at startup.
     pub fn new(loaded: &HostConfig, first: TlsCredentials) -> Self {
-        // The file of a restore stays on the host. A cluster that is founded there later uses the same node ids.
+        // The file of a restore stays on the host. A cluster that is founded there later uses the
+        // same node ids.
         let is_restored = loaded.node.first_generation > Generation(1);
         let restored = if is_restored {
             loaded.exclusions.clone()
         } else {
             Exclusions::default()
         };
+
         let live = Self {
             membership: MembershipCheck::new(restored),
             files: CredentialFiles::of(&loaded.node),
@@ -218,7 +225,8 @@ impl LiveCredentials {
         Ok(self.now().peer_tls()?.checking(self.membership.clone()))
     }
 
-    /// Whether this process knows that its own certificate is withdrawn, or that its node is removed.
+    /// Whether this process knows that its own certificate is withdrawn, or that its node is
+    /// removed.
     pub fn is_excluded(&self) -> bool {
         let own = self.view().map(|own| Credential {
             serial: own.serial,
@@ -276,7 +284,8 @@ impl LiveCredentials {
 
     /// Like [`Self::follow_files`], at another interval.
     pub async fn follow_files_every(self, interval: Duration, stop: CancellationToken) {
-        let (mut error_body, mut problem) = (None, None);
+        let mut error_body = None;
+        let mut problem = None;
         loop {
             let this = self.clone();
             // A hanging disk must not block other tasks, above all lease renewal.
@@ -304,7 +313,11 @@ impl LiveCredentials {
                     self.note_status(&found);
                     self.now.send_replace(Arc::new(found));
                     if let Some(status) = self.status.load().as_ref() {
-                        tracing::info!(serial = %status.serial, ends = %day(status.ends), "new certificate in use");
+                        tracing::info!(
+                            serial = %status.serial,
+                            ends = %day(status.ends),
+                            "new certificate in use"
+                        );
                     }
                 }
             }
@@ -312,7 +325,10 @@ impl LiveCredentials {
             Err(error) => {
                 let text = error.to_string();
                 if error_body.as_ref() != Some(&text) {
-                    tracing::warn!(%error, "certificate files not usable; the former certificate stays in use");
+                    tracing::warn!(
+                        %error,
+                        "certificate files not usable; the former certificate stays in use"
+                    );
                 }
                 *error_body = Some(text);
             }
@@ -358,8 +374,8 @@ fn same_kind(one: &CertificateProblem, other: &CertificateProblem) -> bool {
     std::mem::discriminant(one) == std::mem::discriminant(other)
 }
 
-/// Loads the credentials of a CLI command. On a host, root's commands use the node's credentials, which may
-/// have been renewed since the files were installed.
+/// Loads the credentials of a CLI command. On a host, root's commands use the node's credentials,
+/// which may have been renewed since the files were installed.
 pub fn of_command(tls: &TlsConfig) -> Result<TlsCredentials, CredentialsError> {
     let folders = tls.cert.ancestors().skip(1).take(2);
     let node = folders
@@ -395,6 +411,7 @@ mod tests {
                 cert: at("node.pem"),
                 key: at("node.key"),
             };
+
             let this = Self {
                 files: CredentialFiles {
                     configured,
@@ -457,7 +474,8 @@ mod tests {
             host.files.install(&other, now),
             Err(InstallError::OtherAuthority)
         ));
-        let (one, two) = (credentials(&authority, NODE), credentials(&authority, NODE));
+        let one = credentials(&authority, NODE);
+        let two = credentials(&authority, NODE);
         let mixed =
             TlsCredentials::from_pem(one.ca().into(), one.cert().into(), two.key().into()).unwrap();
         assert!(matches!(

@@ -1,7 +1,8 @@
 //! The file that a forced recovery leaves for the node's next start.
 //!
-//! The note is written before the disk is rewritten, so that every recovery has one. If the recovery never
-//! happened, the note names a generation that the disk does not have, and is ignored.
+//! The note is written before the disk is rewritten, so that every recovery has one. If the
+//! recovery never happened, the note names a generation that the disk does not have, and is
+//! ignored.
 
 use crate::checksum_file::{self, ChecksumFileError};
 use std::io;
@@ -49,6 +50,7 @@ mod tests {
         assert_eq!(read(folder.path()).unwrap(), None);
         write(&note(2), folder.path()).unwrap();
         assert_eq!(read(folder.path()).unwrap(), Some(note(2)));
+
         let path = folder.path().join(FILE);
         let other = std::fs::read_to_string(&path)
             .unwrap()

@@ -1,5 +1,6 @@
-//! Settings of the Redis endpoint. The node copies them from the agreed specification into its data directory, where the running
-//! endpoint finds them. An endpoint may be older than its node, so unknown fields are ignored.
+//! Settings of the Redis endpoint. The node copies them from the agreed specification into its data
+//! directory, where the running endpoint finds them. An endpoint may be older than its node, so
+//! unknown fields are ignored.
 
 use crate::checksum_file;
 use serde::{Deserialize, Serialize};
@@ -55,6 +56,7 @@ impl EndpointSettings {
             (None, None) if spec.redis.servers.is_empty() => return None,
             (None, None) => PrimarySource::Cluster,
         };
+
         Some(Self {
             source,
             patience: spec.redis.timeout.0,

@@ -1,4 +1,5 @@
-//! JSON Schemas of the configuration files. They are stored as files, because the code that derives them is four times larger.
+//! JSON Schemas of the configuration files. They are stored as files, because the code that derives
+//! them is four times larger.
 
 use serde_json::Value;
 
@@ -13,7 +14,8 @@ pub fn node() -> Value {
 }
 
 fn parse(text: &str) -> Value {
-    serde_json::from_str(text).unwrap_or_default() // a test compares the result with the derived schema
+    // a test compares the result with the derived schema
+    serde_json::from_str(text).unwrap_or_default()
 }
 
 #[cfg(test)]

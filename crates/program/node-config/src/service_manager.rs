@@ -1,5 +1,5 @@
-//! Notifications to systemd, or another service manager that implements `sd_notify`: readiness, watchdog
-//! pings and shutdown. They are no-ops without a service manager.
+//! Notifications to systemd, or another service manager that implements `sd_notify`: readiness,
+//! watchdog pings and shutdown. They are no-ops without a service manager.
 
 use sd_notify::NotifyState;
 use std::path::{Component, Path, PathBuf};
@@ -28,8 +28,8 @@ pub fn pass_on(pid: u32) {
     notify(&[NotifyState::MainPid(pid)]);
 }
 
-/// Sends watchdog pings. Run it as a task: if the runtime blocks and cannot serve requests, the pings stop
-/// too. Returns immediately if the watchdog is disabled.
+/// Sends watchdog pings. Run it as a task: if the runtime blocks and cannot serve requests, the
+/// pings stop too. Returns immediately if the watchdog is disabled.
 pub async fn send_watchdog_pings() {
     let Some(timeout) = sd_notify::watchdog_enabled().filter(|timeout| !timeout.is_zero()) else {
         return;
@@ -41,7 +41,8 @@ pub async fn send_watchdog_pings() {
     }
 }
 
-/// Sends a notification. A failure is only logged, because the service manager notices missing notifications itself.
+/// Sends a notification. A failure is only logged, because the service manager notices missing
+/// notifications itself.
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "service manager notification failed");
@@ -53,8 +54,8 @@ pub fn credentials() -> Option<PathBuf> {
     std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from)
 }
 
-/// Returns `DIR_FILE`, the name that `LoadCredential=DIR:/etc/twinsite/DIR` gives to the file `DIR/FILE`.
-/// `None` for a path outside that directory tree.
+/// Returns `DIR_FILE`, the name that `LoadCredential=DIR:/etc/twinsite/DIR` gives to the file
+/// `DIR/FILE`. `None` for a path outside that directory tree.
 pub fn credential_name(path: &Path) -> Option<String> {
     let parts = path.components().map(|part| match part {
         Component::Normal(part) => part.to_str(),

@@ -1,8 +1,8 @@
 //! Structured logs. `RUST_LOG` sets the filter; the default is `info` for twinsite's own crates.
 //!
-//! A dedicated thread writes the lines, because standard error may be a blocked pipe, such as a journal on a
-//! full disk. A blocked write would cost a node its lease, and would keep a guardian from killing a hung
-//! node.
+//! A dedicated thread writes the lines, because standard error may be a blocked pipe, such as a
+//! journal on a full disk. A blocked write would cost a node its lease, and would keep a guardian
+//! from killing a hung node.
 
 use clap::ValueEnum;
 use std::io::{self, IsTerminal, Write};
@@ -46,7 +46,8 @@ pub fn start(format: LogFormat) {
     }
 }
 
-/// Parses the value of `RUST_LOG`. Without a valid one, openraft is limited to errors, because it warns about every vote.
+/// Parses the value of `RUST_LOG`. Without a valid one, openraft is limited to errors, because it
+/// warns about every vote.
 fn filter(directives: Option<&str>) -> Targets {
     directives
         .and_then(|directives| directives.parse().ok())
@@ -83,8 +84,8 @@ impl LineQueue {
     fn start(output: impl Write + Send + 'static) -> Self {
         let (entries, waiting) = sync_channel(LINES_MAX);
         let writer = thread::Builder::new().name("log".to_owned());
-        // If the thread fails to start, the channel closes and log lines are lost. That is no reason to end the
-        // process.
+        // If the thread fails to start, the channel closes and log lines are lost. That is no
+        // reason to end the process.
         drop(writer.spawn(move || write_lines(&waiting, output)));
         Self {
             entries,
@@ -117,13 +118,15 @@ fn write_lines(waiting: &Receiver<Entry>, mut output: impl Write) {
     for entry in waiting {
         match entry {
             Entry::Line(line) => {
-                // A path or a reason must not change the direction of writing in the reader's terminal.
+                // A path or a reason must not change the direction of writing in the reader's
+                // terminal.
                 let line =
                     twinsite_diagnostics::printable_document(&String::from_utf8_lossy(&line));
                 drop(output.write_all(line.as_bytes())); // a failed log write cannot be logged
             }
             Entry::Flush(written) => drop(written.send(())),
         }
+
         let dropped = QUEUE
             .get()
             .map_or(0, |queue| queue.dropped.swap(0, Ordering::Relaxed));
@@ -148,8 +151,9 @@ impl Write for &LineQueue {
     }
 }
 
-/// Runs `work` with panic messages suppressed. Use it where a library may panic on damaged data and `work`
-/// turns the panic into a one-line error. The hook is global, so call it before other relevant threads start.
+/// Runs `work` with panic messages suppressed. Use it where a library may panic on damaged data and
+/// `work` turns the panic into a one-line error. The hook is global, so call it before other
+/// relevant threads start.
 pub fn without_panic_messages<T>(work: impl FnOnce() -> T) -> T {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
@@ -192,6 +196,7 @@ mod tests {
             Level::DEBUG
         ));
         assert!(!logs(Some("error"), "twinsite_node", Level::WARN));
+
         for default in [None, Some("twinsite=loud")] {
             assert!(
                 logs(default, "twinsite_node", Level::INFO)

@@ -41,7 +41,10 @@ pub enum NodeError {
         source: io::Error,
     },
     /// The data directory cannot be used.
-    #[error("data directory {}: {source}; check that it is writable and that the disk is not full", path.display())]
+    #[error(
+        "data directory {}: {source}; check that it is writable and that the disk is not full",
+        path.display()
+    )]
     Data {
         /// The directory.
         path: PathBuf,
@@ -56,7 +59,9 @@ pub enum NodeError {
     FloatingIp(#[from] AddressProviderError),
     /// The note left by a forced recovery is unreadable.
     #[error(
-        "data directory {}: {what}, so the details of the recovery are lost, but the recovery itself is valid; remove the file, start the node, and remove the lost nodes with `twinsite members remove`",
+        "data directory {}: {what}, so the details of the recovery are lost, but the recovery \
+         itself is valid; remove the file, start the node, and remove the lost nodes with \
+         `twinsite members remove`",
         path.display()
     )]
     DamagedNote {
@@ -85,7 +90,8 @@ pub enum NodeError {
     },
     /// The guardian disconnected and did not return.
     #[error(
-        "the guardian is gone and did not return, and the node cannot hold addresses without it; start `twinsite guardian`"
+        "the guardian is gone and did not return, and the node cannot hold addresses without \
+         it; start `twinsite guardian`"
     )]
     NoGuardian,
     /// A vital task of the node exited.

@@ -4,21 +4,22 @@ use crate::error::NodeError;
 use futures_util::FutureExt;
 use tokio_util::sync::CancellationToken;
 
-/// Returns a token that SIGTERM or SIGINT cancels. Both signals are caught from this call on, even before the
-/// token is awaited. SIGHUP ends no process from now on, because operators send it for a reload.
+/// Returns a token that SIGTERM or SIGINT cancels. Both signals are caught from this call on, even
+/// before the token is awaited. SIGHUP ends no process from now on, because operators send it for a
+/// reload.
 pub fn cancel_on_signal() -> Result<CancellationToken, NodeError> {
     use tokio::signal::unix::{SignalKind, signal};
+
     let catch = |kind| {
         signal(kind).map_err(|source| NodeError::System {
             what: "catch signals",
             source,
         })
     };
-    let (mut terminate, mut interrupt) = (
-        catch(SignalKind::terminate())?,
-        catch(SignalKind::interrupt())?,
-    );
+    let mut terminate = catch(SignalKind::terminate())?;
+    let mut interrupt = catch(SignalKind::interrupt())?;
     drop(catch(SignalKind::hangup())?); // the handler stays installed
+
     let token = CancellationToken::new();
     let ended = token.clone();
     tokio::spawn(
@@ -34,7 +35,8 @@ pub fn cancel_on_signal() -> Result<CancellationToken, NodeError> {
     Ok(token)
 }
 
-/// Exits immediately when standard input closes. For test clusters that must not outlive their parent process.
+/// Exits immediately when standard input closes. For test clusters that must not outlive their
+/// parent process.
 pub fn exit_with_stdin(wanted: bool) {
     if !wanted {
         return;

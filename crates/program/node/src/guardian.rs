@@ -42,6 +42,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         source,
     })?;
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
+
     // This thread does all the work, and must detect a silent or exited node in time.
     raise_thread_priority();
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -51,12 +52,14 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
             what: "start the runtime",
             source,
         })?;
+
     runtime.block_on(async {
         let stop = cancel_on_signal()?;
         let peers = connect_without_state(&loaded, credentials, &stop)?;
         tokio::spawn(service_manager::send_watchdog_pings().boxed());
         tokio::spawn(keep_warm(peers.clone(), stop.clone()).boxed());
         tokio::spawn(follow_members(data.clone(), peers.clone()).boxed());
+
         let (queue, queued) = mpsc::unbounded_channel();
         tokio::spawn(broadcast_queued(peers, queued).boxed());
         let releases = Arc::new(ReleaseBroadcaster {
@@ -88,7 +91,11 @@ impl ReleaseObserver for ReleaseBroadcaster {
             token: ended.token,
             by: ReleaseSource::Guardian,
         };
-        tracing::warn!(ip = %release.ip, token = %release.token, "node process has ended; broadcasting release");
+        tracing::warn!(
+            ip = %release.ip,
+            token = %release.token,
+            "node process has ended; broadcasting release"
+        );
         drop(self.queue.send(release)); // fails only during process shutdown
     }
 }
@@ -104,7 +111,8 @@ async fn broadcast_queued(peers: PeerClient, mut queued: mpsc::UnboundedReceiver
     }
 }
 
-/// Learns the members from the specification that the node stores. A release must reach a leader that joined later.
+/// Learns the members from the specification that the node stores. A release must reach a leader
+/// that joined later.
 async fn follow_members(data: PathBuf, peers: PeerClient) {
     let mut read_at = None;
     loop {

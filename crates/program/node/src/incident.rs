@@ -1,5 +1,5 @@
-//! Automatic reports of unplanned failovers, in the same format as drill reports. `recorder` records
-//! observations and schedules reports, `report` builds them, and `writer` saves them.
+//! Automatic reports of unplanned failovers, in the same format as drill reports. `recorder`
+//! records observations and schedules reports, `report` builds them, and `writer` saves them.
 
 mod recorder;
 mod report;

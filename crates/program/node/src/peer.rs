@@ -1,4 +1,5 @@
-//! Messages between nodes outside the consensus: observations, renewals, releases and room placements.
+//! Messages between nodes outside the consensus: observations, renewals, releases and room
+//! placements.
 
 mod alarms;
 mod caller_header;

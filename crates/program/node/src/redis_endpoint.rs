@@ -25,7 +25,8 @@ use twinsite_node_config::telemetry::LogFormat;
 use twinsite_node_config::{service_manager, telemetry};
 use twinsite_redis_endpoint::{RedisEndpoint, RedisEndpointListener, RedisEndpointOptions};
 
-/// Number of connections read before their commands are forwarded, so that the server works while the next ones are read.
+/// Number of connections read before their commands are forwarded, so that the server works while
+/// the next ones are read.
 const CLIENTS_PER_TURN: usize = 8;
 
 /// Runs the endpoint until it receives a termination signal.
@@ -38,6 +39,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
             config_file.display()
         )));
     };
+
     telemetry::start(log);
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
     let _alone = acquire_instance_lock(&loaded.node.data)?;
@@ -46,6 +48,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         .enable_all()
         .max_io_events_per_tick(CLIENTS_PER_TURN)
         .build_local(LocalOptions::default());
+
     runtime
         .map_err(system("start the runtime"))?
         .block_on(async {
@@ -56,6 +59,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
                     address: listen,
                     source,
                 })?;
+
             let in_files = socket.as_deref().map(bind_unix_socket).transpose()?;
             let stop = cancel_on_signal()?;
             let endpoint = start(loaded, &stop)?;
@@ -65,6 +69,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
                     endpoint.serve(RedisEndpointListener::Unix(in_files)).await
                 });
             }
+
             service_manager::ready("serving");
             tracing::info!(%listen, ?socket, "Redis endpoint listening");
             stop.run_until_cancelled(endpoint.serve(RedisEndpointListener::Tcp(listener)))
@@ -73,12 +78,11 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         })
 }
 
-/// Starts the endpoint and its routing tasks. The committed settings take priority over the host's `cluster.toml`.
+/// Starts the endpoint and its routing tasks. The committed settings take priority over the host's
+/// `cluster.toml`.
 fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, NodeError> {
-    let (file, socket) = (
-        loaded.node.cluster_file.clone(),
-        redis_protocol::socket(&loaded.node.data),
-    );
+    let file = loaded.node.cluster_file.clone();
+    let socket = redis_protocol::socket(&loaded.node.data);
     let invalid = |problem: String| NodeError::Usage(format!("{}: {problem}", file.display()));
     let settings =
         EndpointSettings::read(&loaded.node.data).or_else(|| EndpointSettings::of(&loaded.spec));
@@ -86,8 +90,12 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
     let settings = settings.ok_or_else(|| NodeError::Usage(missing.to_owned()))?;
     let peers = connect_peers(&loaded, stop);
     if let (Err(error), PrimarySource::Cluster) = (&peers, &settings.source) {
-        tracing::warn!(%error, "no certificate: commands will wait while the node of this host restarts");
+        tracing::warn!(
+            %error,
+            "no certificate: commands will wait while the node of this host restarts"
+        );
     }
+
     let mut options = RedisEndpointOptions::new(TokioRuntime::boot_now);
     (options.timeout, options.serve_stale) = (settings.patience, settings.serve_stale);
     let router = Router::new(loaded, settings, peers.ok())
@@ -116,19 +124,22 @@ fn bind_unix_socket(path: &Path) -> Result<UnixListener, NodeError> {
     if is_left && std::os::unix::net::UnixStream::connect(path).is_err() {
         std::fs::remove_file(path).map_err(failed)?;
     }
+
     let listener = UnixListener::bind(path).map_err(failed)?;
     // Open to all local users, like a TCP port. The folder's permissions can restrict access.
     std::fs::set_permissions(path, Permissions::from_mode(0o666)).map_err(failed)?;
     Ok(listener)
 }
 
-/// Locks out a second endpoint for this node. A change of primary must stop every endpoint, but the node tracks only one.
+/// Locks out a second endpoint for this node. A change of primary must stop every endpoint, but the
+/// node tracks only one.
 fn acquire_instance_lock(data: &Path) -> Result<File, NodeError> {
     let failed = |source| NodeError::Data {
         path: data.to_owned(),
         source,
     };
     std::fs::create_dir_all(data).map_err(failed)?;
+
     let lock = File::create(data.join("redis-endpoint.lock")).map_err(failed)?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
         rustix::io::Errno::WOULDBLOCK => NodeError::Usage(format!(
@@ -140,7 +151,8 @@ fn acquire_instance_lock(data: &Path) -> Result<File, NodeError> {
     Ok(lock)
 }
 
-/// Creates a peer client with the certificate of this host's node. Without it, only that node can grant permits.
+/// Creates a peer client with the certificate of this host's node. Without it, only that node can
+/// grant permits.
 fn connect_peers(loaded: &HostConfig, stop: &CancellationToken) -> Result<PeerClient, NodeError> {
     Ok(connect_without_state(
         loaded,

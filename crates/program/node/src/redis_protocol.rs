@@ -1,6 +1,6 @@
-//! Protocol between a node and its host's Redis endpoint: lines of JSON over a socket in the node's data
-//! directory. The endpoint is a separate process, because meeting servers exit when their Redis connection
-//! closes, and nodes restart for updates.
+//! Protocol between a node and its host's Redis endpoint: lines of JSON over a socket in the node's
+//! data directory. The endpoint is a separate process, because meeting servers exit when their
+//! Redis connection closes, and nodes restart for updates.
 
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -34,7 +34,8 @@ pub enum RedisRouteMessage {
     },
 }
 
-/// A message from the endpoint to the node. Both sides ignore unknown fields, so that versions can differ.
+/// A message from the endpoint to the node. Both sides ignore unknown fields, so that versions can
+/// differ.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct RedisEndpointMessage {

@@ -1,9 +1,10 @@
-//! Stores reports as files, one folder per drill. A folder holds the scenario and the report as JSON, JUnit
-//! XML and HTML. For a failed drill it also holds the last log output of nodes and guardians.
+//! Stores reports as files, one folder per drill. A folder holds the scenario and the report as
+//! JSON, JUnit XML and HTML. For a failed drill it also holds the last log output of nodes and
+//! guardians.
 //!
-//! A report is written under a temporary name and then renamed, so it is never partly visible. The newest
-//! [`ENTRIES_MAX`] reports are kept. The runner of a drill holds the archive's [`DrillClaim`], through which other
-//! processes find and abort the drill.
+//! A report is written under a temporary name and then renamed, so it is never partly visible. The
+//! newest [`ENTRIES_MAX`] reports are kept. The runner of a drill holds the archive's
+//! [`DrillClaim`], through which other processes find and abort the drill.
 
 mod claim;
 mod junit;
@@ -49,7 +50,10 @@ const LAST_MS: u64 = 253_402_300_799_000;
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// A file operation failed.
-    #[error("drill archive: {}: {source}; choose another folder with --reports DIR or TWINSITE_REPORTS", path.display())]
+    #[error(
+        "drill archive: {}: {source}; choose another folder with --reports DIR or TWINSITE_REPORTS",
+        path.display()
+    )]
     Io {
         /// The affected path.
         path: PathBuf,
@@ -78,7 +82,8 @@ pub enum ArchiveError {
     },
     /// Another drill is running.
     #[error(
-        "a drill runs already: `{}`, process {}; wait until it ends, or stop it with `twinsite drill abort`",
+        "a drill runs already: `{}`, process {}; wait until it ends, or stop it with `twinsite \
+         drill abort`",
         running.scenario,
         running.identity.pid
     )]
@@ -112,8 +117,8 @@ impl Archive {
         &self.root
     }
 
-    /// Stores a report and the scenario's text, if given. Returns the new folder. Removes the oldest entries
-    /// beyond the limit.
+    /// Stores a report and the scenario's text, if given. Returns the new folder. Removes the
+    /// oldest entries beyond the limit.
     pub fn keep(
         &self,
         report: &DrillReport,
@@ -134,6 +139,7 @@ impl Archive {
             ));
             return Err(failed(&self.root.join(JSON), source));
         }
+
         let own = ProcessIdentity::own().map_err(|error| failed(&self.root, error))?;
         let new = self.root.join(format!("{NEW}{}-{}", own.pid, own.started));
         let written = DirBuilder::new().create(&new).and_then(|()| {
@@ -148,6 +154,7 @@ impl Archive {
             // If this fails, the next call removes the leftovers.
             fs::remove_dir_all(&new).ok();
         }
+
         let kept = kept.map_err(|error| failed(&new, error))?;
         self.prune()?;
         Ok(kept)
@@ -214,6 +221,7 @@ impl Archive {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries.map_err(failed)?,
         };
+
         let mut ids = Vec::new();
         for entry in entries {
             let entry = entry.map_err(failed)?;
@@ -245,11 +253,13 @@ impl Archive {
         Ok(())
     }
 
-    /// Removes unfinished entries of killed processes. Ignores errors, so that the new report is still stored.
+    /// Removes unfinished entries of killed processes. Ignores errors, so that the new report is
+    /// still stored.
     fn remove_unfinished(&self) {
         let Ok(entries) = fs::read_dir(&self.root) else {
             return;
         };
+
         for entry in entries.flatten() {
             let name = entry.file_name();
             let Some(identity) = name
@@ -279,6 +289,7 @@ pub fn read(path: &Path) -> Result<DrillReport, ArchiveError> {
     struct Head {
         version: u32,
     }
+
     let unreadable = |problem: String| ArchiveError::Unreadable {
         path: path.to_owned(),
         problem,
@@ -293,14 +304,17 @@ pub fn read(path: &Path) -> Result<DrillReport, ArchiveError> {
             "longer than {REPORT_BYTES_MAX} bytes, which is the limit for a report"
         )));
     }
+
     let is_none = |error: serde_json::Error| unreadable(format!("not a drill report: {error}"));
     let Head { version } = serde_json::from_slice(&json).map_err(is_none)?;
     if version != REPORT_VERSION {
         let problem = format!(
-            "a report of version {version}, and this program reads version {REPORT_VERSION}; use the twinsite that wrote it"
+            "a report of version {version}, and this program reads version {REPORT_VERSION}; \
+             use the twinsite that wrote it"
         );
         return Err(unreadable(problem));
     }
+
     serde_json::from_slice(&json).map_err(is_none)
 }
 

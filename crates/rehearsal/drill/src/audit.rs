@@ -27,7 +27,8 @@ const SLACK_MIN: Duration = Duration::from_millis(50);
 /// The audit's results, as they appear in the report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Audit {
-    /// Time in which two owners responded, listened or (in a lab) had the address unblocked simultaneously. Must be 0.
+    /// Time in which two owners responded, listened or (in a lab) had the address unblocked
+    /// simultaneously. Must be 0.
     pub dual_answer_ms: u64,
     /// Writes that the session store accepted under an older token than an earlier one. Must be 0.
     pub stale_epoch_writes: u64,
@@ -35,20 +36,23 @@ pub struct Audit {
     pub epochs_monotonic: bool,
     /// Number of rooms that were on two instances simultaneously. Must be 0.
     pub split_rooms: u64,
-    /// Time in which an instance announced a wrong address while no move was in progress. Must be 0.
+    /// Time in which an instance announced a wrong address while no move was in progress. Must
+    /// be 0.
     pub announced_mismatch_ms: u64,
-    /// Proven time in which two hosts of a lab answered probes simultaneously. `None` if hosts cannot be probed. Must be 0.
+    /// Proven time in which two hosts of a lab answered probes simultaneously. `None` if hosts
+    /// cannot be probed. Must be 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub two_hosts_ms: Option<u64>,
-    /// Number of times that a blocked host of a lab sent frames with the floating address. Must be 0.
+    /// Number of times that a blocked host of a lab sent frames with the floating address. Must
+    /// be 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dark_frames: Option<u64>,
-    /// Outage time beyond the allowed bound, while a majority and a node that could serve were healthy. `None` if
-    /// unknown, as for an unplanned failover. Must be 0.
+    /// Outage time beyond the allowed bound, while a majority and a node that could serve were
+    /// healthy. `None` if unknown, as for an unplanned failover. Must be 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unserved_ms: Option<u64>,
-    /// Time beyond 30 s in which clients failed while the status was green or no alarm had been sent. `None`
-    /// outside a lab. Must be 0.
+    /// Time beyond 30 s in which clients failed while the status was green or no alarm had been
+    /// sent. `None` outside a lab. Must be 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreported_ms: Option<u64>,
     /// Human-readable evidence, one line per observation.
@@ -100,10 +104,17 @@ impl Audit {
     pub fn take_unserved(&mut self, unserved: Option<&LivenessViolation>, zero: Instant) {
         self.unserved_ms = Some(unserved.map_or(0, |unserved| ceil_ms(unserved.excess())));
         self.evidence.extend(unserved.map(
-            |LivenessViolation { since: at, lasted, allowed, quorum, candidate }| {
+            |LivenessViolation {
+                 since: at,
+                 lasted,
+                 allowed,
+                 quorum,
+                 candidate,
+             }| {
                 let quorum: Vec<_> = quorum.iter().map(ToString::to_string).collect();
                 let line = format!(
-                    "no answer for {} ms, {} are allowed: {} were healthy, and {candidate} could have served",
+                    "no answer for {} ms, {} are allowed: {} were healthy, and {candidate} \
+                     could have served",
                     lasted.as_millis(),
                     allowed.as_millis(),
                     quorum.join(", ")
@@ -135,6 +146,7 @@ impl Audit {
             holds,
             line,
         };
+
         let none = |name, count: u64, line: String| must(name, count == 0, line);
         let mut checks = vec![
             none(
@@ -177,6 +189,7 @@ impl Audit {
                 ),
             ),
         ];
+
         checks.extend(self.two_hosts_ms.map(|ms| {
             none(
                 "two-hosts",
@@ -184,6 +197,7 @@ impl Audit {
                 format!("two hosts answered probes concurrently for {ms} ms"),
             )
         }));
+
         checks.extend(self.dark_frames.map(|times| {
             let line =
                 format!("a blocked host sent frames with the floating address {times} times");
@@ -191,13 +205,16 @@ impl Audit {
         }));
         checks.extend(self.unserved_ms.map(|ms| {
             let line = format!(
-                "the address was unserved for {ms} ms longer than allowed, although a node could serve it"
+                "the address was unserved for {ms} ms longer than allowed, although a node \
+                 could serve it"
             );
             none(SERVED, ms, line)
         }));
+
         checks.extend(self.unreported_ms.map(|ms| {
             let line = format!(
-                "clients failed for {ms} ms longer than allowed, without a warning in the status and an alarm"
+                "clients failed for {ms} ms longer than allowed, without a warning in the \
+                 status and an alarm"
             );
             none("failure-reported", ms, line)
         }));
@@ -214,9 +231,9 @@ impl Audit {
     }
 }
 
-/// Audits one run. The inputs are the clients' recording, the cluster's journal, the tokens of the store's
-/// writes in order, and the periods without moves. Evidence is dated relative to `zero`, like all times in
-/// the report.
+/// Audits one run. The inputs are the clients' recording, the cluster's journal, the tokens of the
+/// store's writes in order, and the periods without moves. Evidence is dated relative to `zero`,
+/// like all times in the report.
 pub fn audit(
     recording: &Recording,
     journal: &[DrillEvent],
@@ -310,7 +327,8 @@ fn dated(Evidence { at, line }: &Evidence, zero: Instant) -> String {
 /// Describes a split room: which participants were on which instance, and when.
 fn of_split(split: &rooms::SplitRoom, zero: Instant) -> String {
     let met = |place: &rooms::RoomVisit| {
-        let (from, to) = (since(zero, place.from), since(zero, place.to));
+        let from = since(zero, place.from);
+        let to = since(zero, place.to);
         format!(
             "participant {} on {} ({from:+} to {to:+} ms)",
             place.participant, place.instance

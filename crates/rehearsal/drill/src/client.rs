@@ -64,10 +64,8 @@ impl DrillApi {
     }
 
     fn status_of(&self, answer: v1::GetStateResponse) -> Result<ClusterStatus, ClusterApiError> {
-        let (state, health) = (
-            answer.state.unwrap_or_default(),
-            answer.health.unwrap_or_default(),
-        );
+        let state = answer.state.unwrap_or_default();
+        let health = answer.health.unwrap_or_default();
         let wanted = self.ip.as_ref().map(FloatingIpName::as_str);
         let ip = state
             .floating_ips
@@ -80,6 +78,7 @@ impl DrillApi {
             }
             None => None,
         };
+
         let verdicts = state.upstreams.iter().map(|upstream| {
             let verdict = convert::verdict(upstream.verdict()).unwrap_or(Verdict::Unknown);
             Ok((name(UpstreamName::new(upstream.name.as_str()))?, verdict))
@@ -88,6 +87,7 @@ impl DrillApi {
             .members
             .iter()
             .filter(|member| member.heard == Some(true));
+
         Ok(ClusterStatus {
             revision: Revision(answer.revision),
             generation: Generation(state.generation),
@@ -135,6 +135,7 @@ impl DrillApi {
                 upstream.evidence.join("; ")
             )));
         }
+
         let explained = self
             .client
             .explain(self.named().as_deref())
@@ -218,10 +219,12 @@ impl ClusterApi for DrillApi {
                 .watch(Some(Revision(now.revision)))
                 .await
                 .map_err(refused)?;
+
             let (sender, receiver) = mpsc::channel(QUEUE);
             let entrances = self.entrances.clone();
             let is_own =
                 move |event: &Event| event.floating_ip().is_none_or(|ip| !entrances.contains(ip));
+
             tokio::spawn(async move {
                 while let Some(message) = messages.recv().await {
                     let WatchMessage::Change {
@@ -232,6 +235,7 @@ impl ClusterApi for DrillApi {
                     else {
                         continue;
                     };
+
                     for event in events.into_iter().filter(&is_own) {
                         if sender
                             .send(DrillEvent {
@@ -346,6 +350,7 @@ impl LiveCluster for DrillApi {
                 .await
                 .map_err(refused)?
                 .plan;
+
             let plan =
                 plan.ok_or_else(|| permanent_error("the response contains no plan".to_owned()))?;
             Ok(PlannedMove {

@@ -25,7 +25,8 @@ pub struct ClusterStatus {
     pub verdicts: BTreeMap<UpstreamName, Verdict>,
     /// The nodes that the leader is in contact with, including itself.
     pub heard: BTreeSet<NodeName>,
-    /// The primary Redis that meeting servers use, if the cluster manages one and it may be used now.
+    /// The primary Redis that meeting servers use, if the cluster manages one and it may be used
+    /// now.
     pub redis: Option<RedisStatus>,
     /// Whether the headline of the status is good.
     pub is_green: bool,
@@ -66,14 +67,14 @@ pub struct ClusterApiError {
     pub no_candidate: bool,
 }
 
-/// The cluster, as a drill uses it. Calls follow the leader and survive the loss of single nodes. The
-/// implementation gives each call a timeout.
+/// The cluster, as a drill uses it. Calls follow the leader and survive the loss of single nodes.
+/// The implementation gives each call a timeout.
 pub trait ClusterApi: Send + Sync {
     /// Reads the cluster's status linearizably. Fails while there is no quorum.
     fn status(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterApiError>>;
 
-    /// Streams all changes from now on, without gaps or duplicates when nodes die. The stream ends only when
-    /// no node is reachable.
+    /// Streams all changes from now on, without gaps or duplicates when nodes die. The stream ends
+    /// only when no node is reachable.
     fn watch(&self) -> BoxFuture<'_, Result<mpsc::Receiver<DrillEvent>, ClusterApiError>>;
 
     /// Begins a planned move to the best node of a site.

@@ -13,8 +13,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::net::{TcpSocket, TcpStream};
 
-/// Timeout of one connection attempt, which is the minimum that RFC 8305 recommends. The kernel would
-/// retransmit only after a second, and that wait would not reflect the cluster.
+/// Timeout of one connection attempt, which is the minimum that RFC 8305 recommends. The kernel
+/// would retransmit only after a second, and that wait would not reflect the cluster.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 /// The longest body that a client reads, in bytes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -58,8 +58,8 @@ pub enum Failure {
     ServerError,
 }
 
-/// Makes one connection attempt from `from` to `to`. It times out after `timeout` or [`CONNECT_TIMEOUT`],
-/// whichever is shorter.
+/// Makes one connection attempt from `from` to `to`. It times out after `timeout` or
+/// [`CONNECT_TIMEOUT`], whichever is shorter.
 pub async fn connect(
     from: IpAddr,
     to: SocketAddr,
@@ -133,8 +133,8 @@ impl Drop for KeepAliveConnection {
 }
 
 impl KeepAliveConnection {
-    /// Connects. With `abrupt` the connection closes with a reset and leaves no kernel state. That suits
-    /// clients that open hundreds of connections a second.
+    /// Connects. With `abrupt` the connection closes with a reset and leaves no kernel state. That
+    /// suits clients that open hundreds of connections a second.
     pub async fn open(
         from: IpAddr,
         to: SocketAddr,
@@ -145,6 +145,7 @@ impl KeepAliveConnection {
         if abrupt {
             SockRef::from(&stream).set_linger(Some(Duration::ZERO)).ok();
         }
+
         let (sender, connection) = http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|_| Failure::Broken)?;
@@ -180,6 +181,7 @@ impl KeepAliveConnection {
             .body(Empty::new())
             .map_err(|_| Failure::Broken)?;
         self.cookies.add_to(request.headers_mut());
+
         let answer = self.sender.send_request(request).await.map_err(|error| {
             if error.is_canceled() {
                 Failure::Closed
@@ -193,6 +195,7 @@ impl KeepAliveConnection {
             .await
             .map_err(|_| Failure::Broken)?
             .to_bytes();
+
         let closes = head
             .headers
             .get(http::header::CONNECTION)
@@ -200,6 +203,7 @@ impl KeepAliveConnection {
         if head.status.is_server_error() {
             return Err(Failure::ServerError);
         }
+
         let identity = identity(&head.headers).or_else(|| identity_in_body(&body));
         self.cookies.store(&head.headers);
         Ok(ClientResponse {

@@ -1,4 +1,5 @@
-//! Runs the steps of a scenario: their order, their delays and their repetitions. Lab and live drills differ only in their actions.
+//! Runs the steps of a scenario: their order, their delays and their repetitions. Lab and live
+//! drills differ only in their actions.
 
 use crate::scenario::{Action, RepeatStep, Scenario};
 use crate::time::now;
@@ -80,6 +81,7 @@ async fn repeat<E: StepExecutor>(
                 interruption.at(&format!("repetition {number} of {}", repeat.times))
             })?;
         }
+
         if number < repeat.times {
             executor
                 .delay(next.saturating_duration_since(now()))

@@ -1,4 +1,5 @@
-//! Identifies a process and checks whether it is still running. PIDs are reused, but the pair of PID and start time is not.
+//! Identifies a process and checks whether it is still running. PIDs are reused, but the pair of
+//! PID and start time is not.
 
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -63,7 +64,8 @@ impl ProcessIdentity {
         })
     }
 
-    /// Sends a signal unless the process has exited. Uses a pidfd, because the PID may have been reused.
+    /// Sends a signal unless the process has exited. Uses a pidfd, because the PID may have been
+    /// reused.
     pub fn signal(self, signal: Signal) -> io::Result<()> {
         let number = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
         let Some(number) = number else { return Ok(()) };
@@ -95,8 +97,8 @@ impl ProcessIdentity {
     }
 }
 
-/// Parses the state and start time from `/proc/PID/stat`. The line contains the program's name, which may
-/// have any characters.
+/// Parses the state and start time from `/proc/PID/stat`. The line contains the program's name,
+/// which may have any characters.
 fn parse(stat: &str) -> (ProcessState, Option<u64>) {
     let mut fields = stat
         .rsplit_once(") ")
@@ -107,6 +109,7 @@ fn parse(stat: &str) -> (ProcessState, Option<u64>) {
         "" | "Z" | "X" | "x" => ProcessState::Gone,
         _ => ProcessState::Running,
     };
+
     // The state is the third field, and the start time the twenty-second.
     (
         state,

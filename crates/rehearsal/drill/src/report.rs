@@ -32,7 +32,8 @@ pub enum DrillVerdict {
     Fail,
     /// The drill was aborted and the cluster restored. The audit passed.
     Aborted,
-    /// A time limit was exceeded, but the measuring machine stalled meanwhile. All timing-independent invariants held.
+    /// A time limit was exceeded, but the measuring machine stalled meanwhile. All
+    /// timing-independent invariants held.
     Disturbed,
 }
 
@@ -146,7 +147,8 @@ impl CountReport {
 pub struct RunReport {
     /// The run's number, from 1.
     pub run: u32,
-    /// The longest time without an answer that clients saw, from the fault to the end of the observation.
+    /// The longest time without an answer that clients saw, from the fault to the end of the
+    /// observation.
     pub gap_ms: GapMs,
     /// How long each phase of the first move took.
     pub phases_ms: PhasesMs,
@@ -154,7 +156,8 @@ pub struct RunReport {
     pub requests: Requests,
     /// New connections with one request each, which are not tried again.
     pub connects: Requests,
-    /// Failed attempts of all HTTP clients, including those hidden by a retry. A client without retries would see these.
+    /// Failed attempts of all HTTP clients, including those hidden by a retry. A client without
+    /// retries would see these.
     pub attempts: Attempts,
     /// WebSocket losses and reconnections.
     pub tunnels: TunnelReport,
@@ -176,8 +179,8 @@ pub struct RunReport {
     pub expectations: Vec<Check>,
     /// Deviations from the scenario, one line each.
     pub broken: Vec<String>,
-    /// Stall time of one processor of the measuring machine in the worst half second, in milliseconds. Less
-    /// than 20 counts as 0. `None` if stalls were not monitored.
+    /// Stall time of one processor of the measuring machine in the worst half second, in
+    /// milliseconds. Less than 20 counts as 0. `None` if stalls were not monitored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine_stalled_ms: Option<u64>,
     /// Whether the run was aborted.
@@ -188,7 +191,8 @@ pub struct RunReport {
     pub spans: Spans,
     /// The events in time order.
     pub timeline: Vec<TimelineEntry>,
-    /// The last log output of nodes and guardians, if the drill failed. An archive stores each log as a separate file.
+    /// The last log output of nodes and guardians, if the drill failed. An archive stores each log
+    /// as a separate file.
     #[serde(skip)]
     pub logs: Vec<Log>,
 }
@@ -204,14 +208,15 @@ fn is_false(value: &bool) -> bool {
 /// Gaps by kind of client.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GapMs {
-    /// HTTP: the longer of new connections and keep-alive clients; in a lab that of new connections.
+    /// HTTP: the longer of new connections and keep-alive clients; in a lab that of new
+    /// connections.
     pub http: Option<u64>,
     /// HTTP: no keep-alive client got any answer.
     pub keep_alive: Option<u64>,
     /// WebSocket: no participant got any answer.
     pub websocket: Option<u64>,
-    /// HTTP, minus the time in which the address's provider was busy: the cluster's own share. `None` if no
-    /// provider routes the address.
+    /// HTTP, minus the time in which the address's provider was busy: the cluster's own share.
+    /// `None` if no provider routes the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own: Option<u64>,
 }
@@ -270,7 +275,8 @@ impl From<&ClientRequestCounts> for Requests {
 pub struct Attempts {
     /// Attempts that found no listener or no host.
     pub refused: u64,
-    /// Attempts that connected but got no good response: reset, truncated, timed out, or a server error.
+    /// Attempts that connected but got no good response: reset, truncated, timed out, or a server
+    /// error.
     pub broken: u64,
     /// Broken attempts by client and reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -321,11 +327,13 @@ impl From<gap::Tunnels> for TunnelReport {
 /// Which hosts of a lab answered continuous probes of the floating address; see `measure::hosts`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostProbeReport {
-    /// Total proven time in which two hosts answered simultaneously, including the return phase. Must be 0.
+    /// Total proven time in which two hosts answered simultaneously, including the return phase.
+    /// Must be 0.
     pub two_hosts_ms: u64,
     /// The longest continuous period in which two hosts answered.
     pub two_hosts_longest_ms: u64,
-    /// The longest continuous period in which no host answered, from the fault to the end of the observation.
+    /// The longest continuous period in which no host answered, from the fault to the end of the
+    /// observation.
     pub nobody_ms: u64,
     /// Total time in which no host answered.
     pub nobody_total_ms: u64,
@@ -362,8 +370,9 @@ pub struct TimelineEntry {
     pub what: String,
 }
 
-/// Returns the stall time within half a second that disturbs a measurement with these timings. Nodes start an
-/// election `election_min` after a heartbeat, and one heartbeat interval of that passes in any case.
+/// Returns the stall time within half a second that disturbs a measurement with these timings.
+/// Nodes start an election `election_min` after a heartbeat, and one heartbeat interval of that
+/// passes in any case.
 pub fn disturbs(profile: Profile) -> Duration {
     let timing = Timing::of(profile);
     DISTURBS.min(timing.election_min.saturating_sub(timing.heartbeat))

@@ -1,8 +1,8 @@
 //! The scenario file, which describes a drill: version 1 of the format.
 //!
-//! A scenario states the cluster, the load, the preconditions (guards), the steps, the required outcome
-//! (expectations and limits) and the return phase. The audit is not in the file, because it applies to every
-//! drill. `OVERVIEW.md` describes the format with an example.
+//! A scenario states the cluster, the load, the preconditions (guards), the steps, the required
+//! outcome (expectations and limits) and the return phase. The audit is not in the file, because it
+//! applies to every drill. `OVERVIEW.md` describes the format with an example.
 
 mod builtin;
 mod check;
@@ -96,7 +96,8 @@ pub struct Topology {
     pub instances_per_site: u8,
     /// Which address the meeting instances announce.
     pub announce: AnnounceMode,
-    /// Puts each node's data on its own in-memory file system of this many MiB, for disk-full faults. Lab only.
+    /// Puts each node's data on its own in-memory file system of this many MiB, for disk-full
+    /// faults. Lab only.
     pub disk_mib: Option<u32>,
     /// The family of all addresses. IPv6 requires a lab.
     pub family: Family,
@@ -104,7 +105,8 @@ pub struct Topology {
     pub provider: Option<ProviderPlan>,
     /// Whether the cluster manages a Redis at each site for meeting servers.
     pub managed_redis: bool,
-    /// Whether the own address of the second site's first node is a second entrance. Half of the participants prefer it.
+    /// Whether the own address of the second site's first node is a second entrance. Half of the
+    /// participants prefer it.
     pub second_entrance: bool,
     /// Whether the nodes also serve TLS, with a certificate that every host has.
     pub https: bool,
@@ -183,7 +185,8 @@ pub struct LoadSettings {
     pub reconnect_max: HumanDuration,
     /// The addresses through which participants connect.
     pub entry: ParticipantEntry,
-    /// Participants log in first and are expected to stay logged in. Needs `topology.managed_redis`.
+    /// Participants log in first and are expected to stay logged in. Needs
+    /// `topology.managed_redis`.
     pub logins: bool,
     /// How long the load runs before the first step.
     pub warm_up: HumanDuration,
@@ -230,7 +233,8 @@ impl LoadSettings {
     }
 }
 
-/// Preconditions of a drill. The engine establishes those that it can, and refuses the drill if another one fails.
+/// Preconditions of a drill. The engine establishes those that it can, and refuses the drill if
+/// another one fails.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Guards {
@@ -282,7 +286,8 @@ pub enum NetworkRequirement {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ObservationSettings {
-    /// Time after the last step within which all moves must end and all participants must reconnect.
+    /// Time after the last step within which all moves must end and all participants must
+    /// reconnect.
     pub settle: Limit,
     /// How long the observation continues after that.
     pub hold: HumanDuration,
@@ -326,7 +331,8 @@ pub enum OwnerExpectation {
     NewToken,
 }
 
-/// Limits that must not be exceeded. Gaps and phases are checked against the median of all runs, counts against each run.
+/// Limits that must not be exceeded. Gaps and phases are checked against the median of all runs,
+/// counts against each run.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
@@ -348,7 +354,8 @@ pub struct Limits {
     pub failed_requests: Option<u64>,
     /// Attempts of any HTTP client that found no listener or no host, even if the client retried.
     pub refused_attempts: Option<u64>,
-    /// Attempts of any HTTP client that connected but got no good response, even if the client retried.
+    /// Attempts of any HTTP client that connected but got no good response, even if the client
+    /// retried.
     pub broken_attempts: Option<u64>,
     /// Lost WebSocket connections.
     pub tunnels_lost: Option<u64>,
@@ -372,10 +379,12 @@ pub struct ReturnSettings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReturnMethod {
-    /// Restore all links, thaw frozen processes and start missing ones. The cluster must then heal automatically.
+    /// Restore all links, thaw frozen processes and start missing ones. The cluster must then heal
+    /// automatically.
     #[default]
     Repair,
-    /// Build a new cluster. After a forced recovery the lost nodes cannot rejoin under their old IDs.
+    /// Build a new cluster. After a forced recovery the lost nodes cannot rejoin under their old
+    /// IDs.
     Rebuild,
 }
 
@@ -394,7 +403,8 @@ impl Scenario {
         check::parse(file, text)
     }
 
-    /// Returns the shape of the scenario's cluster. Only a probe that reads the body notices wrong and truncated responses.
+    /// Returns the shape of the scenario's cluster. Only a probe that reads the body notices wrong
+    /// and truncated responses.
     pub fn shape(&self) -> ClusterShape {
         let breaks_bodies = self.steps.iter().any(|step| {
             matches!(&step.get_ref().action, Action::Upstream(upstream) if matches!(upstream.answer, ResponseMode::Wrong | ResponseMode::Truncated))

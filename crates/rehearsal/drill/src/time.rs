@@ -15,7 +15,8 @@ pub fn since(fault: Instant, at: Instant) -> i64 {
     }
 }
 
-/// Reads the clock that tokio's timers use. It differs from the system's only in a test that pauses it.
+/// Reads the clock that tokio's timers use. It differs from the system's only in a test that pauses
+/// it.
 pub fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }

@@ -1,8 +1,8 @@
 //! The engine: runs a scenario on a backend and reports.
 //!
-//! A run waits for a healthy cluster, checks the guards, starts the clients and executes the steps. When the
-//! cluster has settled, it checks the outcome, restores the cluster (the return phase) and audits all
-//! observations. Runs share one cluster, which must heal between them.
+//! A run waits for a healthy cluster, checks the guards, starts the clients and executes the steps.
+//! When the cluster has settled, it checks the outcome, restores the cluster (the return phase) and
+//! audits all observations. Runs share one cluster, which must heal between them.
 
 mod actions;
 mod backend;
@@ -43,7 +43,8 @@ use twinsite_scheduling::{CpuIdleInhibitor, StallMonitor};
 pub struct DrillOptions {
     /// Number of runs.
     pub runs: u32,
-    /// Cancel this to abort the drill. The current run restores the cluster, and the verdict is `aborted`.
+    /// Cancel this to abort the drill. The current run restores the cluster, and the verdict is
+    /// `aborted`.
     pub abort: CancellationToken,
 }
 
@@ -87,8 +88,8 @@ pub fn suits(
     Ok(())
 }
 
-/// Waits until the cluster is healthy, both from outside and by its own status. Then moves the leader to the
-/// requested place.
+/// Waits until the cluster is healthy, both from outside and by its own status. Then moves the
+/// leader to the requested place.
 pub async fn make_ready(
     backend: &mut dyn DrillBackend,
     api: &dyn ClusterApi,
@@ -100,8 +101,9 @@ pub async fn make_ready(
     run::arrange_leader(leader, api, backend.layout(), healthy).await
 }
 
-/// Runs a scenario on a running cluster. Unless this returns an error, the cluster is healthy afterwards. An
-/// abort also leaves it healthy: waiting steps end early, and the return phase follows.
+/// Runs a scenario on a running cluster. Unless this returns an error, the cluster is healthy
+/// afterwards. An abort also leaves it healthy: waiting steps end early, and the return phase
+/// follows.
 pub async fn run(
     scenario: &Scenario,
     backend: &mut dyn DrillBackend,
@@ -110,11 +112,13 @@ pub async fn run(
     progress: &mut (dyn FnMut(DrillProgress) + Send),
 ) -> Result<DrillReport, EngineError> {
     suits(scenario, backend.layout().ground, &backend.layout().store)?;
-    let (runs, began) = (options.runs.max(1), twinsite_drill::time::wall_now());
+    let runs = options.runs.max(1);
+    let began = twinsite_drill::time::wall_now();
     let mut reports = Vec::new();
     let mut audit = Audit::clean();
     let mut aborted = false;
     let _awake = CpuIdleInhibitor::keep();
+
     let pulse = StallMonitor::start()?;
     for number in 1..=runs {
         let mut on_progress = |now: &str, clients: Option<&Arc<Recorder>>| {
@@ -125,7 +129,9 @@ pub async fn run(
                 clients: clients.cloned(),
             });
         };
-        // A run changes the cluster only from its first step on, so it can be cancelled at any point before.
+
+        // A run changes the cluster only from its first step on, so it can be cancelled at any
+        // point before.
         let began = Instant::now();
         let new = run::Run::new(
             scenario,
@@ -138,6 +144,7 @@ pub async fn run(
             aborted = true;
             break;
         };
+
         let performed = match run {
             Ok(run) => run.perform(number).await,
             Err(error) => Err(error),
@@ -154,6 +161,7 @@ pub async fn run(
             break;
         }
     }
+
     let mut report = judge(scenario, backend.layout(), began, reports, audit, aborted);
     if matches!(report.verdict, DrillVerdict::Pass | DrillVerdict::Aborted) {
         report.runs.iter_mut().for_each(|run| run.logs.clear());
@@ -171,6 +179,7 @@ fn excused(problem: EngineError, stalled: Duration, disturbs: Duration) -> Engin
     if stalled < disturbs || !is_late {
         return problem;
     }
+
     let stalled = Duration::from_millis(twinsite_drill::time::whole_ms(stalled));
     EngineError::Disturbed {
         stalled,

@@ -1,11 +1,12 @@
-//! A private network on this machine. It has a namespace for every host and one for the clients, a bridge for
-//! every site, and a user-space WAN between the sites (`links`).
+//! A private network on this machine. It has a namespace for every host and one for the clients, a
+//! bridge for every site, and a user-space WAN between the sites (`links`).
 //!
-//! Addresses behave as they do between machines: a floating IP is added to an interface, resolved by ARP and
-//! taken over. Resources are named `twinsite-lab-PID-HOST`, so that the next lab can find and remove the
-//! leftovers of a killed one. Needs root, `ip` (iproute2) and `/dev/net/tun`.
+//! Addresses behave as they do between machines: a floating IP is added to an interface, resolved
+//! by ARP and taken over. Resources are named `twinsite-lab-PID-HOST`, so that the next lab can
+//! find and remove the leftovers of a killed one. Needs root, `ip` (iproute2) and `/dev/net/tun`.
 //!
-//! Every host has `eth0` in the public network and `eth1` in the private one. Both networks are built alike:
+//! Every host has `eth0` in the public network and `eth1` in the private one. Both networks are
+//! built alike:
 //!
 //! ```text
 //!            clients ── br0 ──┬─────────────┐
@@ -15,11 +16,12 @@
 //!                             wan0 ─────────┘        frames from TAP to TAP
 //! ```
 //!
-//! Bridge port isolation separates a site's client uplink from its WAN port. Traffic between sites therefore
-//! has only one path, and WAN faults do not affect the clients' path.
+//! Bridge port isolation separates a site's client uplink from its WAN port. Traffic between sites
+//! therefore has only one path, and WAN faults do not affect the clients' path.
 //!
-//! The clients' namespace is also the router, which filters source addresses. The witness's site is part of
-//! the private network only. Its hosts reach the public network through the router, as clients do.
+//! The clients' namespace is also the router, which filters source addresses. The witness's site is
+//! part of the private network only. Its hosts reach the public network through the router, as
+//! clients do.
 
 mod commands;
 mod disk;
@@ -82,13 +84,15 @@ impl LabNetwork {
             resolver: None,
             links: None,
         };
+
         // After an error, the drop removes the parts that exist.
         lab.links = Some(topology::create(layout)?);
         lab.resolver = Some(Resolver::start(layout, lab.clients(), &lab.hosts)?);
         Ok(Arc::new(lab))
     }
 
-    /// Moves this thread into the clients' namespace. Threads and processes that it starts inherit the namespace.
+    /// Moves this thread into the clients' namespace. Threads and processes that it starts inherit
+    /// the namespace.
     pub fn enter(&self) -> Result<(), LabError> {
         enter(&self.clients())
     }
@@ -118,7 +122,8 @@ impl LabNetwork {
         &self.hosts
     }
 
-    /// Removes the leftovers of a killed holder from every host: the address and the rules that block it.
+    /// Removes the leftovers of a killed holder from every host: the address and the rules that
+    /// block it.
     pub fn clear_hosts(&self, floating: IpAddr) -> Result<(), LabError> {
         let floating = host_prefix(floating);
         for host in self.hosts.iter().filter(|host| host.site.is_some()) {
@@ -195,12 +200,13 @@ pub(crate) fn flush_firewall(host: &str) -> Result<(), LabError> {
     )
 }
 
-/// Adds or removes a rule that drops traffic to a port at a host's public interface, as a careless rule would.
+/// Adds or removes a rule that drops traffic to a port at a host's public interface, as a careless
+/// rule would.
 pub(crate) fn set_port_closed(host: &str, port: u16, closed: bool) -> Result<(), LabError> {
     let rules = if closed {
         format!(
-            "add table inet careless; add chain inet careless in {{ type filter hook input priority 0; }}; \
-             add rule inet careless in iifname {INTERFACE} tcp dport {port} drop"
+            "add table inet careless; add chain inet careless in {{ type filter hook input \
+             priority 0; }}; add rule inet careless in iifname {INTERFACE} tcp dport {port} drop"
         )
     } else {
         "delete table inet careless".to_owned()
@@ -208,13 +214,12 @@ pub(crate) fn set_port_closed(host: &str, port: u16, closed: bool) -> Result<(),
     run("ip", &["netns", "exec", &namespace(host), "nft", &rules])
 }
 
-/// Bind-mounts a file over another for one process only. `ip netns exec` has given the process its own mount namespace.
+/// Bind-mounts a file over another for one process only. `ip netns exec` has given the process its
+/// own mount namespace.
 pub(crate) fn bind_for(pid: u32, file: &Path, over: &Path) -> Result<(), LabError> {
-    let (pid, file, over) = (
-        pid.to_string(),
-        file.to_string_lossy(),
-        over.to_string_lossy(),
-    );
+    let pid = pid.to_string();
+    let file = file.to_string_lossy();
+    let over = over.to_string_lossy();
     run(
         "nsenter",
         &["--mount", "--target", &pid, "mount", "--bind", &file, &over],

@@ -1,9 +1,10 @@
 //! The placement and addresses of a cluster on one machine.
 //!
-//! On loopback addresses, a cluster has one block `127.P.0.0/16`. The floating address is `127.P.0.10`. Site
-//! number `s` uses `127.P.s.0/24`: node N at `.N`, meeting instance N at `.(10+N)`, edge node N at `.(100+N)`, and Redis at the last
-//! site's `.9`. Site `a` reaches site `b` through the WAN relay at `127.P.(10a+b).0/24`, and the floating
-//! address at `127.P.(10a).10`. Clients use `127.(P+128).0.0/16`.
+//! On loopback addresses, a cluster has one block `127.P.0.0/16`. The floating address is
+//! `127.P.0.10`. Site number `s` uses `127.P.s.0/24`: node N at `.N`, meeting instance N at
+//! `.(10+N)`, edge node N at `.(100+N)`, and Redis at the last site's `.9`. Site `a` reaches site
+//! `b` through the WAN relay at `127.P.(10a+b).0/24`, and the floating address at `127.P.(10a).10`.
+//! Clients use `127.(P+128).0.0/16`.
 //!
 //! A lab uses the same numbering without relays, in a public and a private network (`networks.rs`).
 
@@ -109,7 +110,8 @@ const ROUTED: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 10));
 /// The names of the sites; the last is the witness.
 const SITES: [&str; 3] = ["gra", "sbg", "wit"];
 
-#[allow(clippy::expect_used)] // every argument below is built from the constants above and small numbers
+// every argument below is built from the constants above and small numbers
+#[allow(clippy::expect_used)]
 fn name<T: std::str::FromStr<Err = twinsite_model::ids::NameError>>(text: &str) -> T {
     text.parse()
         .expect("lower-case letters, digits and dashes make a name")
@@ -140,14 +142,17 @@ impl Layout {
             .as_ref()
             .filter(|_| ground == NetworkMode::Lab)
             .map(|plan| plan.api);
+
         let on_interface = networks::public_address(ground, family, block, FLOATING_NETWORK, 10);
         let floating = if provider.is_some() {
             ROUTED
         } else {
             on_interface
         };
+
         let sites: Vec<SiteName> = SITES.iter().map(|site| name(site)).collect();
         let mut nodes = Vec::new();
+
         let mut instances = Vec::new();
         for (site, number) in sites.iter().zip(1_u8..) {
             let witness = usize::from(number) == sites.len();
@@ -156,6 +161,7 @@ impl Layout {
             } else {
                 shape.nodes_per_site.clamp(1, 8)
             };
+
             for n in 1..=count {
                 nodes.push(NodeLayout {
                     id: NodeId(nodes.len() as u64 + 1),
@@ -169,6 +175,7 @@ impl Layout {
                     ip: address(number, n),
                 });
             }
+
             for n in 1..=if witness {
                 0
             } else {
@@ -186,6 +193,7 @@ impl Layout {
                 });
             }
         }
+
         for n in 0..shape.edge_nodes.min(120) {
             let site = &sites[0];
             nodes.push(NodeLayout {
@@ -196,6 +204,7 @@ impl Layout {
                 ip: address(1, 101 + n),
             });
         }
+
         Self {
             ground,
             family,
@@ -260,12 +269,14 @@ impl Layout {
         SocketAddr::new(node.ip, API_PORT)
     }
 
-    /// The own address of a site, which its instances announce when they do not announce the floating one.
+    /// The own address of a site, which its instances announce when they do not announce the
+    /// floating one.
     pub fn site_address(&self, site: &SiteName) -> IpAddr {
         self.address(self.site_number(site), 100)
     }
 
-    /// Returns the address that the instances of `site` should announce while `owner_site` holds the floating address.
+    /// Returns the address that the instances of `site` should announce while `owner_site` holds
+    /// the floating address.
     pub fn announced(&self, site: &SiteName, owner_site: Option<&SiteName>) -> IpAddr {
         match self.announce {
             AnnounceMode::Floating if owner_site == Some(site) => self.floating.ip(),
@@ -285,7 +296,8 @@ impl Layout {
         SocketAddr::new(ip, REDIS_PORT)
     }
 
-    /// Returns the node and listen address of each managed Redis. It runs on the first node of each site.
+    /// Returns the node and listen address of each managed Redis. It runs on the first node of each
+    /// site.
     pub fn managed_servers(&self) -> impl Iterator<Item = (&NodeLayout, SocketAddr)> {
         let sites = self.serving_sites().filter(|_| self.managed_redis);
         let first = sites.filter_map(|site| self.nodes_at(site).next());
@@ -328,6 +340,7 @@ impl Layout {
         if self.ground == NetworkMode::Lab {
             return Vec::new();
         }
+
         let others = self.sites.iter().filter(|site| *site != from);
         let to_others = others.map(|to| DialRule {
             prefix: network(self.block, self.site_number(to)),
@@ -340,12 +353,14 @@ impl Layout {
         to_others.chain([to_floating]).collect()
     }
 
-    /// Returns the address through which each site's nodes reach the floating address, wherever it is held.
+    /// Returns the address through which each site's nodes reach the floating address, wherever it
+    /// is held.
     pub fn floating_relayed_addresses(&self) -> Vec<FloatingRelayedAddress> {
         let (NetworkMode::Loopback, IpAddr::V4(floating)) = (self.ground, self.floating.ip())
         else {
             return Vec::new();
         };
+
         let [.., host] = floating.octets();
         let passages = self.sites.iter().map(|from| FloatingRelayedAddress {
             from: from.clone(),
@@ -380,10 +395,12 @@ impl Layout {
         if self.ground == NetworkMode::Lab {
             return passages;
         }
+
         let pairs = self
             .sites
             .iter()
             .flat_map(|from| self.sites.iter().map(move |to| (from, to)));
+
         for (from, to) in pairs.filter(|(from, to)| from != to) {
             let mut targets = Vec::new();
             for node in self.nodes_at(to) {
@@ -399,6 +416,7 @@ impl Layout {
                         .map(|port| SocketAddr::new(node.ip, port)),
                 );
             }
+
             targets.extend(self.instances_at(to).map(|instance| instance.address));
             targets.extend(
                 self.managed_servers()
@@ -415,6 +433,7 @@ impl Layout {
                 target,
             }));
         }
+
         passages
     }
 

@@ -1,13 +1,15 @@
-//! The clients of a drill. They use the floating address from many source addresses and record all observations.
+//! The clients of a drill. They use the floating address from many source addresses and record all
+//! observations.
 //!
 //! * **New connections** (every 2 ms by default) send one request each, to see which node responds.
-//! * **Keep-alive clients** are patient. They wait up to `REQUEST_TIMEOUT` for a listener, and retry on a
-//!   new connection if a used one breaks before the response. A request that still fails is a failed request.
-//!   Every attempt that a retry hides is counted too.
+//! * **Keep-alive clients** are patient. They wait up to `REQUEST_TIMEOUT` for a listener, and
+//!   retry on a new connection if a used one breaks before the response. A request that still fails
+//!   is a failed request. Every attempt that a retry hides is counted too.
 //! * **Participants** join rooms over WebSocket and reconnect as Socket.IO does.
 //! * **Downloads** fetch a large response five times a second, if the caller starts them.
 //!
-//! An abandoned connection or tunnel is kept and probed further, to detect an old owner that resumes and responds on it.
+//! An abandoned connection or tunnel is kept and probed further, to detect an old owner that
+//! resumes and responds on it.
 
 mod downloads;
 mod participants;

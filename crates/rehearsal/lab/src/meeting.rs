@@ -1,21 +1,24 @@
-//! The sample meeting instance: a small real server with the contract of the meeting service, for demos and drills.
+//! The sample meeting instance: a small real server with the contract of the meeting service, for
+//! demos and drills.
 //!
-//! * `GET /health`: `{"status":"ok","timestamp":…,"rooms":N,"peers":N}`, as in the meeting service. With a
-//!   Redis it depends on the session store, so it hangs and fails when Redis does.
+//! * `GET /health`: `{"status":"ok","timestamp":…,"rooms":N,"peers":N}`, as in the meeting service.
+//!   With a Redis it depends on the session store, so it hangs and fails when Redis does.
 //! * `GET /announced`: `{"announcedIp":…}`, read from its file on every request.
 //! * `GET /rooms`: the number of participants per hashed room key (room names may be secrets).
-//! * `GET /socket.io/?roomId=R&peerId=P` (or `/ws`): a WebSocket in a room. The first message from the server
-//!   is `{"type":"welcome","instance":…,"room":R,"announcedIp":…,"peers":[…]}`. Each text message of a
-//!   participant then goes to the whole room, including the sender, as
+//! * `GET /socket.io/?roomId=R&peerId=P` (or `/ws`): a WebSocket in a room. The first message from
+//!   the server is `{"type":"welcome","instance":…,"room":R,"announcedIp":…,"peers":[…]}`. Each
+//!   text message of a participant then goes to the whole room, including the sender, as
 //!   `{"type":"message","instance":…,"from":P,"data":…}`.
-//! * `GET /auth/login?peerId=P`: logs in, if the instance has a Redis. The welcome then has `"user":P`, or
-//!   `null` for a client without a session. If the session cannot be read, the only message is
-//!   `{"type":"rejected"}`, and the client must not retry.
-//! * `GET /auth/callback?peerId=P`: completes a login during a meeting. 409 if the participant is not on this instance.
+//! * `GET /auth/login?peerId=P`: logs in, if the instance has a Redis. The welcome then has
+//!   `"user":P`, or `null` for a client without a session. If the session cannot be read, the only
+//!   message is `{"type":"rejected"}`, and the client must not retry.
+//! * `GET /auth/callback?peerId=P`: completes a login during a meeting. 409 if the participant is
+//!   not on this instance.
 //! * `GET /large`: 32 KiB, which need many full packets.
 //! * any other path: one static page that needs no session, also at `/socket.io/socket.io.js`.
 //!
-//! A file can make the instance respond as broken servers do (`ResponseMode`). `/announced` and `/rooms` are never broken.
+//! A file can make the instance respond as broken servers do (`ResponseMode`). `/announced` and
+//! `/rooms` are never broken.
 //!
 //! Rooms exist only in the instance's memory, which is why room affinity is necessary.
 
@@ -94,6 +97,7 @@ impl Meeting {
             redis,
             ..
         } = config;
+
         let logins = redis.map(Logins::new).transpose()?;
         let instance = Instance {
             name,

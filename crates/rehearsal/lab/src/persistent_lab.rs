@@ -1,4 +1,5 @@
-//! A persistent lab: a cluster in a lab with its own supervisor process. Other processes inspect it and inject faults.
+//! A persistent lab: a cluster in a lab with its own supervisor process. Other processes inspect it
+//! and inject faults.
 //!
 //! | topic | where |
 //! |---|---|
@@ -6,8 +7,8 @@
 //! | requests to a supervisor | `control.rs`: one line of JSON each way |
 //! | responses | `supervisor.rs`, `status.rs` |
 //!
-//! The supervisor may die in any way. The reaper then kills the cluster's processes. The record lists the
-//! lab's other resources, and [`RegisteredLab::remove`] removes them.
+//! The supervisor may die in any way. The reaper then kills the cluster's processes. The record
+//! lists the lab's other resources, and [`RegisteredLab::remove`] removes them.
 
 mod control;
 mod registry;

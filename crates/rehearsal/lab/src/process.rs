@@ -1,8 +1,9 @@
-//! The process backend: a whole cluster as processes of this machine, on loopback addresses or in a lab.
+//! The process backend: a whole cluster as processes of this machine, on loopback addresses or in a
+//! lab.
 //!
-//! No process outlives the runner. All processes are in one group, whose leader is the reaper. The reaper
-//! kills the group when its standard input closes, which happens however the runner dies. This also covers
-//! kill -9 of the runner, and frozen children.
+//! No process outlives the runner. All processes are in one group, whose leader is the reaper. The
+//! reaper kills the group when its standard input closes, which happens however the runner dies.
+//! This also covers kill -9 of the runner, and frozen children.
 
 mod block;
 mod children;
@@ -76,7 +77,11 @@ pub enum ProcessError {
     #[error("cannot start /bin/sh, which ends the cluster's processes when this one dies: {0}")]
     Reaper(io::Error),
     /// A process exited unexpectedly.
-    #[error("{process} ended ({status}) while the cluster was starting; its last output, from {}:\n{tail}", log.display())]
+    #[error(
+        "{process} ended ({status}) while the cluster was starting; its last output, from {}:\n\
+         {tail}",
+        log.display()
+    )]
     Ended {
         /// The affected process.
         process: ProcessName,
@@ -87,7 +92,11 @@ pub enum ProcessError {
         tail: String,
     },
     /// The cluster did not become ready in time.
-    #[error("not ready after {}: {waiting_for}; see the logs in {}", humantime::format_duration(*after), logs.display())]
+    #[error(
+        "not ready after {}: {waiting_for}; see the logs in {}",
+        humantime::format_duration(*after),
+        logs.display()
+    )]
     NotReady {
         /// The timeout.
         after: Duration,

@@ -1,5 +1,6 @@
-//! A simulated provider that routes the floating address of a lab. It runs in the clients' namespace. Every
-//! host that may own the address always has it, and clients reach the host to which the provider routes it.
+//! A simulated provider that routes the floating address of a lab. It runs in the clients'
+//! namespace. Every host that may own the address always has it, and clients reach the host to
+//! which the provider routes it.
 
 use crate::lab::LabNetwork;
 use crate::layout::{Layout, NodeLayout};
@@ -34,7 +35,8 @@ pub enum LabProviderError {
 pub(crate) struct Access {
     /// The section of `node.toml`.
     pub(crate) section: &'static str,
-    /// The section's keys. Files are in the folder [`Access::FOLDER`], next to the node's own folder.
+    /// The section's keys. Files are in the folder [`Access::FOLDER`], next to the node's own
+    /// folder.
     pub(crate) keys: BTreeMap<&'static str, String>,
     pub(crate) files: Vec<(&'static str, String)>,
 }
@@ -80,11 +82,13 @@ impl LabProvider {
             nodes.insert(name.clone(), node.name.clone());
             servers.push(server(name, node, layout.public_address(node.ip)));
         }
+
         let Some(first) = servers.first().map(|server| server.name.clone()) else {
             return Err(LabProviderError::Name(
                 "no node may own the address".to_owned(),
             ));
         };
+
         let block = layout
             .floating
             .ip()
@@ -95,6 +99,7 @@ impl LabProvider {
         if plan.api == Api::HetznerRobot {
             tasks.takes = Delay::Between(Duration::from_secs(40), Duration::from_mins(1));
         }
+
         let config = Config {
             tasks,
             listen: SocketAddr::new(layout.outside(), PORT),
@@ -108,6 +113,7 @@ impl LabProvider {
             faults: plan.faults.iter().map(|fault| fault.0.clone()).collect(),
             ..Config::default()
         };
+
         let simulator = Simulator::start(plan.api, config, None).await?;
         let usual_faults = simulator
             .view()
@@ -135,6 +141,7 @@ impl LabProvider {
             keys.insert(key, format!("../{}/{file}", Access::FOLDER));
             files.push((file, secret.to_owned()));
         };
+
         match self.simulator.provider() {
             Api::Ovh => {
                 if let Some(key) = config.ovh.keys.first() {
@@ -161,6 +168,7 @@ impl LabProvider {
                 keys.insert("user", config.robot.user.clone());
             }
         }
+
         Access {
             section: self.simulator.provider().as_str(),
             keys,
@@ -232,11 +240,14 @@ fn with_failures(mut work: Vec<Work>, failures: &[Instant]) -> Vec<Work> {
     work
 }
 
-/// Returns how much of a period the intervals in `work` cover. They are sorted by start and may overlap.
+/// Returns how much of a period the intervals in `work` cover. They are sorted by start and may
+/// overlap.
 fn covered(work: &[Work], period: Period) -> Duration {
-    let (mut covered, mut until) = (Duration::ZERO, period.from);
+    let mut covered = Duration::ZERO;
+    let mut until = period.from;
     for (from, to) in work {
-        let (from, to) = ((*from).max(until), to.unwrap_or(period.to).min(period.to));
+        let from = (*from).max(until);
+        let to = to.unwrap_or(period.to).min(period.to);
         covered += to.saturating_duration_since(from);
         until = until.max(to);
     }
@@ -283,6 +294,7 @@ mod tests {
             (at(11), Some(at(14))),
             (at(18), None),
         ];
+
         let covered = |from, to| {
             covered(
                 &work,

@@ -1,9 +1,10 @@
 //! Random drills: a sequence of faults drawn from a seed, each repaired before the next.
 //!
-//! The result is an ordinary scenario, whose text can be saved, read and run again. The same seed yields the
-//! same text. The faults stay within the cluster's guarantees: at most one site, host, node or link is broken
-//! at a time. In addition, the meeting instances of one place or Redis may be broken. As in every drill, the
-//! audit must pass, and the cluster must be healthy again after each fault.
+//! The result is an ordinary scenario, whose text can be saved, read and run again. The same seed
+//! yields the same text. The faults stay within the cluster's guarantees: at most one site, host,
+//! node or link is broken at a time. In addition, the meeting instances of one place or Redis may
+//! be broken. As in every drill, the audit must pass, and the cluster must be healthy again after
+//! each fault.
 
 mod faults;
 #[cfg(test)]
@@ -18,7 +19,8 @@ use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode, StoreChoice}
 use twinsite_drill::scenario::{Scenario, ScenarioError};
 use twinsite_model::Profile;
 
-/// Allowed length of a random drill, in minutes. A longer one would exceed the size limit of a scenario.
+/// Allowed length of a random drill, in minutes. A longer one would exceed the size limit of a
+/// scenario.
 pub const MINUTES: RangeInclusive<u32> = 1..=45;
 /// Mean time per fault in seconds, including its repair and the pause before it.
 const SECONDS_EACH: u32 = 5;
@@ -61,6 +63,7 @@ pub fn scenario(options: &RandomDrillOptions) -> Result<RandomDrill, Vec<Scenari
         faults: 0,
     };
     let minutes = options.minutes.clamp(*MINUTES.start(), *MINUTES.end());
+
     // The names of nodes and instances depend only on the shape.
     let layout = Layout::on(
         options.ground,
@@ -73,6 +76,7 @@ pub fn scenario(options: &RandomDrillOptions) -> Result<RandomDrill, Vec<Scenari
     for _ in 0..minutes * 60 / SECONDS_EACH {
         drawing.episode(&catalog);
     }
+
     let ScenarioGenerator { text, faults, .. } = drawing;
     let scenario = Scenario::parse(&format!("random-{}.toml", options.seed), &text)?;
     Ok(RandomDrill {
@@ -97,32 +101,29 @@ fn head(options: &RandomDrillOptions) -> String {
     if options.ground == NetworkMode::Lab {
         guards.push_str("network = \"lab\"\n");
     }
+
     format!(
         "version = 1\n\
          name = \"random-{seed}\"\n\
-         description = \"Faults drawn from the seed {seed}, for about {minutes} min, each mended before the next\"\n\
-         \n\
+         description = \"Faults drawn from the seed {seed}, for about {minutes} min, each mended \
+         before the next\"\n\n\
          [topology]\n\
          nodes_per_site = {}\n\
-         instances_per_site = {}\n\
-         \n\
+         instances_per_site = {}\n\n\
          [load]\n\
          # As much as can be kept for so long.\n\
          connect_every = \"10ms\"\n\
          participants = 12\n\
          rooms = 4\n\
-         say_every = \"250ms\"\n\
-         \n\
+         say_every = \"250ms\"\n\n\
          [guards]\n\
-         {guards}\
-         \n\
+         {guards}\n\
          [observe]\n\
          settle = \"30s\"\n\
-         hold = \"2s\"\n\
-         \n\
+         hold = \"2s\"\n\n\
          [return]\n\
          within = \"60s\"\n",
-        shape.nodes_per_site, shape.instances_per_site,
+        shape.nodes_per_site, shape.instances_per_site
     )
 }
 
@@ -143,6 +144,7 @@ impl ScenarioGenerator {
         };
         let pause = self.rng.u64(PAUSE_MS);
         self.breaks(pause, &fault);
+
         let mut faults = vec![fault];
         if let Some(beside) = beside {
             let after = self.rng.u64(HOLD_MS);
@@ -150,12 +152,14 @@ impl ScenarioGenerator {
             // The order of the repairs is random too.
             faults.insert(self.rng.usize(..=1), beside);
         }
+
         let hold = self.rng.u64(HOLD_MS);
         for (index, mend) in faults.iter().flat_map(|fault| &fault.mends).enumerate() {
             self.step(if index == 0 { hold } else { 0 }, mend);
         }
-        // Restart everything, as a service manager would. On an overloaded machine a guardian may have killed
-        // a node that missed its lease.
+
+        // Restart everything, as a service manager would. On an overloaded machine a guardian may
+        // have killed a node that missed its lease.
         self.step(0, "do.start = { guardians = \"all\", nodes = \"all\" }");
         self.step(0, "do.wait = { until = \"healthy\", within = \"30s\" }");
         self.step(

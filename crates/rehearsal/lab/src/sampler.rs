@@ -1,4 +1,5 @@
-//! The kernel's own tables: which processes listen on the floating address, and in a lab which hosts hold it.
+//! The kernel's own tables: which processes listen on the floating address, and in a lab which
+//! hosts hold it.
 
 use crate::lab::host_kernel::HostKernel;
 use crate::listeners::listening;
@@ -21,6 +22,7 @@ pub fn holds(pid: u32, inodes: &BTreeSet<u64>) -> bool {
     let Ok(entries) = std::fs::read_dir(format!("/proc/{pid}/fd")) else {
         return false;
     };
+
     let links = entries.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
     links.into_iter().any(|link| {
         let text = link.to_string_lossy();
@@ -50,7 +52,8 @@ impl Sampler {
         Self::start(move |stopped| sample(address, &pids, &recorder, stopped))
     }
 
-    /// Starts sampling which hosts hold the address in a lab, where each host has its own network stack.
+    /// Starts sampling which hosts hold the address in a lab, where each host has its own network
+    /// stack.
     pub fn of_hosts(
         hosts: Vec<(NodeName, HostKernel)>,
         recorder: Arc<Recorder>,
@@ -86,12 +89,15 @@ fn sample(address: SocketAddr, pids: &PidTable, recorder: &Recorder, stopped: &A
         to: Instant::now(),
         owners: BTreeSet::new(),
     };
+
     while !stopped.load(Ordering::Relaxed) {
         let now = Instant::now();
         period.to = now;
+
         match listening(address) {
-            // Look up the owners only when the set of sockets changes, because that walks every descriptor of
-            // every process. The same sockets have the same owners, unless a fork shares them.
+            // Look up the owners only when the set of sockets changes, because that walks every
+            // descriptor of every process. The same sockets have the same owners, unless a fork
+            // shares them.
             Ok(seen) if seen != sockets => {
                 let all = pids.all();
                 let holders = all

@@ -1,18 +1,19 @@
 //! The WAN between sites, in user space: a TCP relay for each ordered pair of sites.
 //!
-//! When a node of site `a` dials an address of site `b`, its dial map redirects it to the relay of the pair
-//! `(a, b)`. The relay forwards to the real address. Each direction can thus be cut, delayed and
-//! rate-limited, without test code in the product and without privileges.
+//! When a node of site `a` dials an address of site `b`, its dial map redirects it to the relay of
+//! the pair `(a, b)`. The relay forwards to the real address. Each direction can thus be cut,
+//! delayed and rate-limited, without test code in the product and without privileges.
 //!
 //! The endpoints see a cut as follows:
 //! * Bytes in the cut direction are dropped. The connection stays open, as over a dead path.
-//! * A connection attempt gets no reply if its SYN or the reply needs the cut direction. A packet filter on
-//!   the relay's listening socket drops the SYN.
+//! * A connection attempt gets no reply if its SYN or the reply needs the cut direction. A packet
+//!   filter on the relay's listening socket drops the SYN.
 //! * A close does not reach the other end while that direction is cut.
-//! * When the direction heals, connections that lost bytes are reset. The others continue unaffected.
+//! * When the direction heals, connections that lost bytes are reset. The others continue
+//!   unaffected.
 //!
-//! The floating address is dialled through relays too. A connection uses the link to the site that holds the
-//! address when it is accepted, so a cut takes effect only after the handshake.
+//! The floating address is dialled through relays too. A connection uses the link to the site that
+//! holds the address when it is accepted, so a cut takes effect only after the handshake.
 //!
 //! Known difference from a real path: a target that refuses is seen as "connected, then reset".
 
@@ -33,7 +34,8 @@ use tokio::task::JoinSet;
 use twinsite_model::SiteName;
 use twinsite_scheduling::raise_thread_priority;
 
-/// One relayed address. Connections from nodes of `from` to `via` are forwarded to `target` in site `to`.
+/// One relayed address. Connections from nodes of `from` to `via` are forwarded to `target` in site
+/// `to`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RelayedAddress {
     /// The site that dials.
@@ -46,8 +48,8 @@ pub struct RelayedAddress {
     pub target: SocketAddr,
 }
 
-/// A relayed address that moves between sites. Connections from nodes of `from` to `via` are forwarded to
-/// `target`, over the link to the site that currently holds it.
+/// A relayed address that moves between sites. Connections from nodes of `from` to `via` are
+/// forwarded to `target`, over the link to the site that currently holds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FloatingRelayedAddress {
     /// The site that dials.
@@ -104,7 +106,8 @@ pub struct Wan {
     directions: Arc<BTreeMap<Pair, Arc<Direction>>>,
     listeners: BTreeMap<Pair, Vec<Arc<Relay>>>,
     tasks: JoinSet<()>,
-    /// Runs the relays between nodes, with the priority of lease renewals. Clients on the same machine must not delay the network.
+    /// Runs the relays between nodes, with the priority of lease renewals. Clients on the same
+    /// machine must not delay the network.
     runtime: Option<Runtime>,
 }
 
@@ -117,8 +120,8 @@ impl Drop for Wan {
 }
 
 impl Wan {
-    /// Starts a relay for each relayed address. Needs a tokio runtime. `held` is released when the last relay
-    /// has closed its address, shortly after this value is dropped.
+    /// Starts a relay for each relayed address. Needs a tokio runtime. `held` is released when the
+    /// last relay has closed its address, shortly after this value is dropped.
     pub fn start(
         passages: &[RelayedAddress],
         floating: &[FloatingRelayedAddress],
@@ -134,6 +137,7 @@ impl Wan {
                 .entry((passage.to.clone(), passage.from.clone()))
                 .or_default();
         }
+
         let directions = Arc::new(directions);
         let mut builder = Builder::new_multi_thread();
         builder
@@ -143,6 +147,7 @@ impl Wan {
             .on_thread_start(|| {
                 raise_thread_priority();
             });
+
         let runtime = builder.build().map_err(WanError::Thread)?;
         let urgent = runtime.handle().clone();
         let mut wan = Self {
@@ -151,6 +156,7 @@ impl Wan {
             tasks: JoinSet::new(),
             runtime: Some(runtime),
         };
+
         for passage in passages {
             let there = wan.direction(&passage.from, &passage.to)?;
             let back = wan.direction(&passage.to, &passage.from)?;
@@ -166,8 +172,9 @@ impl Wan {
                 .or_default()
                 .push(relay);
         }
-        // These relays are not added to `listeners`, because only the current holder determines whether a
-        // connection crosses a cut.
+
+        // These relays are not added to `listeners`, because only the current holder determines
+        // whether a connection crosses a cut.
         for passage in floating {
             let route = Route::ToHolder {
                 from: passage.from.clone(),
@@ -176,6 +183,7 @@ impl Wan {
             };
             wan.relay(&Handle::current(), passage.via, passage.target, route, held)?;
         }
+
         Ok(wan)
     }
 
@@ -191,7 +199,8 @@ impl Wan {
         let relay =
             Relay::listen(via, target, route).map_err(|source| WanError::Listen { via, source })?;
         let relay = Arc::new(relay);
-        let (serving, held) = (Arc::clone(&relay), Arc::clone(held));
+        let serving = Arc::clone(&relay);
+        let held = Arc::clone(held);
         self.tasks.spawn(async move {
             serving.serve().await;
             drop((serving, held));
@@ -212,8 +221,10 @@ impl Wan {
         if shape.loss != LossPercent::ZERO {
             return Err(WanError::NoPackets);
         }
+
         self.direction(from, to)?.set(shape);
         let pair = (from.clone(), to.clone());
+
         // A handshake crosses both directions, so either cut silences the listeners of both pairs.
         let back = (to.clone(), from.clone());
         for pair in [&pair, &back] {
@@ -226,6 +237,7 @@ impl Wan {
                 })?;
             }
         }
+
         Ok(())
     }
 

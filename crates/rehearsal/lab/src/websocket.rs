@@ -2,7 +2,8 @@
 
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
-/// tungstenite zeroes its whole read buffer before each read. Its default of 128 KiB costs more than a small message.
+/// tungstenite zeroes its whole read buffer before each read. Its default of 128 KiB costs more
+/// than a small message.
 const READ_BUFFER_BYTES: usize = 4 * 1024;
 
 /// Returns the settings for small messages.

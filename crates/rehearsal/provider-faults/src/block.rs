@@ -54,6 +54,7 @@ impl FromStr for AddressBlock {
                 length: if base.is_ipv4() { 32 } else { 128 },
             });
         };
+
         // `Cidr` validates the prefix.
         text.parse::<Cidr>().map_err(|_| bad())?;
         Ok(Self {
@@ -86,6 +87,7 @@ mod tests {
         assert_eq!(block("198.51.100.7"), block("198.51.100.7/32"));
         assert_eq!(block("2001:db8::7").to_string(), "2001:db8::7/128");
         assert_ne!(block("198.51.100.8"), block("198.51.100.8/30"));
+
         for wrong in [
             "",
             "198.51.100.9/30",

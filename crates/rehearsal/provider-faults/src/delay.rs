@@ -13,8 +13,8 @@ const P99_DEVIATIONS: f64 = 2.326_347_874;
 /// Cap on a sample, as a multiple of the 99th percentile.
 const TAIL_MAX: f64 = 3.0;
 
-/// A distribution of durations. Written as `"30s"` (constant), `"20s..90s"` (uniform) or `"35s, p99 4m"`
-/// (log-normal, with median and 99th percentile).
+/// A distribution of durations. Written as `"30s"` (constant), `"20s..90s"` (uniform) or
+/// `"35s, p99 4m"` (log-normal, with median and 99th percentile).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Delay {
@@ -48,7 +48,8 @@ impl Delay {
             Self::Between(from, to) => from + to.saturating_sub(from).mul_f64(lots.f64()),
             Self::Skewed { median, p99 } => {
                 let spread = (p99.as_secs_f64() / median.as_secs_f64()).ln() / P99_DEVIATIONS;
-                // Box-Muller transform from two uniform samples to a normal one. The first must not be 0.
+                // Box-Muller transform from two uniform samples to a normal one. The first must not
+                // be 0.
                 let distance = (-2.0 * (1.0 - lots.f64()).ln()).sqrt();
                 let deviation = distance * (std::f64::consts::TAU * lots.f64()).cos();
                 let drawn = median.as_secs_f64() * (spread * deviation).exp();
@@ -82,15 +83,18 @@ impl FromStr for Delay {
             }
         };
         if let Some((from, to)) = text.split_once("..") {
-            let (from, to) = (duration(from)?, duration(to)?);
+            let from = duration(from)?;
+            let to = duration(to)?;
             return if from <= to {
                 Ok(Self::Between(from, to))
             } else {
                 Err(bad())
             };
         }
+
         if let Some((median, p99)) = text.split_once(", p99") {
-            let (median, p99) = (duration(median)?, duration(p99)?);
+            let median = duration(median)?;
+            let p99 = duration(p99)?;
             let is_tail = !median.is_zero() && median <= p99;
             return if is_tail {
                 Ok(Self::Skewed { median, p99 })
@@ -98,6 +102,7 @@ impl FromStr for Delay {
                 Err(bad())
             };
         }
+
         duration(text).map(Self::Exactly)
     }
 }
@@ -127,7 +132,8 @@ mod tests {
 
     #[test]
     fn samples_match_the_median_and_99th_percentile() {
-        let (tail, mut lots) = (delay("35s, p99 4m"), Rng::with_seed(1));
+        let tail = delay("35s, p99 4m");
+        let mut lots = Rng::with_seed(1);
         let draws: Vec<_> = (0..20_000).map(|_| tail.draw(&mut lots)).collect();
         let longer_than = |limit| {
             draws

@@ -17,7 +17,8 @@ use twinsite_model::spec::{Cidr, HumanDuration, ServerName};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum ApiFault {
-    /// The provider is unreachable from some source addresses: connections are accepted and then ignored, or refused.
+    /// The provider is unreachable from some source addresses: connections are accepted and then
+    /// ignored, or refused.
     Unreachable {
         /// The affected source addresses. Empty means all.
         #[serde(default, deserialize_with = "one_or_more")]
@@ -26,7 +27,8 @@ pub enum ApiFault {
         #[serde(default)]
         how: UnreachableMode,
     },
-    /// The service is down behind its gateway, which answers everything with 503 and a page of HTML.
+    /// The service is down behind its gateway, which answers everything with 503 and a page of
+    /// HTML.
     Down {},
     /// Calls are read, but neither executed nor answered.
     Silence {
@@ -104,8 +106,8 @@ pub enum ApiFault {
         /// Percentage of moves affected.
         #[serde(default)]
         percent: FaultPercent,
-        /// For `stuck`: time until the provider's staff end the task (default: never). For `late`: the extra
-        /// duration. For `routed-later`: time from "done" until the address is routed.
+        /// For `stuck`: time until the provider's staff end the task (default: never). For `late`:
+        /// the extra duration. For `routed-later`: time from "done" until the address is routed.
         #[serde(default)]
         delay: Option<Delay>,
     },
@@ -222,7 +224,8 @@ impl ApiFault {
         }
     }
 
-    /// Returns the probability that this fault hits a call, if the fault is probabilistic and applies.
+    /// Returns the probability that this fault hits a call, if the fault is probabilistic and
+    /// applies.
     pub fn chance(&self, is_write: bool) -> Option<FaultPercent> {
         match self {
             Self::Silence { percent, calls }
@@ -243,21 +246,25 @@ impl ApiFault {
     /// Checks for parameters that conflict with each other or do not apply to this provider.
     pub fn check(&self, provider: SimulatedProvider) -> Result<(), String> {
         match self {
-            Self::Errors { status, .. } if !STATUSES.contains(status) => {
-                Err(format!("status: {status} is not simulated; write one of {STATUSES:?}"))
-            }
+            Self::Errors { status, .. } if !STATUSES.contains(status) => Err(format!(
+                "status: {status} is not simulated; write one of {STATUSES:?}"
+            )),
             Self::RateLimit { most, per } if *most == 0 || per.is_zero() => Err(
-                "most, per: allow at least one call in a period above zero, as in most = 10, per = \"1m\""
+                "most, per: allow at least one call in a period above zero, as in most = 10, \
+                 per = \"1m\""
                     .to_owned(),
             ),
             Self::Clock { ahead, behind } if ahead.is_some() == behind.is_some() => {
                 Err("set either `ahead` or `behind`".to_owned())
             }
-            Self::TaskEnds { how, delay: Some(_), .. }
-                if !matches!(
-                    how,
-                    TaskFailureMode::Stuck | TaskFailureMode::Late | TaskFailureMode::RoutedLater
-                ) =>
+            Self::TaskEnds {
+                how,
+                delay: Some(_),
+                ..
+            } if !matches!(
+                how,
+                TaskFailureMode::Stuck | TaskFailureMode::Late | TaskFailureMode::RoutedLater
+            ) =>
             {
                 Err("delay: applies only to stuck, late and routed-later".to_owned())
             }
@@ -322,7 +329,8 @@ impl ScheduledApiFault {
     }
 
     fn from_map(mut fields: Map<String, Value>) -> Result<Self, String> {
-        let (after, lasts) = (taken(&mut fields, "after")?, taken(&mut fields, "for")?);
+        let after = taken(&mut fields, "after")?;
+        let lasts = taken(&mut fields, "for")?;
         let kind: ApiFault =
             serde_json::from_value(Value::Object(fields)).map_err(|error| error.to_string())?;
         if matches!(kind, ApiFault::MoveByHand { .. }) && lasts.is_some() {
@@ -363,6 +371,7 @@ impl fmt::Display for ScheduledApiFault {
         let Ok(Value::Object(mut fields)) = serde_json::to_value(self) else {
             return Err(fmt::Error);
         };
+
         let kind = fields.remove("kind");
         f.write_str(kind.as_ref().and_then(Value::as_str).unwrap_or_default())?;
         for (key, value) in &fields {
@@ -377,6 +386,7 @@ impl fmt::Display for ScheduledApiFault {
                 other => write!(f, " {key}={other}")?,
             }
         }
+
         Ok(())
     }
 }
@@ -389,6 +399,7 @@ fn one_or_more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Cidr>, 
         Several(Vec<String>),
         Typed(String),
     }
+
     let texts = match ListOrText::deserialize(deserializer)? {
         ListOrText::Several(texts) => texts,
         ListOrText::Typed(text) => text.split(',').map(str::to_owned).collect(),
@@ -415,6 +426,7 @@ mod tests {
             #[serde(rename = "trouble")]
             fault: Vec<ScheduledApiFault>,
         }
+
         let file: File = toml::from_str(
             r#"
             trouble = [
@@ -425,12 +437,14 @@ mod tests {
             ]"#,
         )
         .unwrap();
+
         let lines = [
             "unreachable from=10.88.1.0/24,10.88.2.0/24 for=10m",
             "task-ends how=late percent=10 delay=3m..5m",
             "down after=5m for=1m",
             "move-by-hand address=198.51.100.7 to=ns1",
         ];
+
         for (fault, line) in file.fault.iter().zip(lines) {
             assert_eq!(fault, &typed(line).unwrap());
             assert_eq!(
@@ -438,6 +452,7 @@ mod tests {
                 fault,
                 "as it is shown: {fault}"
             );
+
             let json = serde_json::to_string(fault).unwrap();
             assert_eq!(
                 &serde_json::from_str::<ScheduledApiFault>(&json).unwrap(),
@@ -493,6 +508,7 @@ mod tests {
             let message = typed(line).unwrap().check(provider).unwrap_err();
             assert!(message.contains(expected), "{line}: {message}");
         }
+
         assert_eq!(
             typed("revoked-permission action=ip:apiovh:move")
                 .unwrap()

@@ -1,4 +1,5 @@
-//! The faults of a simulated provider, as scenarios and the command line write them. A node reads scenarios without the simulator.
+//! The faults of a simulated provider, as scenarios and the command line write them. A node reads
+//! scenarios without the simulator.
 
 pub mod block;
 pub mod delay;

@@ -43,16 +43,19 @@ pub fn grants(pattern: &str, text: &str) -> bool {
     let Some(mut rest) = text.strip_prefix(first) else {
         return false;
     };
+
     let mut pieces: Vec<_> = pieces.collect();
     let Some(last) = pieces.pop() else {
         return rest.is_empty();
     };
+
     for piece in pieces {
         let Some(at) = rest.find(piece) else {
             return false;
         };
         rest = &rest[at + piece.len()..];
     }
+
     rest.ends_with(last)
 }
 

@@ -46,12 +46,14 @@ impl ServerIdentity {
             .push(DnType::CommonName, "twinsite provider simulator");
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+
         let authority = params.self_signed(&key)?.pem();
         let issuer = Issuer::new(params, key);
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::new(names)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+
         let chain = params.signed_by(&key, &issuer)?.pem();
         Ok(Self {
             authority,
@@ -79,6 +81,7 @@ impl ServerIdentity {
         let chain = chain.map_err(|error| unusable(&error))?;
         let key =
             PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(|error| unusable(&error))?;
+
         let builder =
             ServerConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()));
         let builder = builder

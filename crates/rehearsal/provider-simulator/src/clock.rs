@@ -1,7 +1,7 @@
 //! The provider's clock, which may run faster than real time.
 //!
-//! Tasks and key lifetimes use this clock. Rate limits, login blocks and the time of day are in real time, because the
-//! clients' clocks are real.
+//! Tasks and key lifetimes use this clock. Rate limits, login blocks and the time of day are in
+//! real time, because the clients' clocks are real.
 
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
@@ -87,6 +87,7 @@ mod tests {
             before * 10 <= now && now <= started.elapsed() * 10,
             "{now:?}"
         );
+
         let after_a_minute = ScaledInstant::default().after(Duration::from_mins(1));
         assert_eq!(
             clock.instant(after_a_minute) - started,

@@ -1,4 +1,5 @@
-//! Configuration of a simulated provider: servers, addresses, task behaviour, credentials and scheduled faults.
+//! Configuration of a simulated provider: servers, addresses, task behaviour, credentials and
+//! scheduled faults.
 
 use crate::secret::SimulatorSecret;
 use serde::Deserialize;
@@ -38,7 +39,8 @@ pub struct Config {
     pub time_scale: TimeScale,
     /// Random seed. The same seed and the same calls give the same outcomes.
     pub seed: u64,
-    /// Network namespace in which routes are changed, as named by `ip netns`. Defaults to the simulator's own.
+    /// Network namespace in which routes are changed, as named by `ip netns`. Defaults to the
+    /// simulator's own.
     pub namespace: Option<String>,
     /// The servers that addresses can be routed to.
     #[serde(rename = "server")]
@@ -92,7 +94,8 @@ pub struct SimulatorCertificateFiles {
 pub struct SimulatedServer {
     /// The provider's name for the server.
     pub name: ServerName,
-    /// OVH: its region. Addresses move within one, and between `eu-west-gra`, `eu-west-rbx` and `eu-west-sbg`.
+    /// OVH: its region. Addresses move within one, and between `eu-west-gra`, `eu-west-rbx` and
+    /// `eu-west-sbg`.
     #[serde(default = "gravelines")]
     pub region: String,
     /// Robot: its number.
@@ -110,8 +113,8 @@ pub struct SimulatedServer {
     /// Interface of the next hop, if the kernel cannot determine it.
     #[serde(default)]
     pub device: Option<String>,
-    /// Alternative to `via`: a program, with arguments, that routes an address to this server. It gets
-    /// `ADDRESS` and `SERVER` in its environment and times out after ten seconds.
+    /// Alternative to `via`: a program, with arguments, that routes an address to this server. It
+    /// gets `ADDRESS` and `SERVER` in its environment and times out after ten seconds.
     #[serde(default)]
     pub command: Vec<String>,
 }
@@ -163,7 +166,8 @@ pub enum BusyPolicy {
     Refuse,
 }
 
-/// Credentials for the OVH API. If there are neither keys nor accounts, one of each is generated at start.
+/// Credentials for the OVH API. If there are neither keys nor accounts, one of each is generated at
+/// start.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct OvhAccessConfig {
@@ -243,7 +247,8 @@ pub struct RobotConfig {
     pub password: Option<SimulatorSecret>,
     /// When a move is answered.
     pub answers: RobotResponseMode,
-    /// Whether a move is cancelled when its caller disconnects. Hetzner does not document this, so the worse case is the default.
+    /// Whether a move is cancelled when its caller disconnects. Hetzner does not document this, so
+    /// the worse case is the default.
     pub cancels_on_disconnect: bool,
     /// Duration of the block after three wrong passwords, in real time.
     pub login_block: HumanDuration,
@@ -308,13 +313,17 @@ impl Config {
                 "{key}: more than {EACH_MAX}"
             )));
         }
+
         if self.servers.is_empty() || self.addresses.is_empty() {
-            let problem = "no server or no address to simulate: add at least one [[server]] and one [[address]]";
+            let problem = "no server or no address to simulate: add at least one [[server]] and one \
+                 [[address]]";
             return Err(SimulatorConfigError::new(problem));
         }
+
         for (at, server) in self.servers.iter().enumerate() {
             self.check_server(at, server, provider)?;
         }
+
         for (at, address) in self.addresses.iter().enumerate() {
             let block = address.block;
             if self.addresses[..at]
@@ -325,6 +334,7 @@ impl Config {
                     "address {block}: is defined twice"
                 )));
             }
+
             if !self
                 .servers
                 .iter()
@@ -337,6 +347,7 @@ impl Config {
                 return Err(SimulatorConfigError::new(problem));
             }
         }
+
         for (at, fault) in self.faults.iter().enumerate() {
             let fault_error =
                 |problem| SimulatorConfigError::new(format!("fault {}: {problem}", at + 1));
@@ -345,6 +356,7 @@ impl Config {
                 .and_then(|()| self.check_fault_targets(&fault.kind))
                 .map_err(fault_error)?;
         }
+
         Ok(())
     }
 
@@ -356,6 +368,7 @@ impl Config {
         if !self.addresses.iter().any(|known| known.block == *address) {
             return Err(format!("address: there is no [[address]] {address}"));
         }
+
         match to {
             Some(to) if !self.servers.iter().any(|server| server.name == *to) => {
                 Err(format!("to: there is no [[server]] called {to}"))
@@ -386,6 +399,7 @@ impl Config {
         } else {
             return Ok(());
         };
+
         Err(SimulatorConfigError::new(format!(
             "server {}: {problem}",
             server.name
@@ -421,26 +435,49 @@ mod tests {
                 .unwrap_err()
                 .to_string(),
         };
+
         let server = "[[server]]\nname = \"a\"\nip = \"203.0.113.1\"\nnumber = 1\n";
         for (text, expected) in [
-            ("seed = 1\nspeed = 2\n".to_owned(), "2:1: speed: unknown key `speed`"),
+            (
+                "seed = 1\nspeed = 2\n".to_owned(),
+                "2:1: speed: unknown key `speed`",
+            ),
             ("time_scale = 0.0\n".to_owned(), "0.1 to 1000"),
             (String::new(), "no address to simulate"),
-            (format!("{server}[[address]]\nblock = \"198.51.100.7\"\nrouted_to = \"b\"\n"), "called b"),
-            (format!("{server}{server}[[address]]\nblock = \"198.51.100.7\"\nrouted_to = \"a\"\n"), "twice"),
             (
-                "[[server]]\nname = \"a\"\n[[address]]\nblock = \"198.51.100.7\"\nrouted_to = \"a\"\n"
+                format!("{server}[[address]]\nblock = \"198.51.100.7\"\nrouted_to = \"b\"\n"),
+                "called b",
+            ),
+            (
+                format!(
+                    "{server}{server}[[address]]\nblock = \"198.51.100.7\"\nrouted_to = \"a\"\n"
+                ),
+                "twice",
+            ),
+            (
+                "[[server]]\n\
+                 name = \"a\"\n\
+                 [[address]]\n\
+                 block = \"198.51.100.7\"\n\
+                 routed_to = \"a\"\n"
                     .to_owned(),
                 "number",
             ),
             (
                 format!(
-                    "{server}device = \"eth0\"\n[[address]]\nblock = \"198.51.100.7\"\nrouted_to = \"a\"\n"
+                    "{server}device = \"eth0\"\n\
+                     [[address]]\n\
+                     block = \"198.51.100.7\"\n\
+                     routed_to = \"a\"\n"
                 ),
                 "via",
             ),
         ] {
-            assert!(describe_error(&text).contains(expected), "{text}: {}", describe_error(&text));
+            assert!(
+                describe_error(&text).contains(expected),
+                "{text}: {}",
+                describe_error(&text)
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The control interface of a running simulator. A request and its response are one line of JSON each. They
-//! use a Unix socket that only the simulator's user can access.
+//! The control interface of a running simulator. A request and its response are one line of JSON
+//! each. They use a Unix socket that only the simulator's user can access.
 
 use crate::shared::SimulatorContext;
 use crate::view::{View, view};
@@ -61,7 +61,10 @@ pub enum SimulatorResponse {
 
 /// Failure to reach the simulator.
 #[derive(Debug, thiserror::Error)]
-#[error("{}: {source}; no simulator responds there: start one, or give its folder with --directory", path.display())]
+#[error(
+    "{}: {source}; no simulator responds there: start one, or give its folder with --directory",
+    path.display()
+)]
 pub struct ControlSocketError {
     path: PathBuf,
     source: io::Error,
@@ -126,6 +129,7 @@ fn inject_fault(fault: ScheduledApiFault, shared: &SimulatorContext) -> Simulato
     {
         return SimulatorResponse::Refused(problem);
     }
+
     let text = fault.to_string();
     match shared.state().schedule.add(fault, shared.clock.now()) {
         Some(number) => {
@@ -138,7 +142,8 @@ fn inject_fault(fault: ScheduledApiFault, shared: &SimulatorContext) -> Simulato
     }
 }
 
-/// Binds the control socket. Replaces a stale socket left by a killed simulator, but not one that accepts connections.
+/// Binds the control socket. Replaces a stale socket left by a killed simulator, but not one that
+/// accepts connections.
 pub(crate) fn bind(directory: &Path) -> io::Result<UnixListener> {
     let path = directory.join(SOCKET);
     if Stream::connect(&path).is_ok() {
@@ -160,6 +165,7 @@ pub(crate) async fn serve(listener: UnixListener, shared: Arc<SimulatorContext>)
         let Ok(place) = Arc::clone(&places).acquire_owned().await else {
             return;
         };
+
         match listener.accept().await {
             Ok((stream, _)) => {
                 let shared = Arc::clone(&shared);

@@ -9,7 +9,8 @@ use tokio::time::timeout_at;
 use twinsite_model::spec::ServerName;
 use twinsite_provider_faults::faults::ApiFault;
 
-/// Runs until dropped. Routes one address at a time, so that the last order determines the final route.
+/// Runs until dropped. Routes one address at a time, so that the last order determines the final
+/// route.
 pub(crate) async fn run(shared: Arc<SimulatorContext>) {
     loop {
         let next = next(&mut shared.state(), shared.clock.now());
@@ -40,10 +41,8 @@ fn next(state: &mut State, now: ScaledInstant) -> EngineAction {
 
 async fn route(order: RouteOrder, shared: &SimulatorContext) {
     let outcome = routing::apply(&order, &shared.config).await;
-    let (address, to) = (
-        order.block,
-        order.to.as_ref().map_or("nowhere", ServerName::as_str),
-    );
+    let address = order.block;
+    let to = order.to.as_ref().map_or("nowhere", ServerName::as_str);
     match &outcome {
         Ok(()) => tracing::info!(%address, to, "address routed"),
         Err(why) => tracing::error!(%address, to, %why, "routing an address failed"),

@@ -1,4 +1,5 @@
-//! The simulator's folder: the control socket, and one file for each certificate or credential that clients need.
+//! The simulator's folder: the control socket, and one file for each certificate or credential that
+//! clients need.
 
 use crate::certificate::ServerIdentity;
 use crate::config::Config;
@@ -33,8 +34,10 @@ pub(crate) fn prepare(
         move |source| FolderError { path, source }
     };
     fs::create_dir_all(directory).map_err(failed(directory))?;
+
     let socket = control::bind(directory).map_err(failed(directory))?;
     let mut files = vec![(AUTHORITY, identity.authority.as_str(), 0o644)];
+
     match provider {
         SimulatedProvider::Ovh => {
             if let Some(key) = config.ovh.keys.first() {
@@ -58,6 +61,7 @@ pub(crate) fn prepare(
             );
         }
     }
+
     for (name, content, mode) in files {
         let path = directory.join(name);
         write(&path, content, mode).map_err(failed(&path))?;

@@ -13,11 +13,13 @@ pub(crate) fn introduction(simulator: &Simulator, directory: &Path) -> String {
         "The API of {} is simulated at {}\n\n\
          In node.toml of every node that should use it:\n\n\
          {}\n\
-         and in cluster.toml, for each [[node]], `server` with the provider's name of its server:\n\n",
+         and in cluster.toml, for each [[node]], `server` with the provider's name of its \
+         server:\n\n",
         simulator.provider().title(),
         simulator.url(),
-        node_section(simulator, directory),
+        node_section(simulator, directory)
     );
+
     for server in &config.servers {
         let by_address = server
             .ip
@@ -25,6 +27,7 @@ pub(crate) fn introduction(simulator: &Simulator, directory: &Path) -> String {
         let called = by_address.map_or_else(|| server.name.to_string(), |ip| ip.to_string());
         writeln!(text, "  server = \"{called}\"").ok(); // writing to a string cannot fail
     }
+
     let command = format!(
         "twinsite simulate-provider --directory {}",
         directory.display()
@@ -34,6 +37,7 @@ pub(crate) fn introduction(simulator: &Simulator, directory: &Path) -> String {
         .first()
         .map(|address| address.block.to_string())
         .unwrap_or_default();
+
     write!(
         text,
         "\nTry, in another terminal:\n\
@@ -47,11 +51,13 @@ pub(crate) fn introduction(simulator: &Simulator, directory: &Path) -> String {
     text
 }
 
-/// Returns the `node.toml` section that points a node at this simulator. Public keys appear inline, secrets as file names.
+/// Returns the `node.toml` section that points a node at this simulator. Public keys appear inline,
+/// secrets as file names.
 pub(crate) fn node_section(simulator: &Simulator, directory: &Path) -> String {
     let config = simulator.config();
     let file = |name: &str| directory.join(name).display().to_string();
     let mut lines = vec![("endpoint", simulator.url()), ("ca_file", file(AUTHORITY))];
+
     match simulator.provider() {
         SimulatedProvider::Ovh => match (config.ovh.keys.first(), config.ovh.accounts.first()) {
             (Some(key), _) => lines.extend([
@@ -80,6 +86,7 @@ pub(crate) fn node_section(simulator: &Simulator, directory: &Path) -> String {
             ]);
         }
     }
+
     let lines = lines
         .iter()
         .map(|(key, value)| format!("{key} = {}\n", toml::Value::from(value.as_str())));

@@ -10,12 +10,14 @@ const CALLERS_MAX: usize = 1_000;
 #[derive(Debug, Default)]
 pub(crate) struct RateLimiter {
     calls: BTreeMap<String, VecDeque<Duration>>,
-    /// Number of calls that broke one of the provider's own limits or hit a login block. Injected faults do not count.
+    /// Number of calls that broke one of the provider's own limits or hit a login block. Injected
+    /// faults do not count.
     pub(crate) violations: u64,
 }
 
 impl RateLimiter {
-    /// Counts a call. A call over the limit is not counted, and the error is the time until the next call is allowed.
+    /// Counts a call. A call over the limit is not counted, and the error is the time until the
+    /// next call is allowed.
     pub(crate) fn count(
         &mut self,
         caller: &str,
@@ -26,6 +28,7 @@ impl RateLimiter {
         if self.calls.len() >= CALLERS_MAX && !self.calls.contains_key(caller) {
             self.calls.pop_first();
         }
+
         let calls = self.calls.entry(caller.to_owned()).or_default();
         while calls
             .front()
@@ -33,6 +36,7 @@ impl RateLimiter {
         {
             calls.pop_front();
         }
+
         match calls.front() {
             Some(first) if calls.len() >= most as usize => {
                 Err(per.saturating_sub(now.saturating_sub(*first)))
@@ -51,7 +55,8 @@ mod tests {
 
     #[test]
     fn a_window_slides() {
-        let (mut limits, hour) = (RateLimiter::default(), Duration::from_hours(1));
+        let mut limits = RateLimiter::default();
+        let hour = Duration::from_hours(1);
         let mut call =
             |caller, seconds| limits.count(caller, 2, hour, Duration::from_secs(seconds));
         assert_eq!(

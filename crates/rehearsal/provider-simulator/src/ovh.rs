@@ -77,8 +77,10 @@ fn dispatch(
         .ok_or(Refusal::NoUrl)?;
     let pieces = path_segments(path);
     let pieces: Vec<&str> = pieces.iter().map(String::as_str).collect();
-    let (get, post) = (call.method == Method::GET, call.method == Method::POST);
+    let get = call.method == Method::GET;
+    let post = call.method == Method::POST;
     rate(call, call_context)?;
+
     let path = format!("/{path}");
     let allow = |call_context: &CallContext<'_>, actions| {
         access
@@ -92,6 +94,7 @@ fn dispatch(
             )
             .map(drop)
     };
+
     match pieces[..] {
         ["auth", "time"] if get => Ok(access::time(call_context).into()),
         ["auth", "credential"] if post => credential::ask(access, call, call_context),
@@ -171,6 +174,7 @@ fn rate(call: &ApiRequest, call_context: &mut CallContext<'_>) -> Result<(), Ref
             ApiFault::RateLimit { most, per } => Some((*most, per.0)),
             _ => None,
         });
+
     // All tokens share one limit. Calls without credentials have none.
     let caller = call
         .header("x-ovh-consumer")
@@ -182,6 +186,7 @@ fn rate(call: &ApiRequest, call_context: &mut CallContext<'_>) -> Result<(), Ref
     let ((most @ 1.., per), Some(caller)) = (injected.unwrap_or(own), caller) else {
         return Ok(());
     };
+
     let counted = call_context
         .limits
         .count(caller, most, per, call_context.clock.uptime());
@@ -220,8 +225,8 @@ fn parameter<'a>(call: &'a ApiRequest, name: &str) -> Option<&'a str> {
         .map(|(_, value)| value.as_str())
 }
 
-/// Parses the body as a JSON object and rejects fields that are not in `known`. A call without parameters may
-/// omit the body.
+/// Parses the body as a JSON object and rejects fields that are not in `known`. A call without
+/// parameters may omit the body.
 fn body(call: &ApiRequest, known: &[&str]) -> Result<Map<String, Value>, Refusal> {
     if call.body.is_empty() && known.is_empty() {
         return Ok(Map::new());
@@ -229,6 +234,7 @@ fn body(call: &ApiRequest, known: &[&str]) -> Result<Map<String, Value>, Refusal
     if call.media_type() != "application/json" {
         return Err(Refusal::NotJson);
     }
+
     let fields: Map<String, Value> =
         serde_json::from_slice(&call.body).map_err(|_| Refusal::NotJson)?;
     match fields.keys().find(|key| !known.contains(&key.as_str())) {
@@ -252,7 +258,8 @@ fn home(block: AddressBlock, config: &Config) -> &str {
 }
 
 fn can_go(block: AddressBlock, to: &ServerName, config: &Config) -> bool {
-    let (home, there) = (home(block, config), region(to, config));
+    let home = home(block, config);
+    let there = region(to, config);
     home == there || (REGIONS_TOGETHER.contains(&home) && REGIONS_TOGETHER.contains(&there))
 }
 
@@ -263,6 +270,7 @@ fn describe(block: AddressBlock, call_context: &CallContext<'_>) -> Value {
     } else {
         vec![home]
     };
+
     json!({
         "ip": block,
         "type": "failover",
@@ -313,6 +321,7 @@ fn destination(
         .iter()
         .find(|server| server.name.as_str() == to)
         .ok_or(Refusal::NoService)?;
+
     // Only cloud projects have next hops, and there are none here.
     let has_next_hop = body.get("nexthop").is_some_and(|hop| !hop.is_null());
     if has_next_hop || !can_go(block, &server.name, config) {
@@ -331,6 +340,7 @@ fn begin(
     {
         return Err(Refusal::Busy);
     }
+
     let taken = call_context.world.take(
         block,
         to,
@@ -350,13 +360,15 @@ fn list(
     call_context: &CallContext<'_>,
 ) -> Result<Value, Refusal> {
     parameters(call, &["function", "status"])?;
-    let (function, status) = (parameter(call, "function"), parameter(call, "status"));
+    let function = parameter(call, "function");
+    let status = parameter(call, "status");
     if function.is_some_and(|function| !FUNCTIONS.contains(&function)) {
         return Err(Refusal::InvalidParameter("function", "ip.TaskFunctionEnum"));
     }
     if status.is_some_and(|status| !STATES.contains(&status)) {
         return Err(Refusal::InvalidParameter("status", "ip.TaskStatusEnum"));
     }
+
     let is_asked_for = |task: &&Task| {
         task.block == block
             && task.listed <= call_context.now

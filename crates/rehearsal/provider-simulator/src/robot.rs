@@ -1,5 +1,5 @@
-//! The subset of Hetzner's Robot API needed to move a failover IP. Paths, fields, errors and limits follow
-//! its public documentation.
+//! The subset of Hetzner's Robot API needed to move a failover IP. Paths, fields, errors and limits
+//! follow its public documentation.
 
 use crate::call::{ApiRequest, ApiResponse, CallContext, Reply, path_segments};
 use crate::config::{Config, RobotResponseMode, SimulatedServer};
@@ -48,11 +48,13 @@ impl RobotAuthenticator {
     ) -> Result<(), ApiResponse> {
         let refused = || error(401, "UNAUTHORIZED", "Unauthorized");
         let (count, since) = self.wrong.get(&call.from).copied().unwrap_or_default();
-        let (now, is_blocked) = (call_context.clock.uptime(), count >= WRONG_MAX);
+        let now = call_context.clock.uptime();
+        let is_blocked = count >= WRONG_MAX;
         if is_blocked && now.saturating_sub(since) < call_context.config.robot.login_block.0 {
             call_context.limits.violations += 1;
             return Err(refused());
         }
+
         let expired = call_context
             .schedule
             .now(call_context.now)
@@ -68,9 +70,11 @@ impl RobotAuthenticator {
             self.wrong.remove(&call.from);
             return Ok(());
         }
+
         if self.wrong.len() >= WATCHED_MAX {
             self.wrong.pop_first();
         }
+
         let count = if is_blocked { 1 } else { count + 1 };
         self.wrong.insert(call.from, (count, now));
         Err(refused())
@@ -114,11 +118,13 @@ fn dispatch(
         }
         _ => return Err(error(404, "NOT_FOUND", "Not found")),
     };
+
     let endpoint = format!(
         "{} {}",
         call.method,
         if block.is_some() { "address" } else { "list" }
     );
+
     let rate = |call_context: &mut CallContext<'_>, most| rate(&endpoint, most, call_context);
     match (&call.method, block) {
         (&Method::GET, None) => {
@@ -201,9 +207,11 @@ fn begin(
     let Ok(task) = taken else {
         return Err(error(500, "FAILOVER_FAILED", "The move cannot be taken"));
     };
+
     if call_context.config.robot.answers == RobotResponseMode::WhenRouted {
         return Ok(Reply::After(task.id));
     }
+
     let mut described = describe(block, call_context.world, call_context.config);
     let server = to.and_then(|to| {
         call_context
@@ -253,6 +261,7 @@ fn destination(
                 json!(names)
             }
         };
+
         let mut answer = error(400, "INVALID_INPUT", "invalid input");
         let error = json!({
             "status": 400,
@@ -264,14 +273,17 @@ fn destination(
         answer.body = json!({ "error": error }).to_string();
         answer
     };
+
     let name = "active_server_ip";
     if call.media_type() != "application/x-www-form-urlencoded" {
         return Err(invalid(&[name], &[]));
     }
+
     let form: Vec<(String, String)> = form_urlencoded::parse(&call.body).into_owned().collect();
     if let Some((other, _)) = form.iter().find(|(key, _)| key != name) {
         return Err(invalid(&[], &[other.as_str()]));
     }
+
     let (_, given) = form.first().ok_or_else(|| invalid(&[name], &[]))?;
     let address: IpAddr = given.parse().map_err(|_| invalid(&[], &[name]))?;
     let server = config

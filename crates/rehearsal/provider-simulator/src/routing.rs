@@ -1,4 +1,5 @@
-//! Applies routing changes to the real network, with a kernel route or an operator-supplied program.
+//! Applies routing changes to the real network, with a kernel route or an operator-supplied
+//! program.
 
 use crate::config::{Config, SimulatedServer};
 use crate::world::RouteOrder;
@@ -38,7 +39,8 @@ async fn route_to(
     config: &Config,
 ) -> Result<(), String> {
     if let Some(next_hop) = server.via {
-        let (block, next_hop) = (block.to_string(), next_hop.to_string());
+        let block = block.to_string();
+        let next_hop = next_hop.to_string();
         let mut route = ip(config);
         route.args(["route", "replace", &block, "via", &next_hop]);
         if let Some(device) = &server.device {
@@ -101,6 +103,7 @@ async fn run(command: &mut Command) -> Result<(), String> {
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .kill_on_drop(true);
+
     let ended = async {
         let mut child = command.spawn()?;
         let mut error_body = Vec::new();
@@ -112,6 +115,7 @@ async fn run(command: &mut Command) -> Result<(), String> {
         }
         Ok::<_, io::Error>((child.wait().await?, error_body))
     };
+
     match timeout(CHANGE_MAX, ended).await {
         Err(_) => Err(format!("`{program}` was not done within {CHANGE_MAX:?}")),
         Ok(Err(error)) => Err(format!("`{program}`: {error}")),

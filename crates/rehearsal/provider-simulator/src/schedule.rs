@@ -54,6 +54,7 @@ impl Schedule {
         if self.noted.len() >= FAULTS_MAX {
             return None;
         }
+
         let from = now.after(fault.after.map_or(Duration::ZERO, |after| after.0));
         let until = fault.lasts.map(|lasts| from.after(lasts.0));
         self.numbers += 1;
@@ -119,6 +120,7 @@ impl Schedule {
             begins_in: (noted.from > now).then(|| left(noted.from)),
             ends_in: noted.until.map(left),
         };
+
         self.noted
             .iter()
             .filter(|noted| !noted.is_over(now))
@@ -147,11 +149,13 @@ mod tests {
             schedule.add(parse_fault("down after=5m for=10m"), at(0)),
             Some(1)
         );
+
         let is_down = |schedule: &Schedule, seconds| schedule.now(at(seconds)).next().is_some();
         assert!(!is_down(&schedule, 299) && is_down(&schedule, 300) && is_down(&schedule, 899));
         assert!(!is_down(&schedule, 900));
         assert_eq!(schedule.changes(at(0)), Some(at(300)));
         assert_eq!(schedule.changes(at(300)), Some(at(900)));
+
         let view = &schedule.view(at(60))[0];
         assert_eq!(
             (view.what.as_str(), view.begins_in),

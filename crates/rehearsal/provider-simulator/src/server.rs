@@ -41,22 +41,26 @@ pub(crate) async fn serve(listener: TcpListener, tls: TlsAcceptor, shared: Arc<S
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     // Connection tasks end with the simulator.
     let mut connections = JoinSet::new();
+
     loop {
         while connections.try_join_next().is_some() {}
         // The semaphore is never closed, so acquiring cannot fail.
         let Ok(place) = Arc::clone(&places).acquire_owned().await else {
             return;
         };
+
         match listener.accept().await {
             Ok((stream, from)) => {
-                let (tls, shared) = (tls.clone(), Arc::clone(&shared));
+                let tls = tls.clone();
+                let shared = Arc::clone(&shared);
                 connections.spawn(async move {
                     handle_connection(stream, from.ip().to_canonical(), &tls, &shared).await;
                     drop(place);
                 });
             }
             Err(error) => {
-                // Out of descriptors, or a connection that died in the queue: neither is a reason to stop.
+                // Out of descriptors, or a connection that died in the queue: neither is a reason
+                // to stop.
                 tracing::warn!(%error, "accept failed");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -88,15 +92,21 @@ async fn handle_connection(
         }
         None => {}
     }
+
     stream.set_nodelay(true).ok();
     let stream = match timeout(READ_TIMEOUT, tls.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
-            tracing::warn!(client = %from, %error, "TLS handshake failed; does the client trust the simulator's CA?");
+            tracing::warn!(
+                client = %from,
+                %error,
+                "TLS handshake failed; does the client trust the simulator's CA?"
+            );
             return;
         }
         Err(_) => return,
     };
+
     let service = service_fn(|request| handle_request(request, from, shared));
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -136,14 +146,21 @@ async fn handle_request(
     let Some(call) = read_request(request, from).await else {
         return Err(NoResponse);
     };
+
     let injected_fault = shared.draw_call_fault(call.is_write());
     tokio::time::sleep(injected_fault.slowed).await;
     if injected_fault.is_ignored {
-        tracing::info!(client = %from, method = %call.method, path = call.path, "call ignored by an injected fault");
+        tracing::info!(
+            client = %from,
+            method = %call.method,
+            path = call.path,
+            "call ignored by an injected fault"
+        );
         let is_silence = |fault: &ApiFault| matches!(fault, ApiFault::Silence { .. });
         stall_while(shared, |state, now| state.schedule.now(now).any(is_silence)).await;
         return Err(NoResponse);
     }
+
     let answer = match injected_fault.answer {
         Some(answer) => answer,
         None => match shared.answer(&call) {
@@ -151,6 +168,7 @@ async fn handle_request(
             Reply::After(task) => shared.answer_after(task).await,
         },
     };
+
     let query = query_id();
     log(
         &call,
@@ -162,6 +180,7 @@ async fn handle_request(
     if !answer.status.is_success() {
         shared.state().refused += 1;
     }
+
     if injected_fault.is_lost {
         Err(NoResponse)
     } else {
@@ -186,6 +205,7 @@ async fn read_request(request: Request<Incoming>, from: IpAddr) -> Option<ApiReq
         .uri
         .path_and_query()
         .map_or("/", http::uri::PathAndQuery::as_str);
+
     let query = head.uri.query().unwrap_or_default();
     Some(ApiRequest {
         url: format!("https://{host}{target}"),
@@ -202,19 +222,40 @@ async fn read_request(request: Request<Incoming>, from: IpAddr) -> Option<ApiReq
 
 /// Logs one line per call. Omits the query string, because it may contain a key's validation token.
 fn log(call: &ApiRequest, answer: &ApiResponse, query: &str, is_lost: bool, took: Duration) {
-    let (client, method, path) = (call.from, &call.method, call.path.as_str());
-    let (status, milliseconds) = (answer.status.as_u16(), took.as_millis());
+    let client = call.from;
+    let method = &call.method;
+    let path = call.path.as_str();
+    let status = answer.status.as_u16();
+    let milliseconds = took.as_millis();
     let lost = if is_lost {
         "; the response is dropped by an injected fault"
     } else {
         ""
     };
+
     match &answer.error {
         Some(error) => {
-            tracing::warn!(%client, %method, path, status, error, query, milliseconds, "call refused{lost}");
+            tracing::warn!(
+                %client,
+                %method,
+                path,
+                status,
+                error,
+                query,
+                milliseconds,
+                "call refused{lost}"
+            );
         }
         None => {
-            tracing::info!(%client, %method, path, status, query, milliseconds, "call answered{lost}")
+            tracing::info!(
+                %client,
+                %method,
+                path,
+                status,
+                query,
+                milliseconds,
+                "call answered{lost}"
+            )
         }
     }
 }

@@ -107,7 +107,8 @@ impl SimulatorContext {
 
     /// Returns how the provider is unreachable for this client, or `None` if it is reachable.
     pub(crate) fn cuts_off(&self, client: IpAddr) -> Option<UnreachableMode> {
-        let (state, now) = (self.state(), self.clock.now());
+        let state = self.state();
+        let now = self.clock.now();
         state
             .schedule
             .now(now)
@@ -127,17 +128,20 @@ impl SimulatorContext {
 
     /// Counts a call and draws the faults that hit it.
     pub(crate) fn draw_call_fault(&self, is_write: bool) -> CallFault {
-        let (mut state, now) = (self.state(), self.clock.now());
+        let mut state = self.state();
+        let now = self.clock.now();
         state.calls += 1;
         let (state, mut lots) = (
             &*state,
             seeded_rng(self.config.seed, OF_CALLS + state.calls),
         );
+
         let mut injected_fault = CallFault::default();
         for fault in state.schedule.now(now) {
             if let Some(delay) = fault.slows(is_write) {
                 injected_fault.slowed += self.clock.real_duration(delay.draw(&mut lots));
             }
+
             let hits = fault
                 .chance(is_write)
                 .is_some_and(|percent| lots.u8(0..100) < percent.get());
@@ -171,6 +175,7 @@ impl SimulatorContext {
             simulated_api,
             ..
         } = &mut *state;
+
         let mut call_context = CallContext {
             config: &self.config,
             clock: &self.clock,
@@ -202,6 +207,7 @@ impl SimulatorContext {
                 .is_some_and(|task| !task.status.is_final())
         })
         .await;
+
         let state = self.state();
         match state.world.task(id) {
             Some(task) => robot::answer_after(task, &state.world, &self.config),

@@ -65,8 +65,8 @@ pub struct Simulator {
 }
 
 impl Simulator {
-    /// Starts a simulator in the calling thread's network namespace. If a folder is given, writes `ca.pem`
-    /// and the credentials there and listens for [`control::ask`].
+    /// Starts a simulator in the calling thread's network namespace. If a folder is given, writes
+    /// `ca.pem` and the credentials there and listens for [`control::ask`].
     pub async fn start(
         provider: SimulatedProvider,
         mut config: Config,
@@ -111,7 +111,13 @@ impl Simulator {
         if let Some(control) = control {
             tasks.spawn(control::serve(control, Arc::clone(&shared)));
         }
-        tracing::info!(provider = provider.as_str(), %address, time_scale = %config.time_scale, seed = config.seed, "listening");
+        tracing::info!(
+            provider = provider.as_str(),
+            %address,
+            time_scale = %config.time_scale,
+            seed = config.seed,
+            "listening"
+        );
         Ok(Self {
             shared,
             address,
@@ -125,7 +131,8 @@ impl Simulator {
         self.address
     }
 
-    /// Returns the base URL for clients, such as `https://127.0.0.1:8443`, with `/1.0` appended for OVH.
+    /// Returns the base URL for clients, such as `https://127.0.0.1:8443`, with `/1.0` appended for
+    /// OVH.
     pub fn url(&self) -> String {
         let base = match self.shared.provider {
             SimulatedProvider::Ovh => "/1.0",
@@ -149,10 +156,11 @@ impl Simulator {
         view(&self.shared)
     }
 
-    /// Returns the real-time interval of each move, oldest first, from the call until its last effect. The
-    /// end is `None` for a move in progress.
+    /// Returns the real-time interval of each move, oldest first, from the call until its last
+    /// effect. The end is `None` for a move in progress.
     pub fn work(&self) -> Vec<(Instant, Option<Instant>)> {
-        let (state, clock) = (self.shared.state(), &self.shared.clock);
+        let state = self.shared.state();
+        let clock = &self.shared.clock;
         let truly = |moment| clock.instant(moment).into_std();
         state
             .world
@@ -163,7 +171,8 @@ impl Simulator {
 
     /// Returns the real time at which each failed move ended.
     pub fn failures(&self) -> Vec<Instant> {
-        let (state, clock) = (self.shared.state(), &self.shared.clock);
+        let state = self.shared.state();
+        let clock = &self.shared.clock;
         state
             .world
             .tasks()
@@ -250,7 +259,8 @@ fn give_credentials(
 /// Routes every address to its initial server.
 async fn route_all(config: &Config) -> Result<(), SimulatorStartError> {
     for address in &config.addresses {
-        let (block, server) = (address.block, address.routed_to.clone());
+        let block = address.block;
+        let server = address.routed_to.clone();
         let order = RouteOrder::at_start(block, server.clone());
         routing::apply(&order, config)
             .await
@@ -265,6 +275,7 @@ fn begin(provider: SimulatedProvider, config: &Config, clock: &Clock) -> State {
         // The schedule cannot be full, because the configuration was checked.
         schedule.add(fault.clone(), clock.now());
     }
+
     let simulated_api = match (provider, &config.robot.password) {
         (SimulatedProvider::HetznerRobot, Some(password)) => SimulatedApi::Robot(
             robot::RobotAuthenticator::new(&config.robot.user, password.clone()),
@@ -274,6 +285,7 @@ fn begin(provider: SimulatedProvider, config: &Config, clock: &Clock) -> State {
             &config.ovh.accounts,
         )),
     };
+
     State {
         world: ProviderState::new(config.seed, config.tasks, &config.addresses),
         schedule,

@@ -63,7 +63,8 @@ pub struct TaskView {
 }
 
 pub(crate) fn view(shared: &SimulatorContext) -> View {
-    let (state, now) = (shared.state(), shared.clock.now());
+    let state = shared.state();
+    let now = shared.clock.now();
     let address = |block| AddressView {
         block,
         routed_to: state.world.routed_to(block).cloned(),
@@ -77,6 +78,7 @@ pub(crate) fn view(shared: &SimulatorContext) -> View {
         age: HumanDuration(Duration::from_secs(task.made.until(now).as_secs())),
         comment: task.comment.clone(),
     };
+
     let count = state.world.tasks().count();
     View {
         provider: shared.provider,

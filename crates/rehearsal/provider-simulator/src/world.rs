@@ -1,7 +1,8 @@
 //! The routing of every address, and the tasks that change it. This module has no clock and no I/O.
 //!
-//! An address has one running task at a time. The others queue in call order, so the last call wins. A task's
-//! outcome is drawn at creation from the seed and the task number, so polling does not affect it.
+//! An address has one running task at a time. The others queue in call order, so the last call
+//! wins. A task's outcome is drawn at creation from the seed and the task number, so polling does
+//! not affect it.
 
 use crate::clock::ScaledInstant;
 use crate::config::{Address, TaskBehaviour};
@@ -165,7 +166,8 @@ pub(crate) struct ProviderState {
     places: Vec<AddressState>,
     tasks: BTreeMap<TaskId, Task>,
     next_task: u64,
-    /// Pending routing changes without a visible task: manual moves, and routing that lags behind "done".
+    /// Pending routing changes without a visible task: manual moves, and routing that lags behind
+    /// "done".
     unannounced: Vec<(ScaledInstant, AddressBlock, Option<ServerName>)>,
 }
 
@@ -226,6 +228,7 @@ impl ProviderState {
         if place.tasks.len() >= WAITING_MAX {
             return Err(MoveRejection::Full);
         }
+
         let id = TaskId(number);
         self.next_task += 1;
         place.tasks.push_back(id);
@@ -249,6 +252,7 @@ impl ProviderState {
         if place.tasks.len() == 1 {
             task.due = Some(turn(&task, now));
         }
+
         let to = task.to.as_ref().map_or("nowhere", ServerName::as_str);
         tracing::info!(task = number, address = %block, to, "task accepted");
         Ok(self.tasks.entry(id).or_insert(task))
@@ -264,7 +268,8 @@ impl ProviderState {
         self.unannounced.push((now, block, to));
     }
 
-    /// Ends an unfinished task; "done" routes the address first. Returns whether such a task existed.
+    /// Ends an unfinished task; "done" routes the address first. Returns whether such a task
+    /// existed.
     pub(crate) fn end(&mut self, id: TaskId, status: Status, now: ScaledInstant) -> bool {
         let Some(task) = self
             .tasks
@@ -273,10 +278,12 @@ impl ProviderState {
         else {
             return false;
         };
+
         if status == Status::Done {
             task.final_outcome = TaskOutcome::Routed;
             task.status = Status::Doing;
             task.due = Some(now);
+
             // The task jumps ahead of older ones.
             if let Some(place) = self
                 .places
@@ -289,6 +296,7 @@ impl ProviderState {
         } else {
             self.finish(id, status, Some("Ended by hand".to_owned()), now);
         }
+
         true
     }
 
@@ -304,6 +312,7 @@ impl ProviderState {
                 task: None,
             });
         }
+
         while let Some(id) = self.due(now) {
             let Some(task) = self.tasks.get_mut(&id) else {
                 break;
@@ -315,10 +324,12 @@ impl ProviderState {
                 task.due = task.due.zip(doing).map(|(since, doing)| since.after(doing));
                 continue;
             }
+
             match task.final_outcome {
                 TaskOutcome::Routed => {
                     task.due = None; // until `routed` reports the result
-                    let (block, to) = (task.block, task.to.clone());
+                    let block = task.block;
+                    let to = task.to.clone();
                     let from = self.routed_to(block).cloned();
                     return EngineAction::Route(RouteOrder {
                         block,
@@ -332,12 +343,14 @@ impl ProviderState {
                     self.finish(id, status, comment, now);
                 }
                 TaskOutcome::RoutedAfter(later) => {
-                    let (block, to) = (task.block, task.to.clone());
+                    let block = task.block;
+                    let to = task.to.clone();
                     self.unannounced.push((now.after(later), block, to));
                     self.finish(id, Status::Done, None, now);
                 }
             }
         }
+
         let dues = self.unannounced.iter().map(|(due, ..)| *due);
         EngineAction::Wait(
             dues.chain(self.tasks.values().filter_map(|task| task.due))
@@ -359,6 +372,7 @@ impl ProviderState {
         if let (Ok(()), Some(place)) = (&outcome, place) {
             place.routed_to = order.to;
         }
+
         if let Some(id) = order.task {
             match outcome {
                 Ok(()) => self.finish(id, Status::Done, None, now),
@@ -385,10 +399,12 @@ impl ProviderState {
         else {
             return;
         };
+
         (task.status, task.comment, task.due) = (status, comment, None);
         (task.updated, task.ended) = (Some(now), Some(now));
         let block = task.block;
         tracing::info!(task = id.0, address = %block, status = status.as_str(), "task ended");
+
         if let Some(place) = self.places.iter_mut().find(|place| place.block == block) {
             place.tasks.retain(|other| *other != id);
             let next = place
@@ -401,6 +417,7 @@ impl ProviderState {
                 next.due = Some(turn(next, now));
             }
         }
+
         let finished = self.tasks.values().filter(|task| task.status.is_final());
         let oldest = finished.clone().next().map(|task| task.id);
         if let Some(oldest) = oldest.filter(|_| finished.count() > FINISHED_MAX) {
@@ -418,20 +435,23 @@ fn turn(task: &Task, now: ScaledInstant) -> ScaledInstant {
     now.after(task.takes.unwrap_or_default().mul_f64(TODO_PART))
 }
 
-/// Returns an independent random generator for one task or call, so that other events do not affect its draws.
+/// Returns an independent random generator for one task or call, so that other events do not affect
+/// its draws.
 pub(crate) fn seeded_rng(seed: u64, number: u64) -> Rng {
     // Adjacent seeds would give similar first draws; the golden ratio spreads them.
     Rng::with_seed(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
-/// Draws a task's duration and outcome. A later fault in `faults` overrides the duration. With several
-/// ending faults, each gets its own percentage.
+/// Draws a task's duration and outcome. A later fault in `faults` overrides the duration. With
+/// several ending faults, each gets its own percentage.
 fn draw_outcome<'a>(
     usual: Delay,
     faults: impl Iterator<Item = &'a ApiFault>,
     lots: &mut Rng,
 ) -> (Option<Duration>, TaskOutcome) {
-    let (mut takes, mut lot, mut ending) = (usual, lots.u8(0..100), None);
+    let mut takes = usual;
+    let mut lot = lots.u8(0..100);
+    let mut ending = None;
     for fault in faults {
         match fault {
             ApiFault::TaskTimes { takes: other } => takes = *other,
@@ -449,10 +469,12 @@ fn draw_outcome<'a>(
             _ => {}
         }
     }
+
     let takes = takes.draw(lots);
     let Some((how, delay)) = ending else {
         return (Some(takes), TaskOutcome::Routed);
     };
+
     let mut later = || delay.unwrap_or(LATE).draw(lots);
     match how {
         TaskFailureMode::CustomerError => {

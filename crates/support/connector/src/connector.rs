@@ -66,7 +66,8 @@ pub enum ConnectError {
     Tls(String),
 }
 
-/// Opens connections. Caches TLS configurations and HTTP/2 support. All connectors share one DNS cache.
+/// Opens connections. Caches TLS configurations and HTTP/2 support. All connectors share one DNS
+/// cache.
 #[derive(Debug, Default)]
 pub struct Connector {
     dial: DialMap,
@@ -84,8 +85,9 @@ impl Connector {
         }
     }
 
-    /// A connector for external services. It keeps using their last known addresses even if the resolver
-    /// reports that the name does not exist, because an outage may have broken the resolver.
+    /// A connector for external services. It keeps using their last known addresses even if the
+    /// resolver reports that the name does not exist, because an outage may have broken the
+    /// resolver.
     pub fn persistent() -> Self {
         Self {
             retention: Retention::Unlimited,
@@ -121,7 +123,8 @@ impl Connector {
             && self.discovered.known(&target.address) != Some(false)
     }
 
-    /// Looks up the name of a target again in the background, and invalidates its cached HTTP/2 support.
+    /// Looks up the name of a target again in the background, and invalidates its cached HTTP/2
+    /// support.
     pub fn invalidate(&self, target: &ConnectTarget) {
         if unix_socket(&target.address).is_none() {
             refresh(&target.address);
@@ -129,7 +132,8 @@ impl Connector {
         self.discovered.forget(&target.address);
     }
 
-    /// Opens a connection and returns it with its HTTP version. `timeout` limits all steps together.
+    /// Opens a connection and returns it with its HTTP version. `timeout` limits all steps
+    /// together.
     ///
     /// # Errors
     ///
@@ -158,6 +162,7 @@ impl Connector {
             addresses: Vec::new(),
             client,
         };
+
         if unix_socket(&target.address).is_none() {
             let addresses = DnsCache::shared()
                 .resolve(&target.address, self.retention, timeout)
@@ -167,6 +172,7 @@ impl Connector {
                 why,
             })?;
         }
+
         let connected = match timeout_at(deadline, opener.open(timeout)).await {
             Ok(Ok(stream)) => {
                 let handshake = self.handshake(stream, target, &opener, purpose, timeout);
@@ -181,6 +187,7 @@ impl Connector {
             }
             Err(_) => Err(ConnectError::Late(timeout)),
         };
+
         if connected.is_err() {
             // The upstream may have moved, or another program may now serve the port.
             self.invalidate(target);
@@ -232,9 +239,11 @@ impl Connector {
         {
             tracing::warn!(
                 upstream = target.address,
-                "upstream does not support HTTP/2 in cleartext (`protocol = \"h2c\"`); falling back to HTTP/1.1"
+                "upstream does not support HTTP/2 in cleartext (`protocol = \"h2c\"`); falling \
+                 back to HTTP/1.1"
             );
         }
+
         // If the probe timed out, use HTTP/1.1 now and probe again on the next connection.
         let stream = opener.open(timeout).await?;
         Ok((
@@ -267,6 +276,7 @@ impl SocketOpener<'_> {
                 Socket::Left(stream)
             }
         };
+
         if let Some(version) = self.target.proxy_protocol {
             socket
                 .write_all(&proxy_header::encode(version, self.client)?)
@@ -296,7 +306,8 @@ const fn http_version(http2: bool) -> HttpVersion {
     }
 }
 
-/// Races the addresses with staggered starts, so that each gets an attempt before the caller's `timeout`.
+/// Races the addresses with staggered starts, so that each gets an attempt before the caller's
+/// `timeout`.
 async fn race_addresses(
     dial: &DialMap,
     addresses: &[SocketAddr],
@@ -305,13 +316,15 @@ async fn race_addresses(
     let count = u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
     let delay = ATTEMPT_DELAY.min(timeout / count);
     let mut error = ConnectError::Late(timeout);
-    let (mut waiting, mut attempts) = (addresses.iter(), FuturesUnordered::new());
+    let mut waiting = addresses.iter();
+    let mut attempts = FuturesUnordered::new();
     loop {
         attempts.extend(
             waiting
                 .next()
                 .map(|address| crate::shortage::connect(dial.resolve(*address))),
         );
+
         tokio::select! {
             biased;
             result = attempts.next() => match result {
@@ -341,7 +354,8 @@ mod tests {
 
     const SOON: Duration = Duration::from_secs(30);
 
-    /// Starts a server with a certificate for this name. Returns its address and the certificate as PEM.
+    /// Starts a server with a certificate for this name. Returns its address and the certificate as
+    /// PEM.
     async fn tls_server(name: &str) -> (String, String) {
         let CertifiedKey { cert, signing_key } =
             generate_simple_self_signed([name.to_owned()]).unwrap();
@@ -353,6 +367,7 @@ mod tests {
             .with_no_client_auth()
             .with_single_cert(vec![cert.der().clone()], key)
             .unwrap();
+
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -382,6 +397,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("ca.pem");
         std::fs::write(&path, pem).unwrap();
+
         let connector = Connector::default();
         let trusting = UpstreamTlsSpec {
             name: Some("meet.internal".to_owned()),
@@ -392,6 +408,7 @@ mod tests {
             name: Some("other.internal".to_owned()),
             ..trusting.clone()
         };
+
         let by_address = UpstreamTlsSpec {
             name: None,
             ..trusting.clone()
@@ -404,6 +421,7 @@ mod tests {
             ca_file: Some("/none.pem".into()),
             ..trusting.clone()
         };
+
         for (tls, works) in [
             (trusting, true),
             (other_name, false),
@@ -446,6 +464,7 @@ mod tests {
                 });
             }
         });
+
         let target = ConnectTarget {
             protocol: UpstreamProtocol::H2c,
             ..ConnectTarget::cleartext(&*address)
@@ -458,6 +477,7 @@ mod tests {
                 .unwrap();
             assert_eq!(spoken, HttpVersion::Http1);
         }
+
         assert_eq!(probes.load(Ordering::Relaxed), 1);
         let (_, spoken) = connector
             .connect(&target, Purpose::Upgrade, SOON)
@@ -484,6 +504,7 @@ mod tests {
     async fn every_address_of_a_name_is_tried() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let good = listener.local_addr().unwrap();
+
         // A closed port refuses connections.
         let closed = tokio::net::TcpSocket::new_v4().unwrap();
         closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -492,6 +513,7 @@ mod tests {
             .await
             .unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
+
         let error = race_addresses(&DialMap::default(), &[bad, bad], SOON)
             .await
             .unwrap_err();
@@ -502,6 +524,7 @@ mod tests {
     async fn a_silent_address_leaves_time_for_the_next() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let good = listener.local_addr().unwrap();
+
         // A listener whose queue is full answers no more connection attempts.
         let silent = socket_with_full_queue();
         let begun = Instant::now();
@@ -528,6 +551,7 @@ mod tests {
         let listener = socket.listen(1).unwrap().into_std().unwrap();
         let address = listener.local_addr().unwrap();
         let mut waiting = Vec::new();
+
         // Keep each accepted attempt open. The first failure shows that the queue is full.
         while let Ok(stream) =
             std::net::TcpStream::connect_timeout(&address, Duration::from_millis(300))
@@ -535,6 +559,7 @@ mod tests {
             waiting.push(stream);
             assert!(waiting.len() < 64, "the queue is never full");
         }
+
         UnresponsiveListener {
             address,
             _listener: listener,

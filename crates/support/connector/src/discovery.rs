@@ -1,7 +1,8 @@
-//! Detects whether an upstream supports cleartext HTTP/2 with prior knowledge (RFC 9113 section 3.3).
+//! Detects whether an upstream supports cleartext HTTP/2 with prior knowledge (RFC 9113 section
+//! 3.3).
 //!
-//! An upstream that is configured for it but lacks it would fail every request. Node's `http` server is an
-//! example, although the service's own documentation claims support.
+//! An upstream that is configured for it but lacks it would fail every request. Node's `http`
+//! server is an example, although the service's own documentation claims support.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -19,8 +20,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a negative result is cached. Another program may later serve the address.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
-/// Probes a connection, which is unusable afterwards. Returns `None` if no response arrives within `timeout`
-/// or one second, whichever is shorter.
+/// Probes a connection, which is unusable afterwards. Returns `None` if no response arrives within
+/// `timeout` or one second, whichever is shorter.
 pub(crate) async fn speaks_http2<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
     timeout: Duration,
@@ -106,6 +107,7 @@ mod tests {
             (found.known("a:1"), found.known("b:1"), found.known("c:1")),
             (Some(false), Some(true), None)
         );
+
         for (since, _) in found.0.lock().values_mut() {
             *since = since.checked_sub(REMEMBERED).unwrap();
         }
@@ -117,7 +119,8 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// For any response, only a SETTINGS frame on stream 0 means HTTP/2. A partial frame header does not.
+        /// For any response, only a SETTINGS frame on stream 0 means HTTP/2. A partial frame header
+        /// does not.
         #[test]
         fn fuzz_discovery(bytes in twinsite_fuzz::mutated(vec![
             b"\0\0\x06\x04\0\0\0\0\0\0\x03\0\0\0\x64".to_vec(),

@@ -1,7 +1,9 @@
-//! The DNS cache of the whole process. A slow or silent resolver never delays a name that is in use.
+//! The DNS cache of the whole process. A slow or silent resolver never delays a name that is in
+//! use.
 //!
-//! The system's resolver blocks, cannot be cancelled, and may wait 5 s for each dead name server. So lookups run on
-//! threads of their own, one at a time for each host, and their result is stored however late it is.
+//! The system's resolver blocks, cannot be cancelled, and may wait 5 s for each dead name server.
+//! So lookups run on threads of their own, one at a time for each host, and their result is stored
+//! however late it is.
 
 #[cfg(test)]
 mod tests;
@@ -18,9 +20,11 @@ use tokio::sync::watch;
 const FRESH: Duration = Duration::from_secs(5);
 /// The same time for a host that has no address, or whose addresses do not respond.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// Time without a lookup after which a name is no longer in use. Its addresses may then be months old.
+/// Time without a lookup after which a name is no longer in use. Its addresses may then be months
+/// old.
 const IDLE_AFTER: Duration = Duration::from_secs(15);
-/// Maximum wait for newer addresses of such a name. The wait also takes at most a quarter of the caller's timeout.
+/// Maximum wait for newer addresses of such a name. The wait also takes at most a quarter of the
+/// caller's timeout.
 const IDLE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long the last addresses are used while the resolver reports that the name does not exist.
 const KEPT: Duration = Duration::from_hours(1);
@@ -44,7 +48,8 @@ pub async fn resolve(name: &str, timeout: Duration) -> Result<Vec<SocketAddr>, S
     CACHE.resolve(name, Retention::Unlimited, timeout).await
 }
 
-/// Returns all addresses that the next completed lookup of `host:port` finds, however long it takes.
+/// Returns all addresses that the next completed lookup of `host:port` finds, however long it
+/// takes.
 pub async fn look_up(name: &str) -> Result<Vec<SocketAddr>, String> {
     CACHE.look_up(name).await
 }
@@ -78,7 +83,8 @@ pub(crate) struct DnsCache {
 #[derive(Default)]
 struct CacheState {
     hosts: HashMap<String, HostEntry>,
-    /// Lookups of hosts without and with addresses. Callers wait for the first kind, so it has its own threads.
+    /// Lookups of hosts without and with addresses. Callers wait for the first kind, so it has its
+    /// own threads.
     queues: [LookupQueue; 2],
 }
 
@@ -114,7 +120,8 @@ impl HostEntry {
         self.ended.is_none_or(|ended| now >= ended + interval)
     }
 
-    /// Stores the result of the lookup, and passes it to the waiting callers. Returns whether success has changed.
+    /// Stores the result of the lookup, and passes it to the waiting callers. Returns whether
+    /// success has changed.
     fn complete(&mut self, found: io::Result<Vec<SocketAddr>>, now: Instant) -> bool {
         let found = found.and_then(|found| {
             if found.is_empty() {
@@ -123,6 +130,7 @@ impl HostEntry {
                 Ok(found)
             }
         });
+
         let result: LookupResult = match found {
             Ok(found) => {
                 self.missing_since = None;
@@ -131,7 +139,8 @@ impl HostEntry {
                 ))
             }
             Err(error) => {
-                // If `nsswitch.conf` has a source after `dns`, that source's "not known" hides a silent server.
+                // If `nsswitch.conf` has a source after `dns`, that source's "not known" hides a
+                // silent server.
                 let is_late = self
                     .lookup
                     .as_ref()
@@ -145,6 +154,7 @@ impl HostEntry {
         };
         let has_changed = self.error.is_some() != result.is_err();
         (self.ended, self.error) = (Some(now), result.clone().err());
+
         if let Some((_, sender)) = self.lookup.take() {
             sender.send_replace(Some(result));
         }
@@ -175,13 +185,16 @@ impl DnsCache {
         if let Ok(address) = name.parse() {
             return Ok(vec![address]);
         }
+
         let (host, port) = host_and_port(name)?;
         let (known, pending, wait) = {
-            let (mut state, now) = (self.state(), (self.clock)());
+            let mut state = self.state();
+            let now = (self.clock)();
             let known = state
                 .hosts
                 .get(host)
                 .and_then(|entry| entry.usable(retention, now));
+
             let interval = if known.is_some() { FRESH } else { RETRY_AFTER };
             let entry = self.start_if_due(&mut state, host, interval, now);
             let wait = match (&known, &entry.lookup) {
@@ -195,6 +208,7 @@ impl DnsCache {
             let known = known.ok_or_else(|| entry.error.clone());
             (known, pending.map(|(_, sender)| sender.subscribe()), wait)
         };
+
         let found = match pending {
             Some(pending) => tokio::time::timeout(wait, result_of(pending)).await.ok(),
             None => None,
@@ -247,10 +261,12 @@ impl DnsCache {
                 .hosts
                 .retain(|_, entry| entry.lookup.is_some() || !entry.is_due(KEPT, now));
         }
+
         let entry = state.hosts.entry(host.to_owned()).or_default();
         if entry.lookup.is_some() || !entry.is_due(interval, now) {
             return entry;
         }
+
         let index = usize::from(entry.addresses.is_some());
         let queue = &mut state.queues[index];
         if queue.threads < THREADS_MAX {
@@ -267,6 +283,7 @@ impl DnsCache {
                 Err(_) => {} // a running thread takes the lookup
             }
         }
+
         queue.waiting.push_back(host.to_owned());
         entry.lookup = Some((now, watch::Sender::new(None)));
         entry
@@ -282,6 +299,7 @@ impl DnsCache {
                 .hosts
                 .get_mut(&host)
                 .is_some_and(|entry| entry.complete(found, (self.clock)()));
+
             match error {
                 _ if !has_changed => {}
                 Some(error) => {
@@ -317,8 +335,8 @@ async fn result_of(mut pending: PendingLookup) -> LookupResult {
     result.unwrap_or_else(|| Err("the lookup was abandoned".to_owned()))
 }
 
-/// Whether the resolver gave no information about the name. The standard library passes on `EAI_AGAIN` only as
-/// the text of glibc or musl.
+/// Whether the resolver gave no information about the name. The standard library passes on
+/// `EAI_AGAIN` only as the text of glibc or musl.
 fn is_temporary(error: &io::Error) -> bool {
     let text = error.to_string();
     error.raw_os_error().is_some()
@@ -342,14 +360,15 @@ fn with_port(addresses: &[SocketAddr], port: u16) -> Vec<SocketAddr> {
     addresses
 }
 
-/// Interleaves IPv4 and IPv6 addresses, because one family may be unreachable. Starts with the family that
-/// the system prefers.
+/// Interleaves IPv4 and IPv6 addresses, because one family may be unreachable. Starts with the
+/// family that the system prefers.
 fn interleave_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let first = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (preferred, others): (Vec<_>, Vec<_>) = addresses
         .into_iter()
         .partition(|address| address.is_ipv6() == first);
-    let (mut preferred, mut others) = (preferred.into_iter(), others.into_iter());
+    let mut preferred = preferred.into_iter();
+    let mut others = others.into_iter();
     let mut all = Vec::new();
     loop {
         let before = all.len();

@@ -1,4 +1,5 @@
-//! Outgoing connections to upstreams, providers and webhooks: name resolution, TLS and the HTTP version.
+//! Outgoing connections to upstreams, providers and webhooks: name resolution, TLS and the HTTP
+//! version.
 //!
 //! Requests and probes share this code, so that probes test the path that requests use.
 //!

@@ -1,11 +1,13 @@
-//! Reads PEM files. The error messages never quote the file, because it may be a private key and errors are logged.
+//! Reads PEM files. The error messages never quote the file, because it may be a private key and
+//! errors are logged.
 
 use rustls::pki_types::pem::Error;
 use std::io;
 use std::path::Path;
 use twinsite_diagnostics::{PEM_BYTES_MAX, read_bytes, tidy_pem};
 
-/// Reads a PEM file that is no server's chain, so that the parser may skip parts such as `TRUSTED CERTIFICATE`.
+/// Reads a PEM file that is no server's chain, so that the parser may skip parts such as
+/// `TRUSTED CERTIFICATE`.
 pub fn read_lenient_pem(path: &Path) -> io::Result<Vec<u8>> {
     let bytes = read_bytes(path, PEM_BYTES_MAX)?;
     Ok(tidy_pem(&String::from_utf8_lossy(&bytes)).map_or(bytes, String::into_bytes))
@@ -82,7 +84,8 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// For any damage to the file, the message contains no part of the key, as text or as numbers.
+        /// For any damage to the file, the message contains no part of the key, as text or as
+        /// numbers.
         #[test]
         fn fuzz_pem(bytes in twinsite_fuzz::mutated(vec![KEY.as_bytes().to_vec()])) {
             if let Err(error) = PrivateKeyDer::from_pem_slice(&bytes) {

@@ -61,6 +61,7 @@ mod tests {
                 destination: "10.0.0.2:2".parse().unwrap(),
             })
         };
+
         for (version, client, wanted) in [
             (ProxyProtocol::V1, None, &b"PROXY UNKNOWN\r\n"[..]),
             (

@@ -44,7 +44,8 @@ pub async fn start_tls(
     Ok(Box::new(stream))
 }
 
-/// Sends a request and passes the response to `read`. Dropping the future closes the connection immediately.
+/// Sends a request and passes the response to `read`. Dropping the future closes the connection
+/// immediately.
 pub async fn send_request<T, F: Future<Output = Result<T, RequestError>>>(
     stream: Box<dyn Io>,
     request: Request<Full<Bytes>>,

@@ -1,11 +1,13 @@
-//! Connection attempts that fail for lack of a resource on this host. They are no evidence against the target.
+//! Connection attempts that fail for lack of a resource on this host. They are no evidence against
+//! the target.
 
 use crate::ConnectError;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use tokio::net::TcpStream;
 
-/// Linux's error numbers for too many open files, in the system and in the process. They have no stable [`ErrorKind`].
+/// Linux's error numbers for too many open files, in the system and in the process. They have no
+/// stable [`ErrorKind`].
 const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
 

@@ -38,6 +38,7 @@ impl TlsConfigCache {
         {
             return Ok((Arc::clone(config), name));
         }
+
         let config = Arc::new(config(&target.tls).map_err(|error| error.to_string())?);
         known.retain(|_, (since, _)| now < *since + BELIEVED);
         known.insert(target.tls.clone(), (now, Arc::clone(&config)));
@@ -57,7 +58,8 @@ pub enum TlsSetupError {
     },
     /// This host has no CA certificates.
     #[error(
-        "this host has no certificate authorities; install the package `ca-certificates`, or name a file"
+        "this host has no certificate authorities; install the package `ca-certificates`, or \
+         name a file"
     )]
     NoAuthorities,
     /// TLS cannot be set up.
@@ -105,6 +107,7 @@ fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
             Ok(roots)
         };
     };
+
     let to_error = |problem: String| TlsSetupError::Authorities {
         path: path.to_owned(),
         problem,
@@ -117,6 +120,7 @@ fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
             .add(certificate)
             .map_err(|error| to_error(error.to_string()))?;
     }
+
     if roots.is_empty() {
         Err(to_error("there is no certificate in it".to_owned()))
     } else {
@@ -129,7 +133,8 @@ pub fn accept_any_certificate(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCe
     Arc::new(AcceptAnyCertificate(provider))
 }
 
-/// Accepts any certificate, for `verify = false`. The traffic is encrypted, but the peer is not authenticated.
+/// Accepts any certificate, for `verify = false`. The traffic is encrypted, but the peer is not
+/// authenticated.
 #[derive(Debug)]
 struct AcceptAnyCertificate(Arc<CryptoProvider>);
 

@@ -1,4 +1,5 @@
-//! A small HTTP/1.1 server for side jobs: metrics, the console, announcements, and the lab's sample servers.
+//! A small HTTP/1.1 server for side jobs: metrics, the console, announcements, and the lab's sample
+//! servers.
 
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
@@ -27,7 +28,8 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Allows heads as large as a browser's, whose cookies may belong to other programs on the same host.
+    /// Allows heads as large as a browser's, whose cookies may belong to other programs on the same
+    /// host.
     pub const fn new(connections: usize, idle: Duration) -> Self {
         Self {
             connections,
@@ -52,16 +54,19 @@ where
         .timer(TokioTimer::new())
         .header_read_timeout(limits.idle)
         .max_buf_size(limits.head_bytes);
+
     let mut connections = JoinSet::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
+
         while connections.try_join_next().is_some() {}
         if connections.len() >= limits.connections {
             continue;
         }
+
         stream.set_nodelay(true).ok(); // affects only latency
         let respond = respond.clone();
         let service = service_fn(move |request| {
@@ -103,6 +108,7 @@ mod tests {
         let mut first = TcpStream::connect(address).await.unwrap();
         assert!(is_served(&mut first).await);
         assert!(!is_served(&mut TcpStream::connect(address).await.unwrap()).await);
+
         server.abort();
         let closed =
             tokio::time::timeout(Duration::from_secs(30), first.read_to_end(&mut Vec::new())).await;

@@ -57,7 +57,8 @@ impl MembershipCheck {
     }
 }
 
-/// Reads the first certificate of a chain; `None` if it is unreadable, or has no valid serial number.
+/// Reads the first certificate of a chain; `None` if it is unreadable, or has no valid serial
+/// number.
 pub fn credential(chain: &[CertificateDer<'_>]) -> Option<Credential> {
     let (_, certificate) = X509Certificate::from_der(chain.first()?).ok()?;
     let names = certificate.subject_alternative_name().ok().flatten();
@@ -73,6 +74,7 @@ pub fn credential(chain: &[CertificateDer<'_>]) -> Option<Credential> {
                 .ok(),
             _ => None,
         });
+
     Some(Credential {
         serial: certificate.serial.to_str_radix(16).parse().ok()?,
         node: node.map(NodeId),

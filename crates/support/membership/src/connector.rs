@@ -60,7 +60,8 @@ impl MemberConnector {
         CheckedStream::new(stream, server, &self.check)
     }
 
-    /// Returns the endpoint for [`Self::channel`]. It has no TLS of its own, because tonic hides the server's certificate.
+    /// Returns the endpoint for [`Self::channel`]. It has no TLS of its own, because tonic hides
+    /// the server's certificate.
     pub fn endpoint(address: SocketAddr) -> Result<Endpoint, tonic::transport::Error> {
         let origin = Endpoint::from_shared(format!("https://{address}"))?
             .uri()
@@ -107,7 +108,8 @@ impl Service<Uri> for ChannelConnector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let (connector, dialling) = (self.connector.clone(), (self.dial)());
+        let connector = self.connector.clone();
+        let dialling = (self.dial)();
         async move { connector.secure(dialling.await?).await.map(TokioIo::new) }.boxed()
     }
 }

@@ -1,7 +1,8 @@
 //! The one check of membership, for all connections of a cluster and in both directions.
 //!
-//! TLS shows that the cluster's authority has signed a certificate. [`MembershipCheck`] shows that the cluster still
-//! accepts it. Each process has one, and keeps it current from the best source that it has.
+//! TLS shows that the cluster's authority has signed a certificate. [`MembershipCheck`] shows that
+//! the cluster still accepts it. Each process has one, and keeps it current from the best source
+//! that it has.
 //!
 //! | connection | check |
 //! |---|---|

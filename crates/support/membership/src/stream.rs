@@ -9,7 +9,8 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use twinsite_model::{Credential, Exclusion};
 
-/// A stream whose reads and writes fail once its peer is excluded. That also wakes the task that polled it last.
+/// A stream whose reads and writes fail once its peer is excluded. That also wakes the task that
+/// polled it last.
 pub struct CheckedStream<S> {
     stream: S,
     admission: Admission,
@@ -97,7 +98,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_exclusion_ends_an_idle_stream_of_that_peer_only() {
-        let (check, (near, mut far)) = (MembershipCheck::default(), duplex(64));
+        let check = MembershipCheck::default();
+        let (near, mut far) = duplex(64);
         let remove = |node| Exclusions {
             removed: [(NodeId(node), None)].into(),
             ..Exclusions::default()

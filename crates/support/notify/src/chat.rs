@@ -1,7 +1,7 @@
 //! The JSON body of a webhook, in the form that its receiver shows.
 //!
-//! Every form has the fields of the plain one. Evidence may contain text from upstreams, so no form lets the receiver
-//! interpret markup or mentions.
+//! Every form has the fields of the plain one. Evidence may contain text from upstreams, so no form
+//! lets the receiver interpret markup or mentions.
 
 use crate::message::{Message, NotificationUrgency};
 use schemars::JsonSchema;
@@ -9,7 +9,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use url::Url;
 
-/// Size of the details in a chat, in bytes. It keeps a message within Mattermost's 4,000 characters and Teams' 28 kB.
+/// Size of the details in a chat, in bytes. It keeps a message within Mattermost's 4,000 characters
+/// and Teams' 28 kB.
 const DETAILS_BYTES_MAX: usize = 1_500;
 /// The same for Discord, whose messages have 2,000 characters. Escaping may double the size.
 const DISCORD_DETAILS_BYTES_MAX: usize = 600;
@@ -37,13 +38,15 @@ pub enum WebhookFormat {
 impl WebhookFormat {
     /// Recognises a receiver by its URL.
     pub(crate) fn of(url: &Url) -> Self {
-        let (host, path) = (url.host_str().unwrap_or_default(), url.path());
+        let host = url.host_str().unwrap_or_default();
+        let path = url.path();
         let is_under = |domains: &[&str]| {
             domains.iter().any(|domain| {
                 host.strip_suffix(domain)
                     .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
             })
         };
+
         let is_mattermost_id =
             |id: &str| id.len() == 26 && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
         if is_under(&["slack.com"]) || path.ends_with("/slack") {
@@ -82,6 +85,7 @@ impl WebhookFormat {
             body["title"] = shorten(&message.title, TITLE_BYTES_MAX).into();
         }
         body["details"] = details.as_str().into();
+
         let markdown = || {
             format!(
                 "**{}**\n{}",
@@ -89,13 +93,15 @@ impl WebhookFormat {
                 escape_markdown(&details)
             )
         };
+
         match self {
             Self::Json => {}
             Self::Slack => {
                 body["text"] = escape_html(&format!("{title}\n{details}")).into();
                 body["mrkdwn"] = false.into();
             }
-            // Mattermost expands mentions and Slack's links before it reads any escape. A zero-width space breaks them.
+            // Mattermost expands mentions and Slack's links before it reads any escape. A
+            // zero-width space breaks them.
             Self::Mattermost => {
                 body["text"] = markdown()
                     .replace('@', "@\u{200b}")
@@ -130,6 +136,7 @@ impl WebhookFormat {
                 body["attachments"] = json!([{ "contentType": "application/vnd.microsoft.card.adaptive", "content": card }]);
             }
         }
+
         body
     }
 }

@@ -48,6 +48,7 @@ pub(crate) async fn send(url: &str, request: Builder, body: Vec<u8>) -> Result<(
         follow_redirects(parse_url(url)?, request, &proxies()),
     )
     .await;
+
     result.unwrap_or_else(|_| {
         Err(DeliveryError::Later(format!(
             "no response within {TIMEOUT:?}"
@@ -94,6 +95,7 @@ async fn follow_redirects(
             .headers()
             .get(header::LOCATION)
             .and_then(|value| url.join(value.to_str().ok()?).ok());
+
         match (response.status().as_u16(), location) {
             (200..=299, _) => return Ok(()),
             (status @ (301..=303 | 307 | 308), Some(next)) => {
@@ -101,9 +103,11 @@ async fn follow_redirects(
                 if status <= 303 && request.method() != Method::GET {
                     let origin = next.origin().ascii_serialization();
                     return Err(DeliveryError::Refused(format!(
-                        "status {status} redirects to {origin} without the message; write the final URL into the file"
+                        "status {status} redirects to {origin} without the message; write the \
+                         final URL into the file"
                     )));
                 }
+
                 if next.origin() != url.origin() {
                     request.headers_mut().remove(header::AUTHORIZATION);
                 }
@@ -137,6 +141,7 @@ async fn send_once(
             .entry(header::AUTHORIZATION)
             .or_insert(credentials.parse()?);
     }
+
     let origin: Uri = format!("{}://{authority}", url.scheme()).parse()?;
     let stream = match proxies.intercept(&origin) {
         None => connect(&origin).await?,
@@ -146,6 +151,7 @@ async fn send_once(
             if let Some(credentials) = proxy.basic_auth() {
                 tunnel = tunnel.header(header::PROXY_AUTHORIZATION, credentials);
             }
+
             let tunnel = tunnel.body(Full::default())?;
             let stream = send_request(connect(proxy.uri()).await?, tunnel, |response| async {
                 let status = response.status();
@@ -202,7 +208,8 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio::task::JoinHandle;
 
-    /// Answers the requests of one connection with these statuses. Returns its address and the request heads.
+    /// Answers the requests of one connection with these statuses. Returns its address and the
+    /// request heads.
     async fn server(statuses: &[&str]) -> (String, JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -210,11 +217,10 @@ mod tests {
             .iter()
             .map(|status| format!("HTTP/1.1 {status}\r\n\r\n"))
             .collect();
+
         let task = tokio::spawn(async move {
-            let (mut stream, mut heads) = (
-                BufReader::new(listener.accept().await.unwrap().0),
-                String::new(),
-            );
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            let mut heads = String::new();
             for response in responses {
                 while stream.read_line(&mut heads).await.unwrap() > 2 {}
                 stream.write_all(response.as_bytes()).await.unwrap();
@@ -238,6 +244,7 @@ mod tests {
             follow_redirects(url, request.unwrap(), &Matcher::builder().build())
                 .await
                 .unwrap();
+
             let head = received.await.unwrap();
             assert!(
                 head.starts_with(&format!("{method} /next ")) && !head.contains("secret"),
@@ -275,6 +282,7 @@ mod tests {
         follow_redirects(url, Request::default(), &proxies)
             .await
             .unwrap();
+
         let heads = received.await.unwrap();
         let (tunnel, request) = heads.split_once("\r\n\r\n").unwrap();
         assert!(

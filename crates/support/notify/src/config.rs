@@ -120,6 +120,7 @@ mod tests {
             [heartbeat]
             url_file = "watcher"
         "#;
+
         let mut config: NotifyConfig = toml::from_str(text).unwrap();
         let files: Vec<_> = config
             .secrets()

@@ -40,7 +40,8 @@ struct TargetQueue {
 }
 
 impl NotificationDispatcher {
-    /// Sets the targets by their [keys](crate::LocalTargets), each with its senders. A new target gets the active alarms.
+    /// Sets the targets by their [keys](crate::LocalTargets), each with its senders. A new target
+    /// gets the active alarms.
     pub fn set_targets(&self, targets: BTreeMap<String, Vec<NotificationSender>>) {
         let DispatcherState { queues, active } = &mut *self.0.lock();
         queues.retain(|key, _| targets.contains_key(key));
@@ -49,6 +50,7 @@ impl NotificationDispatcher {
                 *queue.senders.lock() = senders;
                 continue;
             }
+
             let queue = Arc::new(TargetQueue {
                 key: key.clone(),
                 senders: senders.into(),
@@ -76,7 +78,8 @@ impl NotificationDispatcher {
             .for_each(|(queue, _)| queue.push(None, message));
     }
 
-    /// Queues the message about an alarm for every target. It replaces a waiting message with the same subject.
+    /// Queues the message about an alarm for every target. It replaces a waiting message with the
+    /// same subject.
     pub fn send_alarm(&self, subject: &str, message: &Message) {
         let mut state = self.0.lock();
         state
@@ -110,7 +113,8 @@ impl NotificationDispatcher {
             .any(|(queue, _)| queue.outbox.lock().contains(subject))
     }
 
-    /// Drops the waiting messages about alarms, so that none arrives after a newer one from another node.
+    /// Drops the waiting messages about alarms, so that none arrives after a newer one from another
+    /// node.
     pub fn withdraw_alarms(&self) {
         let mut state = self.0.lock();
         state.active.clear();
@@ -160,8 +164,15 @@ impl TargetQueue {
             },
             1,
         );
+
         if let Some(error) = error {
-            tracing::warn!(to = self.key, about = message.about, %error, lost, "notification failed at every node");
+            tracing::warn!(
+                to = self.key,
+                about = message.about,
+                %error,
+                lost,
+                "notification failed at every node"
+            );
             self.count("lost", lost);
         }
     }

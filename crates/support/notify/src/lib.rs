@@ -1,5 +1,5 @@
-//! Notifies operators of cluster events by webhook, ntfy or mail, for sites without Prometheus. Also sends
-//! heartbeats to an external monitor, so that a total outage is noticed too.
+//! Notifies operators of cluster events by webhook, ntfy or mail, for sites without Prometheus.
+//! Also sends heartbeats to an external monitor, so that a total outage is noticed too.
 //!
 //! | module | purpose |
 //! |---|---|

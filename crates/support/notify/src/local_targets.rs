@@ -7,13 +7,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval between lookups of a target's host name. The first message may be about the site of the resolver.
+/// Interval between lookups of a target's host name. The first message may be about the site of the
+/// resolver.
 const LOOKUP_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The targets in this node's configuration.
 ///
-/// A key is the target's kind, a space, and the name of its URL file or its recipients. It contains no secret, and is
-/// also known on a host that lacks the file.
+/// A key is the target's kind, a space, and the name of its URL file or its recipients. It contains
+/// no secret, and is also known on a host that lacks the file.
 #[derive(Debug, Clone, Default)]
 pub struct LocalTargets(BTreeMap<String, Arc<NotificationTarget>>);
 
@@ -26,6 +27,7 @@ impl LocalTargets {
                 .to_string_lossy()
                 .into_owned()
         };
+
         let mut by_key = BTreeMap::new();
         for target in targets {
             let name = match &target {
@@ -47,14 +49,20 @@ impl LocalTargets {
         self.0.keys().cloned().collect()
     }
 
-    /// Returns the sender that delivers from this node to a target. It logs its failures, because another node may hide them.
+    /// Returns the sender that delivers from this node to a target. It logs its failures, because
+    /// another node may hide them.
     pub fn sender(&self, key: &str) -> Option<NotificationSender> {
         let target = Arc::clone(self.0.get(key)?);
         Some(Arc::new(move |message| {
             let target = Arc::clone(&target);
             Box::pin(async move {
                 target.deliver(&message).await.inspect_err(|error| {
-                    tracing::warn!(to = %target.name(), about = message.about, %error, "notification failed");
+                    tracing::warn!(
+                        to = %target.name(),
+                        about = message.about,
+                        %error,
+                        "notification failed"
+                    );
                 })
             })
         }))
@@ -77,7 +85,8 @@ mod tests {
 
     #[test]
     fn keys_ignore_the_folder_and_lose_no_target() {
-        let text = "webhook = [{ url_file = 'a/chat' }, { url_file = 'b/chat' }]\nntfy = [{ url_file = 'chat' }]";
+        let text = "webhook = [{ url_file = 'a/chat' }, { url_file = 'b/chat' }]\n\
+             ntfy = [{ url_file = 'chat' }]";
         let targets = LocalTargets::new(NotificationTarget::all(&toml::from_str(text).unwrap()));
         assert_eq!(
             targets.keys(),

@@ -43,7 +43,8 @@ pub(crate) struct MailServer {
 }
 
 impl MailServer {
-    /// Parses `smtp[s]://[USER:PASSWORD@]HOST[:PORT][/HELLO_NAME][?tls=MODE]`. Errors do not quote the URL.
+    /// Parses `smtp[s]://[USER:PASSWORD@]HOST[:PORT][/HELLO_NAME][?tls=MODE]`. Errors do not quote
+    /// the URL.
     pub(crate) fn parse(url: &str) -> Result<Self, String> {
         let url = Url::parse(url).map_err(|error| error.to_string())?;
         let host = url.host_str().ok_or("the URL has no host")?;
@@ -61,6 +62,7 @@ impl MailServer {
             ("smtp", None) => (Encryption::Unspecified, SMTP_PORT),
             _ => return Err("unknown scheme or `tls` parameter".to_owned()),
         };
+
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         Ok(Self {
             host: host.trim_matches(['[', ']']).to_owned(),
@@ -98,6 +100,7 @@ impl Mail {
             Ok(Host::Domain(domain)) => domain,
             _ => "localhost".to_owned(),
         };
+
         // Gmail rejects mail without an id.
         let nanoseconds = SystemTime::UNIX_EPOCH
             .elapsed()
@@ -107,11 +110,13 @@ impl Mail {
             "<{nanoseconds:x}.{}.{}@{domain}>",
             message.node, message.cluster
         );
+
         let urgency = if message.urgency == NotificationUrgency::Alarm {
             "ALARM: "
         } else {
             ""
         };
+
         let mut mail = lettre::Message::builder()
             .from(from)
             .message_id(Some(id))
@@ -123,6 +128,7 @@ impl Mail {
         for reader in &config.to {
             mail = mail.to(mailbox("to", reader)?);
         }
+
         let text = format!(
             "{}\n\n{}\n\nsent by {}\n",
             message.title, message.text, message.node
@@ -136,6 +142,7 @@ impl Mail {
                 format!("{error}; write `smtps://HOST`, or `smtp://HOST:587?tls=required`"),
             )
         })?;
+
         match (&config.user, password) {
             (Some(user), Some(password)) => {
                 server.credentials = Some(Credentials::new(user.clone(), password));
@@ -148,6 +155,7 @@ impl Mail {
                 ));
             }
         }
+
         let hello_name = server
             .hello_name
             .take()
@@ -177,6 +185,7 @@ impl Mail {
             credentials,
             ..
         } = &self.server;
+
         let tls = || TlsParameters::new(host.clone()).map_err(classify);
         let implicit = (*encryption == Encryption::Implicit)
             .then(tls)
@@ -189,6 +198,7 @@ impl Mail {
             None,
         )
         .map_err(classify)?;
+
         let must_protect_password =
             credentials.is_some() && !is_local && *encryption != Encryption::Off;
         let may_upgrade = must_protect_password || *encryption == Encryption::Opportunistic;
@@ -197,11 +207,14 @@ impl Mail {
                 .starttls(&tls()?, &self.hello_name)
                 .map_err(classify)?;
         }
+
         if must_protect_password && !connection.is_encrypted() {
             connection.abort();
-            let problem = "the server offers no TLS for the password; write `smtps://HOST`, or add `?tls=off` on a trusted network";
+            let problem = "the server offers no TLS for the password; write `smtps://HOST`, or add \
+                 `?tls=off` on a trusted network";
             return Err(wrong("server", problem.to_owned()));
         }
+
         if let Some(credentials) = credentials {
             connection
                 .auth(DEFAULT_MECHANISMS, credentials)
@@ -233,12 +246,15 @@ mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
 
-    /// Returns the last command before `QUIT`, and the error, for a server that rejects all but the greeting.
+    /// Returns the last command before `QUIT`, and the error, for a server that rejects all but the
+    /// greeting.
     fn last_command(query: &str, extensions: &'static str, is_local: bool) -> (String, String) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
+
         let server = std::thread::spawn(move || {
-            let (mut stream, mut last) = (listener.accept().unwrap().0, String::new());
+            let mut stream = listener.accept().unwrap().0;
+            let mut last = String::new();
             stream.write_all(b"220 here\r\n").unwrap();
             for line in BufReader::new(stream.try_clone().unwrap())
                 .lines()
@@ -248,6 +264,7 @@ mod tests {
                     "QUIT" => break,
                     command => command.to_owned(),
                 };
+
                 let greeting = format!("250-here\r\n{extensions}250 AUTH PLAIN\r\n");
                 stream
                     .write_all(if last == "EHLO" {
@@ -259,6 +276,7 @@ mod tests {
             }
             last
         });
+
         let config = MailConfig {
             server: format!("smtp://{address}{query}"),
             from: "twinsite@example.org".to_owned(),
@@ -285,6 +303,7 @@ mod tests {
                 "{query}: {command}: {error}"
             );
         }
+
         assert_eq!(
             last_command("?TLS=required", "250-STARTTLS\r\n", true).0,
             "STARTTLS"
@@ -319,12 +338,14 @@ mod tests {
                 (address, encryption, None)
             );
         }
+
         let server = MailServer::parse("smtps://a%40b:c%20d@mail.example/gra-1.example").unwrap();
         assert_eq!(
             server.credentials,
             Some(Credentials::new("a@b".to_owned(), "c d".to_owned()))
         );
         assert_eq!(server.hello_name.unwrap(), "gra-1.example");
+
         for url in [
             "mail.example:25",
             "http://mail.example",

@@ -29,7 +29,8 @@ pub struct Message {
     pub about: String,
     /// One-line summary.
     pub title: String,
-    /// The consequence, details and the remedy. A webhook gets it as `details`, and after the title in `text`.
+    /// The consequence, details and the remedy. A webhook gets it as `details`, and after the title
+    /// in `text`.
     pub text: String,
     /// The subject of another message that covers this one. Only programs get such a message.
     #[serde(default, skip_serializing_if = "Option::is_none")]

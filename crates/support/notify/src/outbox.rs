@@ -12,7 +12,8 @@ const EVENTS_MAX: usize = 100;
 const EVENT_LIFETIME: Duration = Duration::from_mins(45);
 /// Time after which the undelivered end of an alarm is dropped. An active alarm is never dropped.
 const OVER_LIFETIME: Duration = Duration::from_hours(24);
-/// Pauses after consecutive temporary failures. The last one repeats, so a repaired target is soon up to date.
+/// Pauses after consecutive temporary failures. The last one repeats, so a repaired target is soon
+/// up to date.
 const PAUSES: [Duration; 3] = [
     Duration::from_secs(2),
     Duration::from_secs(10),
@@ -53,7 +54,8 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Queues a message, in place of an older one with the same subject. Returns false if the queue is full.
+    /// Queues a message, in place of an older one with the same subject. Returns false if the queue
+    /// is full.
     pub(crate) fn push(&mut self, subject: Option<&str>, message: Message, now: Instant) -> bool {
         if subject.is_some() {
             self.waiting
@@ -67,7 +69,9 @@ impl Outbox {
         {
             return false;
         }
-        let (message, subject) = (Arc::new(message), subject.map(str::to_owned));
+
+        let message = Arc::new(message);
+        let subject = subject.map(str::to_owned);
         self.waiting.push(WaitingMessage {
             message,
             subject,
@@ -105,7 +109,8 @@ impl Outbox {
             .ok_or_else(|| self.waiting.iter().map(due).min())
     }
 
-    /// Records the result of an attempt. Returns the number of messages that are dropped as a consequence.
+    /// Records the result of an attempt. Returns the number of messages that are dropped as a
+    /// consequence.
     pub(crate) fn complete(
         &mut self,
         message: &Arc<Message>,
@@ -118,10 +123,12 @@ impl Outbox {
                 .retain(|waiting| !Arc::ptr_eq(&waiting.message, message));
             return 0;
         };
+
         if error.retryable() {
             self.paused_until = Some(now + PAUSES[self.failures.min(PAUSES.len() - 1)]);
             self.failures += 1;
         }
+
         let before = self.waiting.len();
         // The message may have been replaced during the attempt.
         if let Some(index) = self
@@ -132,7 +139,8 @@ impl Outbox {
             let failed = &mut self.waiting[index];
             let subject = failed.subject.clone();
             if error.retryable() {
-                // The fault may lie in this message, so other subjects go first. Events keep their order.
+                // The fault may lie in this message, so other subjects go first. Events keep their
+                // order.
                 self.waiting
                     .sort_by_key(|waiting| waiting.subject == subject);
             } else if subject.is_some() {
@@ -195,7 +203,8 @@ mod tests {
             seconds: u64,
             error_for: impl Fn(&str) -> Option<DeliveryError>,
         ) -> Vec<String> {
-            let (end, mut delivered) = (self.now + Duration::from_secs(seconds), Vec::new());
+            let end = self.now + Duration::from_secs(seconds);
+            let mut delivered = Vec::new();
             loop {
                 match self.outbox.next(self.now) {
                     Ok(message) => {

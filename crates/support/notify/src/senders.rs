@@ -16,11 +16,14 @@ pub type NotificationSender =
 /// Chooses among the senders of one target.
 #[derive(Debug)]
 pub(crate) struct SenderChoice {
-    /// Minimum time without a result after which the next sender starts too. A dead uplink gives no error.
+    /// Minimum time without a result after which the next sender starts too. A dead uplink gives no
+    /// error.
     wait_min: Duration,
-    /// The sender of the last delivery, which goes first. A broken node thus delays only one message.
+    /// The sender of the last delivery, which goes first. A broken node thus delays only one
+    /// message.
     preferred: usize,
-    /// Duration of the last delivery. A slow receiver gets twice that time, so that it gets no further duplicates.
+    /// Duration of the last delivery. A slow receiver gets twice that time, so that it gets no
+    /// further duplicates.
     last_duration: Duration,
 }
 
@@ -33,7 +36,8 @@ impl SenderChoice {
         }
     }
 
-    /// Tries the senders in turn until one succeeds. The error is temporary if that of any sender is.
+    /// Tries the senders in turn until one succeeds. The error is temporary if that of any sender
+    /// is.
     pub(crate) async fn deliver(
         &mut self,
         senders: &[NotificationSender],
@@ -45,13 +49,16 @@ impl SenderChoice {
             .cycle()
             .skip(self.preferred)
             .take(senders.len());
+
         let mut running = FuturesUnordered::new();
         let mut failure = DeliveryError::Config("no node has this target".to_owned());
         loop {
             if let Some((index, sender)) = untried.next() {
-                let (began, delivery) = (Instant::now(), sender(Arc::clone(message)));
+                let began = Instant::now();
+                let delivery = sender(Arc::clone(message));
                 running.push(async move { delivery.await.map(|()| (index, began.elapsed())) });
             }
+
             match timeout(
                 (2 * self.last_duration).clamp(self.wait_min, 4 * self.wait_min),
                 running.next(),
@@ -96,10 +103,8 @@ mod tests {
                 })
             })
         };
-        let (senders, message): (Vec<_>, _) = (
-            kinds.iter().map(sender).collect(),
-            Arc::new(Message::example()),
-        );
+        let senders: Vec<_> = kinds.iter().map(sender).collect();
+        let message = Arc::new(Message::example());
         let mut choice = SenderChoice::new(WAIT);
         choice.deliver(&senders, &message).await.ok();
         let result = choice.deliver(&senders, &message).await;

@@ -65,7 +65,8 @@ impl NotificationTarget {
         }
     }
 
-    /// Checks whether the target's configuration and files allow delivery of this message. Does not send it.
+    /// Checks whether the target's configuration and files allow delivery of this message. Does not
+    /// send it.
     pub fn validate(&self, message: &Message) -> Result<(), DeliveryError> {
         match self {
             Self::Webhook(webhook) => parse_url(&secret(&webhook.url_file)?).map(drop),
@@ -115,6 +116,7 @@ fn read_secret(path: &Path, is_separator: fn(char) -> bool) -> Result<String, De
         file: path.display().to_string(),
         problem,
     };
+
     let read = || -> io::Result<String> {
         let mut text = String::new();
         File::open(path)?
@@ -129,10 +131,12 @@ fn read_secret(path: &Path, is_separator: fn(char) -> bool) -> Result<String, De
             "the file is larger than the limit of {SECRET_BYTES_MAX} bytes"
         )));
     }
+
     if secret.is_empty() || secret.contains(is_separator) {
         return Err(to_error(
             "the file must contain exactly one URL or secret, on one line".to_owned(),
         ));
     }
+
     Ok(secret.to_owned())
 }

@@ -26,7 +26,8 @@ pub(crate) async fn post(
     send(url, request, body).await
 }
 
-/// Publishes a message on an ntfy topic. The text goes in the body, because headers are limited to ASCII.
+/// Publishes a message on an ntfy topic. The text goes in the body, because headers are limited to
+/// ASCII.
 pub(crate) async fn publish(
     url: &str,
     token: Option<&str>,
@@ -45,6 +46,7 @@ pub(crate) async fn publish(
     if let Some(token) = token {
         request = request.header("Authorization", format!("Bearer {token}"));
     }
+
     send(
         url,
         request,

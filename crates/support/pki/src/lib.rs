@@ -1,8 +1,9 @@
-//! A cluster's own certificate authority (CA). Nodes, operators and their programs authenticate each other
-//! only by its certificates. The CA key can issue any identity, so it must not be stored on a cluster host.
+//! A cluster's own certificate authority (CA). Nodes, operators and their programs authenticate
+//! each other only by its certificates. The CA key can issue any identity, so it must not be stored
+//! on a cluster host.
 //!
-//! Every certificate names its subject in a URI (`twinsite_model::Principal`). It also has the DNS name under
-//! which every node of the cluster is verified, regardless of its address.
+//! Every certificate names its subject in a URI (`twinsite_model::Principal`). It also has the DNS
+//! name under which every node of the cluster is verified, regardless of its address.
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use rcgen::{
@@ -17,7 +18,8 @@ use twinsite_model::{ClusterName, NodeId, PersonName, Principal, Role};
 
 /// Validity of the CA certificate, chosen to outlast the cluster.
 const AUTHORITY_DAYS: u32 = 3_650;
-/// Validity of issued certificates: two and a quarter years, so that a renewal every two years is never late.
+/// Validity of issued certificates: two and a quarter years, so that a renewal every two years is
+/// never late.
 const HOLDER_DAYS: u32 = 825;
 const DAY: Duration = Duration::from_hours(24);
 
@@ -63,7 +65,8 @@ impl KeyRequest {
 }
 
 impl CertificateAuthority {
-    /// Creates a CA with a new P-384 key. That key lasts as long as the cluster, so it is stronger than the others.
+    /// Creates a CA with a new P-384 key. That key lasts as long as the cluster, so it is stronger
+    /// than the others.
     pub fn new(cluster: &ClusterName) -> Result<Self, IssuanceError> {
         Self::self_signed(
             cluster,
@@ -79,6 +82,7 @@ impl CertificateAuthority {
             .push(DnType::CommonName, format!("twinsite {cluster}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+
         let pem = params.self_signed(&key)?.pem();
         Ok(Self {
             cluster: cluster.clone(),
@@ -148,8 +152,8 @@ impl CertificateAuthority {
         })
     }
 
-    /// Issues a certificate from a signing request. Uses only the request's public key; the request proves
-    /// possession of the private key.
+    /// Issues a certificate from a signing request. Uses only the request's public key; the request
+    /// proves possession of the private key.
     pub fn sign(
         &self,
         request: &str,
@@ -176,6 +180,7 @@ impl CertificateAuthority {
             SanType::URI(holder.uri(&self.cluster).try_into()?),
             SanType::DnsName(format!("{}.twinsite.internal", self.cluster).try_into()?),
         ];
+
         params
             .subject_alt_names
             .extend(addresses.iter().copied().map(SanType::IpAddress));
@@ -207,7 +212,8 @@ impl CertificateAuthority {
     }
 }
 
-/// Returns a random 16-byte serial number (RFC 5280). It is positive and never begins with a zero, so its length is fixed.
+/// Returns a random 16-byte serial number (RFC 5280). It is positive and never begins with a zero,
+/// so its length is fixed.
 fn new_serial() -> Result<SerialNumber, IssuanceError> {
     let mut bytes = [0; 16];
     SystemRandom::new()
@@ -226,7 +232,8 @@ fn params_valid_for(days: u32) -> CertificateParams {
     params
 }
 
-/// Generates a P-256 key for a node, a person or a server. rcgen's default, P-384, makes each handshake several times as expensive.
+/// Generates a P-256 key for a node, a person or a server. rcgen's default, P-384, makes each
+/// handshake several times as expensive.
 fn new_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
@@ -247,6 +254,7 @@ mod tests {
         roots
             .add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap())
             .unwrap();
+
         let provider = Arc::new(twinsite_connector::crypto_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
             .build()
@@ -280,6 +288,7 @@ mod tests {
             CertificateAuthority::from_pem(&meet, former.pem(), &former.key_pem()).unwrap();
         let renewed = loaded.renewed().unwrap();
         assert_eq!(renewed.key_pem(), former.key_pem());
+
         for signing in [&loaded, &renewed] {
             let request = KeyRequest::new().unwrap().request;
             let joined = signing
@@ -314,6 +323,7 @@ mod tests {
                 "other.twinsite.internal"
             ));
         }
+
         let other = CertificateAuthority::new(&meet)
             .unwrap()
             .node(NodeId(2), &at)
@@ -323,6 +333,7 @@ mod tests {
             &other.certificate,
             "meet.twinsite.internal"
         ));
+
         let ada = first
             .person(Role::Admin, &PersonName::new("ada").unwrap())
             .unwrap();
@@ -338,6 +349,7 @@ mod tests {
         let former = CertificateAuthority::new(&meet).unwrap();
         let renewed = former.renewed().unwrap();
         assert_ne!(former.pem(), renewed.pem());
+
         for signing in [&former, &renewed] {
             let node = signing.node(NodeId(2), &[]).unwrap();
             for accepting in [&former, &renewed] {
@@ -356,6 +368,7 @@ mod tests {
         let authority = CertificateAuthority::new(&meet).unwrap();
         let made = KeyRequest::new().unwrap();
         assert!(!made.request.contains("PRIVATE"));
+
         let certificate = authority
             .sign(&made.request, &Principal::Node(NodeId(2)), &[])
             .unwrap();
@@ -364,6 +377,7 @@ mod tests {
             &certificate,
             "meet.twinsite.internal"
         ));
+
         let key = KeyPair::from_pem(&made.key).unwrap();
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
         assert!(

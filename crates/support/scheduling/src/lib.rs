@@ -18,8 +18,8 @@ use steal_time::StealHistory;
 /// Stall time within half a second that disturbs a measurement in milliseconds.
 pub const DISTURBS: Duration = Duration::from_millis(100);
 
-/// Window in which stalls add up. A 25 ms heartbeat with a 120 ms timeout fails from three short stalls as
-/// from one long one.
+/// Window in which stalls add up. A 25 ms heartbeat with a 120 ms timeout fails from three short
+/// stalls as from one long one.
 const TOGETHER: Duration = Duration::from_millis(500);
 
 /// Wake-up interval of the monitoring threads.
@@ -70,14 +70,18 @@ impl StallMonitor {
             ends: Arc::default(),
             threads: Vec::new(),
         };
+
         for processor in processors.take(PROCESSORS_MAX) {
-            let (stalls, ends) = (Arc::clone(&pulse.stalls), Arc::clone(&pulse.ends));
+            let stalls = Arc::clone(&pulse.stalls);
+            let ends = Arc::clone(&pulse.ends);
             let beat = thread::Builder::new().name("pulse".to_owned());
             pulse
                 .threads
                 .push(beat.spawn(move || monitor_processor(processor, &stalls, &ends))?);
         }
-        let (stolen, ends) = (Arc::clone(&pulse.stolen), Arc::clone(&pulse.ends));
+
+        let stolen = Arc::clone(&pulse.stolen);
+        let ends = Arc::clone(&pulse.ends);
         let reader = thread::Builder::new().name("stolen".to_owned());
         pulse
             .threads
@@ -85,9 +89,9 @@ impl StallMonitor {
         Ok(pulse)
     }
 
-    /// Returns the most stall time of one processor in any half second between `from` and `to`. A single
-    /// longer stall counts in full. Stalls below 20 ms are ignored, unless the kernel's steal time in half a
-    /// second adds up to that.
+    /// Returns the most stall time of one processor in any half second between `from` and `to`. A
+    /// single longer stall counts in full. Stalls below 20 ms are ignored, unless the kernel's
+    /// steal time in half a second adds up to that.
     pub fn most_lost(&self, from: Instant, to: Instant) -> Duration {
         let stalls = self.stalls.lock();
         let mut meanwhile: Vec<_> = stalls
@@ -95,6 +99,7 @@ impl StallMonitor {
             .filter(|stall| stall.overlaps(from, to))
             .collect();
         meanwhile.sort_unstable_by_key(|stall| stall.from);
+
         let lost_from = |first: usize| {
             let (first, later) = (meanwhile[first], &meanwhile[first..]);
             let together = later
@@ -105,6 +110,7 @@ impl StallMonitor {
                 .map(|stall| stall.length())
                 .sum()
         };
+
         let stood: Duration = (0..meanwhile.len())
             .map(lost_from)
             .max()
@@ -131,6 +137,7 @@ impl Drop for StallMonitor {
 fn monitor_processor(processor: usize, stalls: &Mutex<Vec<Stall>>, ends: &AtomicBool) {
     let mut only = CpuSet::new();
     only.set(processor);
+
     // If pinning is not allowed, the thread monitors the processor that it happens to run on.
     sched_setaffinity(None, &only).ok();
     while !ends.load(Ordering::Relaxed) {

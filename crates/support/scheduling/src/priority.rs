@@ -19,17 +19,18 @@ pub enum Scheduling {
     Nice(i32),
 }
 
-/// Raises the priority of the calling thread, and of the threads it starts, as far as permitted. Uses
-/// real-time scheduling with `CAP_SYS_NICE` or `LimitRTPRIO=1` in the unit, otherwise a better nice value
-/// (`LimitNICE=`), otherwise no change.
+/// Raises the priority of the calling thread, and of the threads it starts, as far as permitted.
+/// Uses real-time scheduling with `CAP_SYS_NICE` or `LimitRTPRIO=1` in the unit, otherwise a better
+/// nice value (`LimitNICE=`), otherwise no change.
 ///
-/// A renewal passes through about thirty threads on three hosts. With a compiler on each processor, each
-/// wake-up waits 2 ms at normal priority, 0.8 ms at nice -15, and 0.1 ms in real time.
+/// A renewal passes through about thirty threads on three hosts. With a compiler on each processor,
+/// each wake-up waits 2 ms at normal priority, 0.8 ms at nice -15, and 0.1 ms in real time.
 pub fn raise_thread_priority() -> Scheduling {
     let real_time = ThreadSchedulePolicy::Realtime(RealtimeThreadSchedulePolicy::RoundRobin);
     if set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, real_time).is_ok() {
         return Scheduling::RealTime;
     }
+
     // On Linux the per-process call sets the nice value of a single thread (`setpriority(2)`).
     let thread = Some(gettid());
     let before = getpriority_process(thread).unwrap_or_default();

@@ -1,7 +1,8 @@
-//! Steal time per processor: the column `steal` of `/proc/stat`. It is the time that a hypervisor gave to
-//! other guests while this machine had work.
+//! Steal time per processor: the column `steal` of `/proc/stat`. It is the time that a hypervisor
+//! gave to other guests while this machine had work.
 //!
-//! Many short pauses do as much harm as a long one, but a thread that wakes periodically misses them.
+//! Many short pauses do as much harm as a long one, but a thread that wakes periodically misses
+//! them.
 
 use crate::{PROCESSORS_MAX, TOGETHER};
 use parking_lot::Mutex;
@@ -66,6 +67,7 @@ impl StealHistory {
             let lost = |(before, after): (&Duration, &Duration)| after.saturating_sub(*before);
             first.stolen.iter().zip(&last.stolen).map(lost).max()
         };
+
         (0..meanwhile.len())
             .filter_map(lost_from)
             .max()
@@ -97,7 +99,10 @@ mod tests {
 
     #[test]
     fn parses_steal_time_per_processor() {
-        let text = "cpu  9 9 9 9 9 9 9 12 0 0\ncpu0 9 9 9 9 9 9 9 5 0 0\ncpu1 9 9 9 9 9 9 9 7 0 0\nintr 1 2\n";
+        let text = "cpu  9 9 9 9 9 9 9 12 0 0\n\
+             cpu0 9 9 9 9 9 9 9 5 0 0\n\
+             cpu1 9 9 9 9 9 9 9 7 0 0\n\
+             intr 1 2\n";
         assert_eq!(parse_steal_time(text, MS(10)), [MS(50), MS(70)]);
         assert_eq!(
             parse_steal_time("cpu0 1 2 3\n", MS(10)),
@@ -122,6 +127,7 @@ mod tests {
                 stolen: vec![Duration::ZERO, MS(stolen)],
             });
         }
+
         assert_eq!(account.most_lost(zero, zero + MS(500)), MS(90));
         assert_eq!(account.most_lost(zero + MS(600), zero + MS(650)), MS(0));
         assert_eq!(

@@ -15,14 +15,17 @@ pub(crate) fn process_tree(root: u32) -> io::Result<BTreeSet<u32>> {
         else {
             continue;
         };
+
         // Skip processes that have exited meanwhile.
         let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else {
             continue;
         };
+
         if let Some(parent) = parent(&stat) {
             parents.push((pid, parent));
         }
     }
+
     let mut family = BTreeSet::from([root]);
     loop {
         let before = family.len();
@@ -69,6 +72,7 @@ pub(crate) fn ended_children() -> io::Result<Duration> {
         .map(|(_, fields)| fields.split_whitespace())
         .into_iter()
         .flatten();
+
     // `cutime` and `cstime` of proc_pid_stat(5), in hundredths of a second on every Linux.
     let ticks = fields
         .skip(13)
@@ -82,7 +86,8 @@ pub(crate) fn memory(processes: &BTreeSet<u32>) -> u64 {
     memory_field(processes, "Pss:")
 }
 
-/// Returns the memory of these processes without mapped files, in bytes. It does not depend on other processes of the same program.
+/// Returns the memory of these processes without mapped files, in bytes. It does not depend on
+/// other processes of the same program.
 pub(crate) fn anonymous_memory(processes: &BTreeSet<u32>) -> u64 {
     memory_field(processes, "Anonymous:")
 }
@@ -135,7 +140,8 @@ mod tests {
     fn time_and_memory_are_of_this_process() {
         let own = BTreeSet::from([id()]);
         // The sum falls when the thread of another test ends.
-        let (before, began) = (cpu_time(&own), Instant::now());
+        let before = cpu_time(&own);
+        let began = Instant::now();
         while cpu_time(&own) <= before {
             assert!(
                 began.elapsed() < Duration::from_mins(1),

@@ -38,7 +38,8 @@ impl Case {
         }
     }
 
-    /// The floor cannot translate HTTP/2. Its memory cannot be told apart from the clients', which run the same program.
+    /// The floor cannot translate HTTP/2. Its memory cannot be told apart from the clients', which
+    /// run the same program.
     const fn has_floor(self) -> bool {
         !matches!(
             self.what,
@@ -255,6 +256,7 @@ pub(crate) fn measure(
         let used = cpu_time(&processes).saturating_sub(before);
         used.as_secs_f64() * 1e6 / count.max(1) as f64
     };
+
     let check = |failed: u64, of: u64| {
         if failed == 0 && of > 0 {
             return Ok(());
@@ -266,6 +268,7 @@ pub(crate) fn measure(
             of,
         })
     };
+
     match case.what {
         Workload::Requests(requests) => {
             let answered = as_fast_as_possible(requests, places, lasts)?;
@@ -286,6 +289,7 @@ pub(crate) fn measure(
             let used = cpu_time(&processes).saturating_sub(before);
             let cpu_us = used.as_secs_f64() * 1e6 / answered.good.max(1) as f64;
             check(answered.bad, answered.good + answered.bad)?;
+
             let LoadResult {
                 per_second,
                 p50_us,
@@ -307,8 +311,10 @@ pub(crate) fn measure(
             let shaken: EchoResult = generator.line(lasts)?;
             let cpu_us = per(shaken.good);
             check(shaken.lost, shaken.good)?;
+
             let per_second = shaken.good as f64 / shaken.seconds;
-            let (p50_us, p99_us) = (Some(shaken.p50_us), Some(shaken.p99_us));
+            let p50_us = Some(shaken.p50_us);
+            let p99_us = Some(shaken.p99_us);
             Ok(ProxyMeasurement {
                 cpu_us,
                 per_second,
@@ -326,12 +332,15 @@ pub(crate) fn measure(
                 .map(|number| number.to_string())
                 .to_vec();
             arguments.extend(tls.then(|| "--tls".to_owned()));
+
             let mut generator = Generator::start("echo", places, &arguments)?;
             let echoed: EchoResult = generator.line(lasts)?;
             let cpu_us = per(echoed.good);
             check(echoed.lost, echoed.good)?;
+
             let per_second = echoed.good as f64 / echoed.seconds;
-            let (p50_us, p99_us) = (Some(echoed.p50_us), Some(echoed.p99_us));
+            let p50_us = Some(echoed.p50_us);
+            let p99_us = Some(echoed.p99_us);
             Ok(ProxyMeasurement {
                 cpu_us,
                 per_second,
@@ -360,6 +369,7 @@ pub(crate) fn measure(
             let mut generator = Generator::start("idle", places, &arguments)?;
             let open: usize = generator.line(lasts)?;
             let cpu_us = per(open as u64);
+
             // Let the proxy free the memory that only the handshakes needed.
             std::thread::sleep(Duration::from_secs(1));
             let memory = memory(&processes).saturating_sub(empty) / open.max(1) as u64;
@@ -392,6 +402,7 @@ impl Generator {
             .args(["--cpu-list", OTHER_PROCESSOR])
             .arg(std::env::current_exe().map_err(start)?)
             .arg(role);
+
         if role == "upstream" {
             command.args(places.upstreams.map(|one| one.to_string()));
         } else {
@@ -399,6 +410,7 @@ impl Generator {
                 role == "handshakes" || arguments.iter().any(|argument| argument == "--tls");
             command.arg(if by_tls { places.tls() } else { places.proxy }.to_string());
         }
+
         command
             .args(arguments)
             .stdin(Stdio::piped())
@@ -422,6 +434,7 @@ impl Generator {
                 .read_line(&mut line)
                 .map_err(BenchError::io("generator"))?;
         }
+
         serde_json::from_str(&line).map_err(|_| {
             let mut why = String::new();
             if let Some(error) = self.0.stderr.as_mut() {

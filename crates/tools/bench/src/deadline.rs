@@ -28,12 +28,14 @@ pub(crate) fn output(name: &str, command: &Command, limit: Duration) -> Result<O
         program: "timeout".to_owned(),
         source,
     })?;
+
     // Older versions of `timeout` exit with 124 also after a kill.
     if matches!(output.status.code(), Some(124 | CODE_KILLED)) {
         return Err(BenchError::TimedOut(format!(
             "the end of {name}, after {limit:?}"
         )));
     }
+
     Ok(output)
 }
 

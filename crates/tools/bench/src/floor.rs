@@ -1,4 +1,5 @@
-//! The floor of the comparison: one `epoll` loop that copies bytes between each client and one upstream.
+//! The floor of the comparison: one `epoll` loop that copies bytes between each client and one
+//! upstream.
 //!
 //! It ends TLS with rustls. It parses no HTTP, has no timers, and its writes block.
 
@@ -54,7 +55,10 @@ pub(crate) fn serve(options: &FloorOptions) -> io::Result<()> {
         rustix::net::sockopt::set_tcp_nodelay(listener, true)?;
         floor.watch(listener, key)?;
     }
-    let (mut events, mut buffer) = (Vec::with_capacity(1_024), vec![0; READ_BYTES]);
+
+    let mut events = Vec::with_capacity(1_024);
+    let mut buffer = vec![0; READ_BYTES];
+
     let mut pairs: Vec<Option<Pair>> = Vec::new();
     loop {
         rustix::io::retry_on_intr(|| epoll::wait(&floor.epoll, spare_capacity(&mut events), None))?;
@@ -89,10 +93,8 @@ pub(crate) fn serve(options: &FloorOptions) -> io::Result<()> {
 fn tls_config(identity: &Path) -> Result<ServerConfig, Box<dyn std::error::Error + Send + Sync>> {
     let builder =
         ServerConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()));
-    let (chain, key) = (
-        vec![CertificateDer::from_pem_file(identity)?],
-        PrivateKeyDer::from_pem_file(identity)?,
-    );
+    let chain = vec![CertificateDer::from_pem_file(identity)?];
+    let key = PrivateKeyDer::from_pem_file(identity)?;
     Ok(builder
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
@@ -100,7 +102,8 @@ fn tls_config(identity: &Path) -> Result<ServerConfig, Box<dyn std::error::Error
 }
 
 impl Floor {
-    /// The listeners have the keys 0 and 1. A client has twice its index, and its upstream one more.
+    /// The listeners have the keys 0 and 1. A client has twice its index, and its upstream one
+    /// more.
     fn watch(&self, socket: impl AsFd, key: usize) -> io::Result<()> {
         let flags = EventFlags::IN | EventFlags::RDHUP | EventFlags::ET;
         Ok(epoll::add(
@@ -127,6 +130,7 @@ impl Floor {
             }) else {
                 return Ok(());
             };
+
             let count = match recv(source, &mut *buffer, RecvFlags::DONTWAIT) {
                 Err(Errno::AGAIN) => return Ok(()),
                 Ok((0, _)) => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -137,6 +141,7 @@ impl Floor {
             } else {
                 self.request(pair, &buffer[..count])?;
             }
+
             if count < buffer.len() && !is_closing {
                 return Ok(());
             }
@@ -157,6 +162,7 @@ impl Floor {
         let Some(tls) = &mut pair.tls else {
             return send(bytes);
         };
+
         while !bytes.is_empty() && tls.read_tls(&mut bytes)? > 0 {
             tls.process_new_packets().map_err(io::Error::other)?;
             let mut reader = tls.reader();
@@ -165,6 +171,7 @@ impl Floor {
                 reader.consume(count);
             }
         }
+
         pair.flush()
     }
 }

@@ -59,6 +59,7 @@ pub(crate) fn at_a_rate(
         (per_second / f64::from(requests.connections)).max(1.0)
     );
     let log = folder.join("h2load.log");
+
     // Remove the log of an earlier run, or it would be read again.
     std::fs::remove_file(&log).ok();
     let mut answered = run(requests, places, lasts, Some((each, &log)))?;
@@ -68,6 +69,7 @@ pub(crate) fn at_a_rate(
         .filter_map(|line| line.split('\t').nth(2)?.parse().ok())
         .collect();
     times.sort_unstable();
+
     let at = |percent| times.get(times.len() * percent / 100).copied();
     (answered.p50_us, answered.p99_us) = (at(50), at(99));
     Ok(answered)
@@ -90,6 +92,7 @@ fn run(
     } else {
         "--h1"
     });
+
     if let Some((each, log)) = paced {
         command
             .arg(format!("--rps={each}"))
@@ -98,6 +101,7 @@ fn run(
     command.arg(format!("--clients={}", requests.connections));
     command.arg(format!("--duration={}", lasts.as_secs().max(1)));
     command.arg(format!("{scheme}://{at}{}", requests.path));
+
     let failed = |why: String| BenchError::Load {
         program: "h2load".to_owned(),
         why,
@@ -109,11 +113,12 @@ fn run(
             String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         ));
     }
+
     parse_output(&text).ok_or_else(|| failed(format!("unexpected output: {text}")))
 }
 
-/// Parses the output of `h2load`: `finished in 5.00s, 12345.60 req/s, 1.2MB/s` and `requests: 9 total, 9
-/// started, 9 done, 8 succeeded, 1 failed, ...`.
+/// Parses the output of `h2load`: `finished in 5.00s, 12345.60 req/s, 1.2MB/s` and
+/// `requests: 9 total, 9 started, 9 done, 8 succeeded, 1 failed, ...`.
 fn parse_output(text: &str) -> Option<LoadResult> {
     let finished = text
         .lines()
@@ -124,6 +129,7 @@ fn parse_output(text: &str) -> Option<LoadResult> {
         .strip_suffix(" req/s")?
         .parse()
         .ok()?;
+
     let requests = text
         .lines()
         .find_map(|line| line.strip_prefix("requests: "))?;
@@ -147,10 +153,14 @@ mod tests {
 
     #[test]
     fn h2load_output_is_parsed() {
-        let text = "\nfinished in 5.00s, 35012.40 req/s, 8.61MB/s\n\
-                    requests: 175062 total, 175094 started, 175062 done, 175060 succeeded, 2 failed, 0 errored, 0 timeout\n\
-                    status codes: 175062 2xx, 0 3xx, 0 4xx, 0 5xx\n";
-        let (p50_us, p99_us) = (None, None);
+        let text = "\n\
+             finished in 5.00s, 35012.40 req/s, 8.61MB/s\n\
+             requests: 175062 total, 175094 started, 175062 done, 175060 succeeded, 2 failed, 0 \
+             errored, 0 timeout\n\
+             status codes: 175062 2xx, 0 3xx, 0 4xx, 0 5xx\n";
+
+        let p50_us = None;
+        let p99_us = None;
         assert_eq!(
             parse_output(text),
             Some(LoadResult {

@@ -1,4 +1,5 @@
-//! `twinsite-bench loss`: the packet loss at which a simulated cluster begins to move its address needlessly.
+//! `twinsite-bench loss`: the packet loss at which a simulated cluster begins to move its address
+//! needlessly.
 
 use crate::error::BenchError;
 use std::time::Duration;
@@ -12,7 +13,11 @@ const TIME_PER_MINUTE: Duration = Duration::from_millis(500);
 #[derive(clap::Args)]
 pub(crate) struct LossOptions {
     /// Lost packets in each direction, in percent; may be given several times
-    #[arg(long, default_values_t = [1, 3, 5, 10, 15], value_parser = clap::value_parser!(u32).range(..=50))]
+    #[arg(
+        long,
+        default_values_t = [1, 3, 5, 10, 15],
+        value_parser = clap::value_parser!(u32).range(..=50)
+    )]
     percent: Vec<u32>,
     /// Simulated time for each loss
     #[arg(long, default_value_t = 60)]

@@ -52,7 +52,8 @@ enum Command {
     Proxy(Comparison),
     /// Compare Redis access paths: direct, through HAProxy, and through the endpoint
     Redis(redis::Comparison),
-    /// Compare how soon thousands of WebSockets return after a crash, beside HAProxy with keepalived; needs root
+    /// Compare how soon thousands of WebSockets return after a crash, beside HAProxy with
+    /// keepalived; needs root
     Rush(rush::RushOptions),
     /// Measure clusters of growing size
     Scale(scale::ScaleOptions),
@@ -188,6 +189,7 @@ fn main() -> ExitCode {
             expected.as_secs().div_ceil(60)
         );
     }
+
     // The children inherit this limit.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(
@@ -198,6 +200,7 @@ fn main() -> ExitCode {
         },
     )
     .ok();
+
     let ended = match command {
         Command::Proxy(comparison) => compare(&comparison),
         Command::Redis(comparison) => redis::compare(&comparison),
@@ -237,6 +240,7 @@ fn main() -> ExitCode {
             tls,
         } => sockets::idle(at, tls, connections).map_err(BenchError::io("idle")),
     };
+
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -249,11 +253,15 @@ fn main() -> ExitCode {
 fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     let folder = tempfile::tempdir().map_err(BenchError::io("a folder for the configurations"))?;
     let places = free_addresses()?;
-    let (programs, folder) = (&comparison.programs, folder.path());
+    let programs = &comparison.programs;
+    let folder = folder.path();
     version("taskset", "taskset", "--version")?;
+
     let generator = version("h2load", "h2load", "--version")?;
     let _upstreams = Generator::start("upstream", &places, &[])?;
-    let (mut report, mut failed) = (Report::default(), 0);
+    let mut report = Report::default();
+    let mut failed = 0;
+
     // A proxy that cannot run stops the benchmark before its first measurement.
     for proxy in comparison
         .selection(0)
@@ -263,8 +271,10 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
         report.versions.extend(programs.version(proxy).transpose()?);
         ProxyProcess::start(proxy, programs, &places, folder)?;
     }
+
     report.versions.push(generator);
     anstream::eprintln!("{}", report.versions.join(", "));
+
     for round in 1..=comparison.rounds {
         for (case, peer) in comparison.selection(round) {
             anstream::eprint!(
@@ -272,6 +282,7 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
                 comparison.rounds,
                 case.name
             );
+
             match measure(
                 case,
                 peer,
@@ -292,12 +303,14 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
             }
         }
     }
+
     let json = comparison.save(&report)?;
     if comparison.json {
         anstream::println!("{json}");
     } else {
         anstream::print!("{}", report.table());
     }
+
     if failed > 0 {
         Err(BenchError::NotAll(failed))
     } else {
@@ -305,7 +318,8 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     }
 }
 
-/// Finds free ports: two for the proxy, three for the upstreams, and three for twinsite's other listeners.
+/// Finds free ports: two for the proxy, three for the upstreams, and three for twinsite's other
+/// listeners.
 fn free_addresses() -> Result<ListenAddresses, BenchError> {
     let public = Ipv4Addr::new(127, 0, 0, 10);
     let free = |port| {
@@ -313,6 +327,7 @@ fn free_addresses() -> Result<ListenAddresses, BenchError> {
             .iter()
             .all(|ip| TcpListener::bind((*ip, port)).is_ok())
     };
+
     let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let mut blocks = (0..100)
         .map(|block| 21_000 + 10 * block)

@@ -1,4 +1,5 @@
-//! Draws a grid of line charts as SVG. Both axes begin at zero, so a flat line is flat in proportion.
+//! Draws a grid of line charts as SVG. Both axes begin at zero, so a flat line is flat in
+//! proportion.
 
 use std::fmt::Write;
 
@@ -29,12 +30,15 @@ pub(crate) fn svg(rows: &[Vec<Chart>]) -> String {
     let width = WIDTH * rows.iter().map(Vec::len).max().unwrap_or(1) as f64;
     let height = HEIGHT * rows.len() as f64 + 20.0;
     let mut text = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" font-size=\"11\">\n\
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" \
+         font-family=\"sans-serif\" font-size=\"11\">\n\
          <rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n"
     );
+
     for (row, charts) in rows.iter().enumerate() {
         for (column, chart) in charts.iter().enumerate() {
-            let (x, y) = (WIDTH * column as f64, HEIGHT * row as f64);
+            let x = WIDTH * column as f64;
+            let y = HEIGHT * row as f64;
             writeln!(
                 text,
                 "<g transform=\"translate({x} {y})\">{}</g>",
@@ -43,6 +47,7 @@ pub(crate) fn svg(rows: &[Vec<Chart>]) -> String {
             .ok();
         }
     }
+
     let legend = rows
         .iter()
         .flatten()
@@ -50,16 +55,19 @@ pub(crate) fn svg(rows: &[Vec<Chart>]) -> String {
         .flat_map(|chart| &chart.lines)
         .zip(COLOURS)
         .zip(0..);
+
     for ((Line { name, .. }, colour), place) in
         legend.filter(|((line, _), _)| !line.name.is_empty())
     {
-        let (x, y) = (LEFT + 110.0 * f64::from(place), height - 6.0);
+        let x = LEFT + 110.0 * f64::from(place);
+        let y = height - 6.0;
         writeln!(
             text,
             "<text x=\"{x}\" y=\"{y}\" fill=\"{colour}\">\u{25cf} {name}</text>"
         )
         .ok();
     }
+
     text + "</svg>\n"
 }
 
@@ -73,15 +81,18 @@ fn draw(
     let points = || lines.iter().flat_map(|line| &line.points);
     let x_max = points().map(|point| point.0).fold(1.0, f64::max);
     let y_max = round_up(points().map(|point| point.1).fold(1.0, f64::max));
-    let (right, bottom, middle) = (WIDTH - RIGHT, HEIGHT - BOTTOM, LEFT - 4.0);
+    let right = WIDTH - RIGHT;
+    let bottom = HEIGHT - BOTTOM;
+    let middle = LEFT - 4.0;
     let mut text = format!(
-        "<text x=\"{LEFT}\" y=\"16\" font-weight=\"bold\">{title}</text>\
-         <path d=\"M{LEFT} {TOP}V{bottom}H{right}\" fill=\"none\" stroke=\"#888\"/>\
-         <g text-anchor=\"end\"><text x=\"{middle}\" y=\"{}\">{y_max}</text><text x=\"{middle}\" y=\"{bottom}\">0</text>\
-         <text x=\"{right}\" y=\"{}\">{x_max:.0} {x_label}</text></g>",
+        "<text x=\"{LEFT}\" y=\"16\" font-weight=\"bold\">{title}</text><path d=\"M{LEFT} \
+         {TOP}V{bottom}H{right}\" fill=\"none\" stroke=\"#888\"/><g text-anchor=\"end\"><text \
+         x=\"{middle}\" y=\"{}\">{y_max}</text><text x=\"{middle}\" y=\"{bottom}\">0</text><text \
+         x=\"{right}\" y=\"{}\">{x_max:.0} {x_label}</text></g>",
         TOP + 4.0,
-        bottom + 14.0,
+        bottom + 14.0
     );
+
     for (line, colour) in lines.iter().zip(COLOURS) {
         let place = |(x, y): &(f64, f64)| {
             (
@@ -89,6 +100,7 @@ fn draw(
                 bottom - y / y_max * (bottom - TOP),
             )
         };
+
         let path: Vec<_> = line
             .points
             .iter()
@@ -101,6 +113,7 @@ fn draw(
             path.join(" ")
         )
         .ok();
+
         for (x, y) in line.points.iter().map(place).filter(|_| path.len() < 10) {
             write!(
                 text,
@@ -133,6 +146,7 @@ mod tests {
             x_label: "minutes".to_owned(),
             lines: vec![line],
         }]]);
+
         for part in [
             "points=\"44,126.0 236,38.5\"",
             ">40</text>",

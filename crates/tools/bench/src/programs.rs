@@ -47,6 +47,7 @@ pub(crate) fn version(
         program: program.display().to_string(),
         source,
     })?;
+
     let banner = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let found = describe(&banner).filter(|_| output.status.success());
     found
@@ -66,6 +67,7 @@ fn describe(banner: &str) -> Option<String> {
         text.split(|it: char| !it.is_ascii_digit() && it != '.')
             .find(|word| word.len() > 2 && word.contains('.'))
     }
+
     // The library that runs is named after the one of the build.
     let library = ["AWS-LC ", "OpenSSL "].into_iter().find_map(|name| {
         let mentions = banner
@@ -83,7 +85,8 @@ mod tests {
 
     #[test]
     fn a_version_names_the_library_that_runs() {
-        let nginx = "nginx version: nginx/1.31.1\nbuilt with OpenSSL 3.5.6 (running with OpenSSL 3.6.5 29 Sep)";
+        let nginx = "nginx version: nginx/1.31.1\n\
+             built with OpenSSL 3.5.6 (running with OpenSSL 3.6.5 29 Sep)";
         assert_eq!(describe(nginx).unwrap(), "1.31.1 (OpenSSL 3.6.5)");
         assert_eq!(describe("h2load nghttp2/1.52.0").unwrap(), "1.52.0");
         assert_eq!(describe("usage: other."), None);

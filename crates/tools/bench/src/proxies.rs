@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 use twinsite_model::{ClusterName, NodeId};
 use twinsite_pki::CertificateAuthority;
 
-/// Time for a graceful end. An owner first waits for a successor, and an instrumented node writes its counts only at its exit.
+/// Time for a graceful end. An owner first waits for a successor, and an instrumented node writes
+/// its counts only at its exit.
 const END_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The processor of the measured proxy. All other processes use the other one.
@@ -105,6 +106,7 @@ impl ProxyProcess {
         // Remove the files of an earlier run, or the proxy would read them.
         fs::remove_dir_all(&home).ok();
         fs::create_dir_all(&home).map_err(BenchError::io(home.display().to_string()))?;
+
         let (program, arguments) = configured(peer, programs, places, &home)?;
         let log = home.join("log");
         let out = File::create(&log).map_err(BenchError::io(log.display().to_string()))?;
@@ -119,11 +121,13 @@ impl ProxyProcess {
             .args(["--cpu-list", PROXY_PROCESSOR])
             .arg(&program)
             .args(arguments);
+
         command
             .env("GOMAXPROCS", "1")
             .env("XDG_DATA_HOME", &home)
             .env("XDG_CONFIG_HOME", &home);
         command.stdin(Stdio::null()).stdout(out).stderr(error_out);
+
         let child = command.spawn().map_err(|source| BenchError::Start {
             program: program.display().to_string(),
             source,
@@ -165,7 +169,8 @@ impl ProxyProcess {
 
 impl Drop for ProxyProcess {
     fn drop(&mut self) {
-        // A node would wait seconds for a successor. Only an instrumented one needs its graceful end.
+        // A node would wait seconds for a successor. Only an instrumented one needs its graceful
+        // end.
         if self.guardian.is_some() && std::env::var_os("LLVM_PROFILE_FILE").is_none() {
             self.child.kill().ok();
         }
@@ -177,14 +182,15 @@ impl Drop for ProxyProcess {
     }
 }
 
-/// Stops a program with SIGTERM first. Workers exit with their master only on a graceful stop, and an
-/// instrumented binary then writes its counters.
+/// Stops a program with SIGTERM first. Workers exit with their master only on a graceful stop, and
+/// an instrumented binary then writes its counters.
 pub(crate) fn end(child: &mut Child) {
     if let Ok(pid) = i32::try_from(child.id())
         && let Some(pid) = rustix::process::Pid::from_raw(pid)
     {
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).ok();
     }
+
     let deadline = Instant::now() + END_TIMEOUT;
     while Instant::now() < deadline {
         if !matches!(child.try_wait(), Ok(None)) {
@@ -192,6 +198,7 @@ pub(crate) fn end(child: &mut Child) {
         }
         sleep(Duration::from_millis(20));
     }
+
     anstream::eprintln!(
         "process {} did not end in time, and is killed; a training run lacks its counts",
         child.id()
@@ -211,6 +218,7 @@ fn guardian(twinsite: &Path, home: &Path) -> Result<Child, BenchError> {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
+
     let child = command.spawn().map_err(|source| BenchError::Start {
         program: "guardian".to_owned(),
         source,
@@ -249,6 +257,7 @@ fn configured(
         let path = path(name);
         fs::write(&path, text).map_err(BenchError::io(path.display().to_string()))
     };
+
     let word = |name: &str| path(name).display().to_string();
     let (cert, signing_key) = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
         .and_then(|key| {
@@ -262,6 +271,7 @@ fn configured(
     write("tls.pem", &cert.pem())?;
     write("tls.key", &signing_key.serialize_pem())?;
     write("both.pem", &(cert.pem() + &signing_key.serialize_pem()))?;
+
     Ok(match peer {
         ProxyKind::Nginx => {
             write("nginx.conf", &nginx(places, home))?;
@@ -315,13 +325,14 @@ fn configured(
     })
 }
 
-/// nginx closes connections that wait for their request when fewer than a sixteenth of its slots are free. It
-/// therefore gets more than the 18,000 slots that 9,000 tunnels need.
+/// nginx closes connections that wait for their request when fewer than a sixteenth of its slots
+/// are free. It therefore gets more than the 18,000 slots that 9,000 tunnels need.
 fn nginx(places: &ListenAddresses, home: &Path) -> String {
     let mut servers = String::new();
     for one in places.upstreams {
         servers += &format!("    server {one} max_fails=3 fail_timeout=10s;\n");
     }
+
     format!(
         r"daemon off;
 # Only root can change the user. The default user may not exist, and cannot write here.
@@ -384,13 +395,17 @@ fn haproxy(places: &ListenAddresses, home: &Path) -> String {
     for (number, one) in places.upstreams.iter().enumerate() {
         servers += &format!("  server s{number} {one} check inter 1s\n");
     }
+
     if places.is_tcp {
         return format!(
-            "global\n  nbthread 1\n  maxconn 9500\nlisten public\n  mode tcp\n  bind {}\n  timeout connect 2s\n  timeout client 600s\n  \
-             timeout server 600s\n  balance source\n  hash-type consistent\n{servers}",
+            "global\n  nbthread 1\n  maxconn 9500\n\
+             listen public\n  mode tcp\n  bind {}\n  timeout connect 2s\n  timeout client \
+             600s\n  timeout server 600s\n  balance source\n  hash-type consistent\n\
+             {servers}",
             places.proxy
         );
     }
+
     format!(
         "global
   nbthread 1
@@ -472,9 +487,17 @@ fn cluster(places: &ListenAddresses, home: &Path) -> String {
     let protocol = if places.is_tcp { "tcp" } else { "http" };
     let numbered = places.upstreams.iter().enumerate();
     let upstreams = numbered.map(|(number, one)| {
-        format!("[[upstream]]\nname = \"meet-{number}\"\nsite = \"gra\"\naddress = \"{one}\"\nprotocol = \"{protocol}\"\n\n")
+        format!(
+            "[[upstream]]\n\
+             name = \"meet-{number}\"\n\
+             site = \"gra\"\n\
+             address = \"{one}\"\n\
+             protocol = \"{protocol}\"\n\n"
+        )
     });
-    let (ip, port) = (Ipv4Addr::LOCALHOST, places.proxy.port());
+
+    let ip = Ipv4Addr::LOCALHOST;
+    let port = places.proxy.port();
     let (ports, route) = if places.is_tcp {
         let route = format!(
             "[[tcp_route]]\nport = {port}\nupstreams = [\"meet-0\", \"meet-1\", \"meet-2\"]"
@@ -483,6 +506,7 @@ fn cluster(places: &ListenAddresses, home: &Path) -> String {
     } else {
         (port.to_string(), "[[route]]".to_owned())
     };
+
     format!(
         r#"version = 1
 cluster = "bench"

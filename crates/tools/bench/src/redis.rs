@@ -1,9 +1,10 @@
-//! Compares the Redis endpoint with a direct connection and with HAProxy in TCP mode. All use the same server
-//! and the same `redis-benchmark`, in turn.
+//! Compares the Redis endpoint with a direct connection and with HAProxy in TCP mode. All use the
+//! same server and the same `redis-benchmark`, in turn.
 //!
-//! On a machine with few processors, a proxy takes CPU time from both clients and server. Throughput is
-//! therefore measured twice: with normal scheduling, and with a reserved CPU share for each process (the
-//! kernel's `SCHED_DEADLINE`). The second models a slower host with one processor per process.
+//! On a machine with few processors, a proxy takes CPU time from both clients and server.
+//! Throughput is therefore measured twice: with normal scheduling, and with a reserved CPU share
+//! for each process (the kernel's `SCHED_DEADLINE`). The second models a slower host with one
+//! processor per process.
 
 use crate::accounting::{cpu_time, ended_children};
 use crate::deadline;
@@ -24,8 +25,8 @@ use tempfile::TempDir;
 
 /// Number of concurrent clients in throughput measurements.
 const CLIENTS: u32 = 50;
-/// Each process's reserved share of one processor, per millisecond. Four shares must fit on two processors,
-/// and the kernel takes a while to release the share of the previous `redis-benchmark`.
+/// Each process's reserved share of one processor, per millisecond. Four shares must fit on two
+/// processors, and the kernel takes a while to release the share of the previous `redis-benchmark`.
 const SHARE: [&str; 6] = [
     "--sched-runtime",
     "300000",
@@ -198,6 +199,7 @@ fn start(mut command: Command, at: SocketAddr) -> Result<Process, BenchError> {
         program: name.clone(),
         source,
     })?);
+
     let begun = Instant::now();
     while TcpStream::connect_timeout(&at, READY_TIMEOUT).is_err() {
         let why = match process.0.try_wait() {
@@ -247,6 +249,7 @@ impl RedisSetup {
         let mut server = program("redis-server", shares);
         server.args(["--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]);
         server.args(["--port", &direct.port().to_string()]);
+
         let server = start(server, direct)?;
         let at = [
             RedisAddress::Port(direct),
@@ -262,6 +265,7 @@ impl RedisSetup {
                 )
             })
             .transpose()?;
+
         let twinsite = behind_endpoint(
             &comparison.twinsite,
             folder.path(),
@@ -298,10 +302,9 @@ pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     let with_shares = (!comparison.endpoint_only)
         .then(|| RedisSetup::start(comparison, true))
         .transpose()?;
-    let (mut measured, folder) = (
-        Results::new(),
-        ResultFolder::new(comparison.keep.as_deref(), "redis"),
-    );
+    let mut measured = Results::new();
+
+    let folder = ResultFolder::new(comparison.keep.as_deref(), "redis");
     for round in 1..=comparison.rounds {
         for case in Case::all() {
             let ways = if case.question == RedisMetric::Shares {
@@ -310,12 +313,14 @@ pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
                 Some(&free)
             };
             let Some(ways) = ways else { continue };
+
             for (way, at) in AccessPath::ALL.into_iter().zip(&ways.at) {
                 if comparison.endpoint_only
                     && matches!(way, AccessPath::Direct | AccessPath::Haproxy)
                 {
                     continue;
                 }
+
                 let Case {
                     question,
                     command,
@@ -325,6 +330,7 @@ pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
                 anstream::eprint!(
                     "round {round}/{rounds}: {question:?}, {command} at depth {depth}, {way:?}: "
                 );
+
                 let on_processor = || ways.cpu_time(way);
                 let result = measure(case, at, comparison.requests, on_processor)?;
                 anstream::eprintln!(
@@ -337,18 +343,24 @@ pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
             }
         }
     }
+
     if comparison.endpoint_only {
         return Ok(());
     }
+
     let tables = tables(&measured);
     if let Some(machine) = &comparison.machine {
-        let (rounds, requests) = (comparison.rounds, comparison.requests);
+        let rounds = comparison.rounds;
+        let requests = comparison.requests;
         let command = format!("cargo xtask bench redis -- --rounds {rounds} --requests {requests}");
         let text = format!(
-            "Medians of {rounds} rounds on {machine}: `{command}`. Values of {SESSION_BYTES} bytes. Each comparison uses results of the same round.\n\n{tables}"
+            "Medians of {rounds} rounds on {machine}: `{command}`. Values of {SESSION_BYTES} \
+             bytes. Each comparison uses results of the same round.\n\n\
+             {tables}"
         );
         folder.write(&[("md", &text)])?;
     }
+
     anstream::println!(
         "{}",
         if comparison.json {
@@ -375,7 +387,8 @@ fn behind_haproxy(
 ) -> Result<Command, BenchError> {
     let path = folder.join("haproxy.cfg");
     let text = format!(
-        "global\n  nbthread 1\ndefaults\n  mode tcp\n  timeout connect 1s\n  timeout client 1h\n  timeout server 1h\n\
+        "global\n  nbthread 1\n\
+         defaults\n  mode tcp\n  timeout connect 1s\n  timeout client 1h\n  timeout server 1h\n\
          listen redis\n  bind {listen}\n  server redis {server} check\n"
     );
     fs::write(&path, text).map_err(BenchError::io("haproxy.cfg"))?;
@@ -395,12 +408,21 @@ fn behind_endpoint(
     let cluster = include_str!("../../../../deploy/example/cluster.toml");
     let cluster = format!("{cluster}\n[redis]\nurl = \"redis://{server}\"\n");
     let node = format!(
-        "node = \"gra-1\"\ncluster_file = \"cluster.toml\"\ndata = \"data\"\n\n[tls]\nca = \"-\"\ncert = \"-\"\nkey = \"-\"\n\n\
-         [redis]\nlisten = \"{listen}\"\nsocket = \"{SOCKET}\"\n"
+        "node = \"gra-1\"\n\
+         cluster_file = \"cluster.toml\"\n\
+         data = \"data\"\n\n\
+         [tls]\n\
+         ca = \"-\"\n\
+         cert = \"-\"\n\
+         key = \"-\"\n\n\
+         [redis]\n\
+         listen = \"{listen}\"\n\
+         socket = \"{SOCKET}\"\n"
     );
     for (name, text) in [("cluster.toml", cluster), ("node.toml", node)] {
         fs::write(folder.join(name), text).map_err(BenchError::io(name))?;
     }
+
     let mut command = program(twinsite, shares);
     command
         .args(["redis-endpoint", "--config"])
@@ -416,6 +438,7 @@ fn measure(
 ) -> Result<RedisMeasurement, BenchError> {
     let mut command = program("redis-benchmark", case.question == RedisMetric::Shares);
     let name = case.command;
+
     // Send fewer requests without pipelining, because each takes much longer.
     let requests = if case.depth == 1 {
         requests / 4
@@ -429,6 +452,7 @@ fn measure(
         ("-n", requests),
         ("-P", case.depth),
     ];
+
     for (option, number) in numbers {
         command.args([option, &number.to_string()]);
     }
@@ -436,6 +460,7 @@ fn measure(
         RedisAddress::Port(at) => command.args(["-h", "127.0.0.1", "-p", &at.port().to_string()]),
         RedisAddress::Socket(path) => command.arg("-s").arg(path),
     };
+
     let before = on_processor()?;
     command.args(["-t", &name.to_lowercase(), "--csv"]);
     let output = deadline::output(
@@ -447,6 +472,7 @@ fn measure(
     let processor_us = from_fn(|part| {
         after[part].saturating_sub(before[part]).as_secs_f64() * 1e6 / f64::from(requests)
     });
+
     // "test","rps","avg_latency_ms","min_latency_ms","p50_latency_ms","p95_latency_ms","p99_latency_ms","max_latency_ms"
     let text = String::from_utf8_lossy(&output.stdout);
     let line = text
@@ -457,6 +483,7 @@ fn measure(
         .flat_map(|line| line.split(',').skip(1))
         .filter_map(|field| field.trim_matches('"').parse().ok())
         .collect();
+
     match fields[..] {
         [per_second, _, _, _, _, p99_ms, _] => Ok(RedisMeasurement {
             per_second,
@@ -476,8 +503,8 @@ fn measure(
     }
 }
 
-/// Returns the median over all rounds of a function of two access paths. The paths are compared within a
-/// round, because the machine's speed varies.
+/// Returns the median over all rounds of a function of two access paths. The paths are compared
+/// within a round, because the machine's speed varies.
 fn median(
     measured: &Results,
     case: Case,
@@ -503,14 +530,17 @@ fn tables(measured: &Results) -> String {
         ),
         (
             RedisMetric::Free,
-            "with normal scheduling, where the proxy takes CPU time from the clients and the server",
+            "with normal scheduling, where the proxy takes CPU time from the clients and the \
+             server",
         ),
     ] {
         text.push_str(&format!(
             "Commands a second of {CLIENTS} clients, {title}:\n\n\
-             | | direct | HAProxy | endpoint | to direct | to HAProxy | by its socket | to direct | to HAProxy |\n\
+             | | direct | HAProxy | endpoint | to direct | to HAProxy | by its socket | to \
+             direct | to HAProxy |\n\
              |---|---|---|---|---|---|---|---|---|\n"
         ));
+
         for case in Case::all()
             .into_iter()
             .filter(|case| case.question == question)
@@ -529,17 +559,25 @@ fn tables(measured: &Results) -> String {
                     to(way, AccessPath::Haproxy)
                 )
             });
-            let (direct, haproxy) = (rate(AccessPath::Direct), rate(AccessPath::Haproxy));
+
+            let direct = rate(AccessPath::Direct);
+            let haproxy = rate(AccessPath::Haproxy);
             let Case { command, depth, .. } = case;
             text.push_str(&format!(
-                "| {command} at depth {depth} | {direct:.0} | {haproxy:.0} | {endpoint} | {socket} |\n"
+                "| {command} at depth {depth} | {direct:.0} | {haproxy:.0} | {endpoint} | \
+                 {socket} |\n"
             ));
         }
         text.push('\n');
     }
+
     text.push_str(
-        "CPU time per command in microseconds, with normal scheduling, as clients + proxy + server:\n\n| | direct | HAProxy | endpoint | by its socket |\n|---|---|---|---|---|\n",
+        "CPU time per command in microseconds, with normal scheduling, as clients + proxy + \
+         server:\n\n\
+         | | direct | HAProxy | endpoint | by its socket |\n\
+         |---|---|---|---|---|\n",
     );
+
     for case in Case::all()
         .into_iter()
         .filter(|case| case.question == RedisMetric::Free)
@@ -557,10 +595,14 @@ fn tables(measured: &Results) -> String {
             "| {command} at depth {depth} | {direct} | {haproxy} | {endpoint} | {socket} |\n"
         ));
     }
+
     text.push('\n');
     text.push_str(
-        "p99 latency of a single client, in microseconds:\n\n| | direct | HAProxy | endpoint | added | by its socket | added |\n|---|---|---|---|---|---|---|\n",
+        "p99 latency of a single client, in microseconds:\n\n\
+         | | direct | HAProxy | endpoint | added | by its socket | added |\n\
+         |---|---|---|---|---|---|---|\n",
     );
+
     for case in Case::all()
         .into_iter()
         .filter(|case| case.question == RedisMetric::Latency)
@@ -573,11 +615,13 @@ fn tables(measured: &Results) -> String {
         };
         let [endpoint, socket] = [AccessPath::Twinsite, AccessPath::Socket]
             .map(|way| format!("{:.0} | {:.0}", slowest(way), added(way)));
-        let (direct, haproxy) = (slowest(AccessPath::Direct), slowest(AccessPath::Haproxy));
+        let direct = slowest(AccessPath::Direct);
+        let haproxy = slowest(AccessPath::Haproxy);
         let command = case.command;
         text.push_str(&format!(
             "| {command} | {direct:.0} | {haproxy:.0} | {endpoint} | {socket} |\n"
         ));
     }
+
     text
 }

@@ -27,10 +27,12 @@ impl Report {
         let names = ProxyKind::ALL.map(ProxyKind::name).join(" | ");
         let mut text = format!("| what | to the best peer | to the floor | {names} |\n|---|");
         text += &("---:|".repeat(ProxyKind::ALL.len() + 2) + "\n");
+
         for case in CASES {
             let Some(proxies) = self.cases.get(case.name) else {
                 continue;
             };
+
             let figures = |proxy| {
                 Sample::of(
                     proxies
@@ -39,6 +41,7 @@ impl Report {
                         .filter_map(|it| figure(case, it)),
                 )
             };
+
             let ratio = |others: &[ProxyKind]| {
                 let best = others
                     .iter()
@@ -47,6 +50,7 @@ impl Report {
                 let ratio = figures(ProxyKind::Twinsite)?.median / best;
                 ratio.is_finite().then(|| format!("{ratio:.2}"))
             };
+
             let cell = |proxy| {
                 let Sample { median, spread } = figures(proxy)?;
                 let rates = Sample::of(
@@ -64,6 +68,7 @@ impl Report {
                     100.0 * spread
                 ))
             };
+
             let ratios = [ratio(&ProxyKind::PEERS), ratio(&[ProxyKind::Floor])];
             let cells: Vec<_> = ratios
                 .into_iter()
@@ -84,10 +89,15 @@ impl Report {
             .map(Vec::len)
             .max()
             .unwrap_or_default();
+
         format!(
-            "{}\nMedians of {rounds} rounds on {machine}; by `{command}`. `--nginx`, `--haproxy` and `--caddy` name the peers' programs.\n\n\
-             - Times are processor time (user and system) for each response, echoed message or connection. ± is half the range of the rounds.\n\
-             - Each proxy runs alone on one processor. Clients and upstreams share the other, which often limits the rate.\n\
+            "{}\n\
+             Medians of {rounds} rounds on {machine}; by `{command}`. `--nginx`, `--haproxy` and \
+             `--caddy` name the peers' programs.\n\n\
+             - Times are processor time (user and system) for each response, echoed message or \
+             connection. ± is half the range of the rounds.\n\
+             - Each proxy runs alone on one processor. Clients and upstreams share the other, \
+             which often limits the rate.\n\
              - twinsite serves a floating IP, so it checks its lease for each read and write.\n\
              - The floor is one `epoll` loop that only copies the bytes, with rustls for TLS.\n",
             self.table()
@@ -143,6 +153,7 @@ mod tests {
             p99_us: None,
             memory: None,
         };
+
         let mut report = Report::default();
         for (peer, times) in [
             (ProxyKind::Twinsite, [9.0, 21.0, 12.0]),
@@ -154,6 +165,7 @@ mod tests {
                 report.note("small", peer, measured(time));
             }
         }
+
         let summary = report.summary("bench", "2 cores");
         assert!(
             summary.contains("| small request | 0.50 | 1.20 | 12.0 µs ±50 %, 7/s | 24.0 µs"),

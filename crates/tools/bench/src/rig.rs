@@ -37,7 +37,8 @@ pub(crate) struct Rig {
     pub(crate) ended: usize,
 }
 
-/// Starts a cluster, runs `work` on it and stops it. Uses its own thread, because a lab changes the thread's network.
+/// Starts a cluster, runs `work` on it and stops it. Uses its own thread, because a lab changes the
+/// thread's network.
 pub(crate) fn with_rig<T: Send>(
     twinsite: &Path,
     network: NetworkMode,
@@ -50,6 +51,7 @@ pub(crate) fn with_rig<T: Send>(
             .then(|| LabNetwork::up(&layout))
             .transpose()?;
         lab.iter().try_for_each(|lab| lab.enter())?;
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
@@ -85,7 +87,8 @@ pub(crate) async fn wait_until(
     Ok(began.elapsed())
 }
 
-/// Opens a WebSocket in a room. It reads only the start of the response, so that a client needs no buffer.
+/// Opens a WebSocket in a room. It reads only the start of the response, so that a client needs no
+/// buffer.
 pub(crate) async fn join_room(
     from: IpAddr,
     at: SocketAddr,
@@ -107,10 +110,16 @@ pub(crate) async fn upgrade(
     peer: usize,
 ) -> Option<()> {
     let request = format!(
-        "GET /socket.io/?EIO=4&transport=websocket&roomId={room}&peerId=p{peer} HTTP/1.1\r\nhost: {at}\r\n\
-         connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+        "GET /socket.io/?EIO=4&transport=websocket&roomId={room}&peerId=p{peer} HTTP/1.1\r\n\
+         host: {at}\r\n\
+         connection: upgrade\r\n\
+         upgrade: websocket\r\n\
+         sec-websocket-version: 13\r\n\
+         sec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\
+         \r\n"
     );
     stream.write_all(request.as_bytes()).await.ok()?;
+
     let mut status = [0; 12];
     stream.read_exact(&mut status).await.ok()?;
     (status == *b"HTTP/1.1 101").then_some(())
@@ -131,6 +140,7 @@ impl Rig {
             store: StoreChoice::OwnRedis,
             lab: lab.clone(),
         };
+
         let cluster = Cluster::start(options, &mut |_| ()).await?;
         let read = |name: &str| {
             std::fs::read(cluster.directory().join(name)).map_err(BenchError::io(name))
@@ -140,6 +150,7 @@ impl Rig {
             cert: read("operator.pem")?,
             key: read("operator.key")?,
         };
+
         let layout = cluster.layout();
         let endpoints = layout
             .nodes
@@ -152,6 +163,7 @@ impl Rig {
             tls,
             server_name(&layout.cluster),
         ))?;
+
         Ok(Self {
             spec: layout.spec(),
             cluster,
@@ -255,6 +267,7 @@ impl Rig {
         let Some(id) = receipt.operation else {
             return Ok(());
         };
+
         let has_ended = async || {
             self.api
                 .operation(id)
@@ -268,10 +281,8 @@ impl Rig {
 
     /// Waits until a node reports that it is ready.
     pub(crate) async fn wait_ready(&self, node: &NodeLayout) -> Result<Duration, BenchError> {
-        let (client, at) = (
-            self.cluster.layout().operator(),
-            SocketAddr::new(node.ip, METRICS_PORT),
-        );
+        let client = self.cluster.layout().operator();
+        let at = SocketAddr::new(node.ip, METRICS_PORT);
         let is_ready = async || {
             http_client::get_once(client, at, "/ready", REQUEST_TIMEOUT)
                 .await
@@ -285,7 +296,8 @@ impl Rig {
         .await
     }
 
-    /// Waits until every upstream has a verdict, every floating IP an owner, and no move runs. Restarts ended processes.
+    /// Waits until every upstream has a verdict, every floating IP an owner, and no move runs.
+    /// Restarts ended processes.
     pub(crate) async fn settle(&mut self) -> Result<v1::State, BenchError> {
         let mut last = v1::State::default();
         let is_settled = async || {
@@ -326,6 +338,7 @@ pub(crate) async fn wait_for_leader_elsewhere(
         .into_iter()
         .filter(|node| Some(&node.site) != site)
         .collect();
+
     let leads_elsewhere = async || {
         let leader = rig
             .api
@@ -340,6 +353,7 @@ pub(crate) async fn wait_for_leader_elsewhere(
             false
         }
     };
+
     wait_until(
         "a leader at the other site",
         Duration::from_millis(100),

@@ -80,12 +80,14 @@ pub(crate) fn compare(options: &RushOptions) -> Result<(), BenchError> {
         ),
         (System::Haproxy, peers.join(" with ")),
     ];
+
     let shape = ClusterShape {
         nodes_per_site: 1,
         https: true,
         announce: AnnounceMode::Site,
         ..ClusterShape::default()
     };
+
     let mut rows = Vec::new();
     for round in 1..=options.rounds {
         for (system, name) in &systems {
@@ -99,11 +101,16 @@ pub(crate) fn compare(options: &RushOptions) -> Result<(), BenchError> {
         }
         systems.reverse();
     }
+
     rows.sort();
     let table = format!(
-        "| system | run | half are back | 99 % | all | failed attempts | resumed sessions | split rooms |\n\
-         |---|---:|---:|---:|---:|---:|---:|---:|\n{}\n\n\
-         {} TLS WebSockets in {} rooms, on {}; by `cargo xtask bench rush`. Times count from the crash.\n\n{METHOD}",
+        "| system | run | half are back | 99 % | all | failed attempts | resumed sessions | \
+         split rooms |\n\
+         |---|---:|---:|---:|---:|---:|---:|---:|\n\
+         {}\n\n\
+         {} TLS WebSockets in {} rooms, on {}; by `cargo xtask bench rush`. Times count from the \
+         crash.\n\n\
+         {METHOD}",
         rows.join("\n"),
         options.sockets(),
         options.rooms,
@@ -127,7 +134,9 @@ async fn measure(
     })
     .await?;
     rig.settle().await?;
-    let (owner, layout) = (rig.owner().await?, rig.cluster.layout().clone());
+
+    let owner = rig.owner().await?;
+    let layout = rig.cluster.layout().clone();
     let mut haproxy = match system {
         System::Twinsite => wait_for_leader_elsewhere(rig, &owner)
             .await
@@ -136,11 +145,13 @@ async fn measure(
     };
     let mut clients = Clients::connect(&layout, options.sockets()).await?;
     tokio::time::sleep(QUIET).await;
+
     let crashed_at = Instant::now();
     match &mut haproxy {
         Some(pair) => pair.kill(&owner).await?,
         None => rig.cluster.kill(&ProcessName::Node(owner)).await?,
     }
+
     let joins = clients.next_joins().await?;
     let [half, most, all] = [50, 99, 100].map(|percent| {
         joins[(joins.len() * percent).div_ceil(100) - 1]
@@ -154,6 +165,7 @@ async fn measure(
     if let Some(pair) = haproxy {
         pair.stop().await;
     }
+
     Ok(format!(
         "{half:.2} s | {most:.2} s | {all:.2} s | {failed} | {resumed} | {split}"
     ))
@@ -171,6 +183,7 @@ async fn split_rooms(layout: &Layout, expected: usize) -> Result<usize, BenchErr
         )
         .await
         .ok();
+
         let list: Option<serde_json::Value> =
             page.and_then(|page| serde_json::from_slice(&page.body).ok());
         let rooms = list.as_ref().and_then(|list| list["rooms"].as_object());
@@ -181,11 +194,13 @@ async fn split_rooms(layout: &Layout, expected: usize) -> Result<usize, BenchErr
             *places.entry(room.clone()).or_default() += 1;
         }
     }
+
     if places.len() != expected {
         return Err(BenchError::Unexpected(format!(
             "the instances have {} of {expected} rooms",
             places.len()
         )));
     }
+
     Ok(places.values().filter(|count| **count > 1).count())
 }

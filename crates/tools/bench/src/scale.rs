@@ -25,7 +25,8 @@ pub(crate) struct ScaleOptions {
     /// The twinsite binary to measure
     #[arg(long, default_value = "target/release/twinsite")]
     twinsite: PathBuf,
-    /// Only this series; may be given several times. `interface-ips` and `interface-connections` need root
+    /// Only this series; may be given several times. `interface-ips` and `interface-connections`
+    /// need root
     #[arg(long, value_enum)]
     series: Vec<Series>,
     /// This size instead of the usual ones; may be given several times
@@ -62,7 +63,9 @@ impl ScaleOptions {
 /// Measures each size in a new cluster. Fails if a figure exceeds its bound.
 pub(crate) fn run(options: &ScaleOptions) -> Result<(), BenchError> {
     let folder = ResultFolder::new(options.keep.as_deref(), "scale");
-    let (mut rows, mut failed): (Vec<measure::ScaleRow>, u32) = (folder.earlier(), 0);
+    let mut rows: Vec<measure::ScaleRow> = folder.earlier();
+
+    let mut failed: u32 = 0;
     for (series, size) in options.selection() {
         anstream::eprintln!("{size} {}", series.title());
         rows.retain(|row| (row.series, row.size) != (series, size));
@@ -71,6 +74,7 @@ pub(crate) fn run(options: &ScaleOptions) -> Result<(), BenchError> {
                 tokio::time::timeout(ROW_TIME_MAX, measure::measure(rig, series, size)).await;
             measured.map_err(|_| BenchError::TimedOut("the measurement".to_owned()))?
         };
+
         let measured = match series {
             Series::SimulatedEdges => simulated::measure(size),
             _ => with_rig(
@@ -80,6 +84,7 @@ pub(crate) fn run(options: &ScaleOptions) -> Result<(), BenchError> {
                 work,
             ),
         };
+
         match measured {
             Ok(row) => {
                 anstream::eprint!("{}", report::table(std::slice::from_ref(&row)));
@@ -93,6 +98,7 @@ pub(crate) fn run(options: &ScaleOptions) -> Result<(), BenchError> {
         rows.sort_by_key(|row| (row.series as u8, row.size));
         folder.save(&rows, &report::table(&rows), &report::charts(&rows))?;
     }
+
     anstream::print!("{}", report::table(&rows));
     let excesses = report::excesses(&rows);
     if failed > 0 {

@@ -35,7 +35,8 @@ pub(crate) struct SoakOptions {
     /// Duration, and number of faults
     #[arg(long, default_value_t = 120, value_parser = clap::value_parser!(u32).range(1..=10_080))]
     minutes: u32,
-    /// Number of moves before the measurement. The default fills the histories of changes and of incident reports
+    /// Number of moves before the measurement. The default fills the histories of changes and of
+    /// incident reports
     #[arg(long, default_value_t = 520)]
     warm_up: usize,
     /// Write the results to this folder too, after each minute
@@ -57,7 +58,8 @@ pub(crate) fn run(options: &SoakOptions) -> Result<(), BenchError> {
         NetworkMode::Lab,
         &ClusterShape::default(),
         async |rig| {
-            let (layout, requests) = (rig.cluster.layout().clone(), Cell::new((0, 0)));
+            let layout = rig.cluster.layout().clone();
+            let requests = Cell::new((0, 0));
             tokio::select! {
                 result = soak(rig, options, &requests) => result,
                 never = send_requests(&layout, &requests) => match never {},
@@ -73,12 +75,13 @@ async fn soak(
 ) -> Result<(), BenchError> {
     warm_up(rig, options.warm_up).await?;
     requests.take();
+
     let folder = ResultFolder::new(options.keep.as_deref(), "soak");
-    let (mut history, mut processes) = (
-        UsageHistory::new("descriptors"),
-        BTreeMap::<_, Vec<_>>::new(),
-    );
-    let (began, mut table) = (Instant::now(), String::new());
+    let mut history = UsageHistory::new("descriptors");
+    let mut processes = BTreeMap::<_, Vec<_>>::new();
+    let began = Instant::now();
+
+    let mut table = String::new();
     for minute in 0..=options.minutes {
         sleep_until(began + Duration::from_mins(minute.into())).await;
         for node in rig.voters() {
@@ -91,6 +94,7 @@ async fn soak(
                     .pids()
                     .of(&ProcessName::Guardian(node.name.clone())),
             );
+
             let data = rig
                 .cluster
                 .directory()
@@ -98,16 +102,20 @@ async fn soak(
                 .join("data");
             history.add(node.name.as_str(), Usage::of(minute.into(), &both, &data));
         }
+
         let restarts: Vec<_> = processes
             .iter()
             .map(|(node, runs)| format!("{node} {}", runs.len() - 1))
             .collect();
         let (served, failed) = requests.get();
         table = format!(
-            "{}\n{minute} faults in {minute} minutes. Requests: {served} served, {failed} failed. Restarts: {}.\n",
+            "{}\n\
+             {minute} faults in {minute} minutes. Requests: {served} served, {failed} failed. \
+             Restarts: {}.\n",
             history.table(),
             restarts.join(", ")
         );
+
         folder.save(&history, &table, &[history.charts("minutes")])?;
         if minute < options.minutes {
             let fault = SoakFault::ALL[minute as usize % SoakFault::ALL.len()];
@@ -119,6 +127,7 @@ async fn soak(
             faults::repair(rig).await?;
         }
     }
+
     anstream::print!("{table}");
     history.check_flat()
 }
@@ -132,6 +141,7 @@ async fn warm_up(rig: &mut Rig, moves: usize) -> Result<(), BenchError> {
         .filter(|node| node.kind.may_own())
         .collect();
     faults::make_owner(rig, &owners[0].name).await?;
+
     for (number, to) in owners.iter().cycle().skip(1).take(moves).enumerate() {
         if number % 20 == 0 {
             faults::replace_names(rig, 1_000_000 + number).await?;
@@ -149,7 +159,8 @@ async fn warm_up(rig: &mut Rig, moves: usize) -> Result<(), BenchError> {
 
 /// Sends requests to the floating IP, and counts the served and the failed ones.
 async fn send_requests(layout: &Layout, counts: &Cell<(u64, u64)>) -> Infallible {
-    let (mut sockets, mut number) = (VecDeque::new(), 0_usize);
+    let mut sockets = VecDeque::new();
+    let mut number = 0_usize;
     loop {
         number += 1;
         let client = layout.client(number);
@@ -163,6 +174,7 @@ async fn send_requests(layout: &Layout, counts: &Cell<(u64, u64)>) -> Infallible
                 .await
                 .is_ok_and(|page| page.status == 200)
         };
+
         counts.update(|(served, failed)| {
             (
                 served + u64::from(is_served),

@@ -72,10 +72,12 @@ pub(crate) fn echo(
                 Rc::clone(&times),
             ));
         }
+
         let lost = count_lost(all, lasts + MARGIN, |is_complete| is_complete).await;
         let seconds = began.elapsed().as_secs_f64();
         let mut times = times.take();
         times.sort_unstable();
+
         let at = |percent| {
             times
                 .get(times.len() * percent / 100)
@@ -93,8 +95,8 @@ pub(crate) fn echo(
     println_json(&echoed)
 }
 
-/// Returns the number of clients that fail, or that do not end within `limit`. One timer serves all of them, so a
-/// message has no additional cost.
+/// Returns the number of clients that fail, or that do not end within `limit`. One timer serves all
+/// of them, so a message has no additional cost.
 async fn count_lost<T: 'static>(
     mut clients: JoinSet<T>,
     limit: Duration,
@@ -121,6 +123,7 @@ async fn ping_pong(
         if socket.send(Message::Binary(text.clone())).await.is_err() {
             return false;
         }
+
         match socket.next().await {
             Some(Ok(Message::Binary(back))) if back.len() == text.len() => {
                 times
@@ -158,7 +161,8 @@ pub(crate) fn handshakes(
         let began = Instant::now();
         let mut all = JoinSet::new();
         for _ in 0..8 {
-            let (connector, times) = (connector.clone(), Rc::clone(&times));
+            let connector = connector.clone();
+            let times = Rc::clone(&times);
             all.spawn_local(async move {
                 while began.elapsed() < lasts {
                     let sent = Instant::now();
@@ -170,10 +174,12 @@ pub(crate) fn handshakes(
                 io::Result::Ok(())
             });
         }
+
         let lost = count_lost(all, lasts + MARGIN, |ended| ended.is_ok()).await;
         let seconds = began.elapsed().as_secs_f64();
         let mut times = times.take();
         times.sort_unstable();
+
         let at = |percent| {
             times
                 .get(times.len() * percent / 100)
@@ -205,18 +211,21 @@ fn connector(key_exchange: KeyExchange) -> io::Result<TlsConnector> {
 /// Returns the settings of a client that resumes no session.
 pub(crate) fn client_config(key_exchange: KeyExchange) -> io::Result<ClientConfig> {
     let mut provider = twinsite_connector::crypto_provider();
-    // Use the order of browsers. With the order of rustls, servers without post-quantum keys would choose the slow P-384.
+    // Use the order of browsers. With the order of rustls, servers without post-quantum keys would
+    // choose the slow P-384.
     provider
         .kx_groups
         .sort_by_key(|group| group.name() == NamedGroup::secp384r1);
     provider
         .kx_groups
         .retain(|group| key_exchange == KeyExchange::Browser || group.name() == NamedGroup::X25519);
+
     let provider = Arc::new(provider);
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(io::Error::other)?;
+
     // Skip verification, because only the server is measured.
     let mut config = builder
         .dangerous()
@@ -252,6 +261,7 @@ async fn open(at: SocketAddr, tls: bool, connections: usize) -> io::Result<Vec<S
                 opened.map(|(socket, _)| socket).map_err(io::Error::other)
             });
         }
+
         while let Some(opened) = timeout(MARGIN, begun.join_next()).await? {
             open.push(opened.map_err(io::Error::other)??);
         }

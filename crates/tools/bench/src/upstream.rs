@@ -35,6 +35,7 @@ pub(crate) fn serve(addresses: &[SocketAddr]) -> io::Result<()> {
         .iter()
         .map(std::net::TcpListener::bind)
         .collect::<Result<Vec<_>, _>>()?;
+
     LocalSet::new().block_on(&runtime, async {
         let bodies: [Bytes; SIZES.len()] = SIZES.map(|(_, size)| Bytes::from(vec![b'x'; size]));
         for listener in listeners {
@@ -74,6 +75,7 @@ fn answer(mut request: Request<Incoming>, bodies: &[Bytes; SIZES.len()]) -> Resp
     if path == ECHO {
         return echo(&mut request);
     }
+
     let found = SIZES.iter().position(|(known, _)| *known == path);
     let (status, body) = match found {
         Some(index) => (StatusCode::OK, bodies[index].clone()),
@@ -95,6 +97,7 @@ fn echo(request: &mut Request<Incoming>) -> Response<Full<Bytes>> {
         *response.status_mut() = StatusCode::BAD_REQUEST;
         return response;
     };
+
     let upgrade = hyper::upgrade::on(request);
     spawn_local(async move {
         let Ok(upgraded) = upgrade.await else { return };
@@ -108,6 +111,7 @@ fn echo(request: &mut Request<Incoming>) -> Response<Full<Bytes>> {
         }
     });
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+
     let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));

@@ -59,7 +59,8 @@ pub(crate) struct UsageHistory {
     samples: BTreeMap<String, Vec<Usage>>,
 }
 
-/// Returns the means of the first and of the last quarter of the samples. A quarter spans several snapshots.
+/// Returns the means of the first and of the last quarter of the samples. A quarter spans several
+/// snapshots.
 fn ends(samples: &[Usage], value: fn(&Usage) -> f64) -> (f64, f64) {
     let count = samples.len().div_ceil(4);
     let mean = |part: &[Usage]| part.iter().map(value).sum::<f64>() / count as f64;
@@ -109,6 +110,7 @@ impl UsageHistory {
                 }
             }
         }
+
         if grown.is_empty() {
             Ok(())
         } else {
@@ -168,7 +170,8 @@ mod tests {
     fn a_leak_is_a_growth_and_a_sawtooth_is_not() {
         let mut history = UsageHistory::new("descriptors");
         for n in 0..100_u32 {
-            let (memory_mb, disk_mb) = (20.0 + f64::from(n) / 10.0, 10.0 + f64::from(n % 10));
+            let memory_mb = 20.0 + f64::from(n) / 10.0;
+            let disk_mb = 10.0 + f64::from(n % 10);
             history.add(
                 "gra-1",
                 Usage {
@@ -179,6 +182,7 @@ mod tests {
                 },
             );
         }
+
         assert_eq!(
             history.check_flat().unwrap_err().to_string(),
             "resources have grown: gra-1: memory, MB: 21.2 to 28.7"

@@ -8,7 +8,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 use twinsite_sim::cluster::simulate_year;
 
-/// Simulated time in which the stores fill. Rooms stay for an hour, and the certificates are all issued after four.
+/// Simulated time in which the stores fill. Rooms stay for an hour, and the certificates are all
+/// issued after four.
 const WARM_UP: Duration = Duration::from_hours(8);
 /// Duration of the run on one core.
 pub(crate) const EXPECTED_DURATION: Duration = Duration::from_mins(20);
@@ -23,7 +24,8 @@ pub(crate) struct YearOptions {
 
 /// Runs the simulation. Fails if a resource has grown after the warm-up.
 pub(crate) fn run(options: &YearOptions) -> Result<(), BenchError> {
-    let (mut history, mut last) = (UsageHistory::new("tasks"), None);
+    let mut history = UsageHistory::new("tasks");
+    let mut last = None;
     let simulated = simulate_year(Duration::from_hours(24), |sample| {
         let usage = Usage {
             at: sample.elapsed.as_secs_f64() / 3_600.0,
@@ -41,6 +43,7 @@ pub(crate) fn run(options: &YearOptions) -> Result<(), BenchError> {
         last = Some(sample.clone());
     });
     simulated.map_err(BenchError::Unexpected)?;
+
     let settled = history.since(WARM_UP.as_secs_f64() / 3_600.0);
     let counts = last.map(|last| {
         let events: Vec<_> = last
@@ -55,6 +58,7 @@ pub(crate) fn run(options: &YearOptions) -> Result<(), BenchError> {
             last.revision
         )
     });
+
     let table = format!("{}\n{}\n", settled.table(), counts.unwrap_or_default());
     ResultFolder::new(options.keep.as_deref(), "year").save(
         &history,

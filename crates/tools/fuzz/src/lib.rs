@@ -4,14 +4,16 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use std::path::Path;
 
-/// Number of inputs per decoder, unless `PROPTEST_CASES` is set. `cargo xtask accept fuzz` tries many more.
+/// Number of inputs per decoder, unless `PROPTEST_CASES` is set. `cargo xtask accept fuzz` tries
+/// many more.
 const CASES: u32 = 1_000;
 /// Maximum number of mutations per input.
 const DAMAGES_MAX: usize = 8;
 /// Maximum size of an input, in bytes.
 const BYTES_MAX: usize = 1 << 20;
 
-/// Returns the proptest configuration with the number of inputs. Failures are saved in `proptest-regressions`, as usual.
+/// Returns the proptest configuration with the number of inputs. Failures are saved in
+/// `proptest-regressions`, as usual.
 pub fn config() -> ProptestConfig {
     let default = ProptestConfig::default();
     if std::env::var_os("PROPTEST_CASES").is_some() {
@@ -42,6 +44,7 @@ pub fn corpus(folder: impl AsRef<Path>, ending: &str) -> Vec<Vec<u8>> {
             }
         }
     }
+
     files.sort();
     let corpus: Vec<_> = files
         .iter()
@@ -78,6 +81,7 @@ fn mutation() -> impl Strategy<Value = ByteMutation> {
         any::<u8>(),
         prop::sample::select(vec![0, 1, 0x7f, 0x80, 0xff, b'"', b'\n', b'[', b'='])
     ];
+
     prop_oneof![
         (any::<Index>(), 0_u8..8).prop_map(|(at, bit)| ByteMutation::Flip(at, 1 << bit)),
         (any::<Index>(), byte.clone()).prop_map(|(at, byte)| ByteMutation::Set(at, byte)),
@@ -98,7 +102,8 @@ fn mutation() -> impl Strategy<Value = ByteMutation> {
     ]
 }
 
-/// Returns a strategy that yields corpus examples with up to eight mutations, and sometimes with none.
+/// Returns a strategy that yields corpus examples with up to eight mutations, and sometimes with
+/// none.
 ///
 /// # Panics
 ///

@@ -1,6 +1,6 @@
-//! An exhaustive model of the lease. It explores every order of messages, elections, crashes and clock ticks
-//! within the bounds below. With all rules, two nodes never answer concurrently. With any single rule
-//! removed, they do in some order, so every rule is needed.
+//! An exhaustive model of the lease. It explores every order of messages, elections, crashes and
+//! clock ticks within the bounds below. With all rules, two nodes never answer concurrently. With
+//! any single rule removed, they do in some order, so every rule is needed.
 //!
 //! The bounds are:
 //!
@@ -9,8 +9,8 @@
 //! * one restart of the first owner, and one forced recovery;
 //! * one renewal in flight per node, and a few ticks.
 //!
-//! A lease lasts [`LEASE`] ticks from its renewal's *send* time. A holder's clock may be slow, so the lease
-//! can end up to [`DRIFT`] later. A fence waits [`WAIT`].
+//! A lease lasts [`LEASE`] ticks from its renewal's *send* time. A holder's clock may be slow, so
+//! the lease can end up to [`DRIFT`] later. A fence waits [`WAIT`].
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 use std::collections::BTreeSet;
@@ -89,7 +89,8 @@ struct Leader {
     last_grant: Option<u8>,
     proposed_revoke: bool,
     heard_released: bool,
-    /// A renewal whose quorum round is under way, and whether the revoke was committed when the round began.
+    /// A renewal whose quorum round is under way, and whether the revoke was committed when the
+    /// round began.
     round: Option<(Message, bool)>,
 }
 
@@ -163,8 +164,8 @@ impl Lease {
         self.0 != Some(rule)
     }
 
-    /// Whether a leader grants a renewal at the end of its quorum round. The round may have been confirmed
-    /// before a successor was elected, and be processed only now.
+    /// Whether a leader grants a renewal at the end of its quorum round. The round may have been
+    /// confirmed before a successor was elected, and be processed only now.
     fn grants(
         &self,
         world: &ModelState,
@@ -181,6 +182,7 @@ impl Lease {
         else {
             return false;
         };
+
         let this = &world.leaders[leader];
         // A deposed leader decides from the newest state that it knows.
         let agreed = &world.agreed;
@@ -225,6 +227,7 @@ impl Model for Lease {
             knows: 1,
             ..Leader::default()
         };
+
         vec![ModelState {
             now: 0,
             elected: 0,
@@ -255,6 +258,7 @@ impl Model for Lease {
         if world.recovered && !world.leaders[0].believes {
             actions.push(Action::OldLeaderReturns);
         }
+
         for node in 0..2 {
             let waits = |message: &Message| matches!(message, Message::Renew { node: of, .. } | Message::Grant { node: of, .. } if *of == node);
             let is_renewing = world
@@ -272,6 +276,7 @@ impl Model for Lease {
                 actions.push(Action::Restart(node));
             }
         }
+
         for message in &world.messages {
             match message {
                 Message::Renew { .. } => {
@@ -283,6 +288,7 @@ impl Model for Lease {
                 }
             }
         }
+
         actions.extend((0..2).map(Action::RoundEnds));
         actions.extend((0..2).map(Action::ProposeRevoke));
         actions.extend([Action::CommitRevoke, Action::CompleteFence, Action::Assign]);
@@ -311,7 +317,8 @@ impl Model for Lease {
                 };
             }
             Action::Recover => {
-                // The old majority is gone; the survivor begins a new generation, and waits as any new leader does.
+                // The old majority is gone; the survivor begins a new generation, and waits as any
+                // new leader does.
                 world.recovered = true;
                 world.leaders[0].believes = false;
                 world.elected = 1;
@@ -324,7 +331,8 @@ impl Model for Lease {
                 world.agreed.revoked = true;
             }
             Action::OldLeaderReturns => {
-                // The old majority suffices to re-elect and confirm this leader within its own generation.
+                // The old majority suffices to re-elect and confirm this leader within its own
+                // generation.
                 let checks_first = self.rule(OmittedRule::Generation);
                 if checks_first {
                     return None;
@@ -333,7 +341,8 @@ impl Model for Lease {
             }
             Action::Send(node) => {
                 let this = &world.nodes[node];
-                // A node renews a token that it was given and has not given up, even if the token is obsolete.
+                // A node renews a token that it was given and has not given up, even if the token
+                // is obsolete.
                 let token = match this.answers {
                     Some((token, _)) => token,
                     None if world.agreed.owner == node => world.agreed.token,
@@ -342,6 +351,7 @@ impl Model for Lease {
                         epoch: 1,
                     },
                 };
+
                 let given = node == 0 || token.epoch > 1 && world.agreed.owner == node;
                 let its_incarnation = this.incarnation == 0
                     || world.agreed.incarnation == this.incarnation
@@ -349,7 +359,9 @@ impl Model for Lease {
                 if !given || !its_incarnation || self.has_ended(this, token) {
                     return None;
                 }
-                let (incarnation, sent) = (this.incarnation, world.now);
+
+                let incarnation = this.incarnation;
+                let sent = world.now;
                 world.messages.insert(Message::Renew {
                     node,
                     incarnation,
@@ -381,10 +393,12 @@ impl Model for Lease {
                 else {
                     return None;
                 };
+
                 let old = self.grants_of_older_generation(&world, leader, message);
                 if !self.grants(&world, leader, message, was_revoked) && !old {
                     return Some(world);
                 }
+
                 world.messages.insert(Message::Grant {
                     node,
                     incarnation,
@@ -403,6 +417,7 @@ impl Model for Lease {
                 else {
                     return None;
                 };
+
                 world.messages.remove(&message);
                 let from = if self.rule(OmittedRule::LeaseFromSend) {
                     sent
@@ -456,6 +471,7 @@ impl Model for Lease {
                 let Message::Released { node, token, .. } = message else {
                     return None;
                 };
+
                 let this = &mut world.leaders[leader];
                 if !this.believes
                     || this.heard_released
@@ -492,6 +508,7 @@ impl Model for Lease {
                 if !world.agreed.fenced {
                     return None;
                 }
+
                 let owner = 1 - world.agreed.owner;
                 let generation = if world.recovered { 2 } else { 1 };
                 let token = Token {
@@ -505,6 +522,7 @@ impl Model for Lease {
                     revoked: false,
                     fenced: false,
                 };
+
                 let leader = &mut world.leaders[world.elected];
                 leader.knows = 2;
                 (
@@ -550,8 +568,8 @@ impl Model for Lease {
 }
 
 impl Lease {
-    /// Without the generation rule, the old majority returns unaware of the recovery. Its leader then grants
-    /// from the old generation's state, in which the old owner still owns the address.
+    /// Without the generation rule, the old majority returns unaware of the recovery. Its leader
+    /// then grants from the old generation's state, in which the old owner still owns the address.
     fn grants_of_older_generation(
         &self,
         world: &ModelState,

@@ -1,10 +1,12 @@
-//! An exhaustive model of provider calls. It explores every order of decisions, quorum checks, calls,
-//! crashes, elections and clock ticks within the bounds below. With all rules, calls never overlap and no
-//! call follows a newer one. With any single rule removed, some order violates this, so every rule is needed.
+//! An exhaustive model of provider calls. It explores every order of decisions, quorum checks,
+//! calls, crashes, elections and clock ticks within the bounds below. With all rules, calls never
+//! overlap and no call follows a newer one. With any single rule removed, some order violates this,
+//! so every rule is needed.
 //!
-//! The bounds are two calling nodes, two leaders, three calls, one restart and a few ticks. A call may be in
-//! flight for [`TIMEOUT`] ticks, counted from before its node's quorum check. That node's clock may be slow,
-//! so the call can end up to [`DRIFT`] later. A leader that recalls a call waits [`WAIT`].
+//! The bounds are two calling nodes, two leaders, three calls, one restart and a few ticks. A call
+//! may be in flight for [`TIMEOUT`] ticks, counted from before its node's quorum check. That node's
+//! clock may be slow, so the call can end up to [`DRIFT`] later. A leader that recalls a call waits
+//! [`WAIT`].
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
@@ -176,6 +178,7 @@ impl Model for ProviderCallModel {
             ended: 0,
             knows: None,
         };
+
         vec![ModelState {
             now: 0,
             term: 1,
@@ -197,6 +200,7 @@ impl Model for ProviderCallModel {
             actions.push(Action::Elect);
         }
         actions.extend([Action::Recall, Action::WaitOut]);
+
         for node in 0..2 {
             actions.extend([
                 Action::Send(node),
@@ -241,6 +245,7 @@ impl Model for ProviderCallModel {
                 {
                     return None;
                 }
+
                 world.last_call += 1;
                 let incarnation = world.nodes[by].incarnation;
                 world.call = Some(ModelCall {
@@ -282,6 +287,7 @@ impl Model for ProviderCallModel {
                 if world.nodes[node].phase != Phase::Idle {
                     return None;
                 }
+
                 world.nodes[node].phase = if self.rule(OmittedRule::Recheck) {
                     Phase::Asked {
                         id: call.id,
@@ -308,6 +314,7 @@ impl Model for ProviderCallModel {
                 let Phase::Answered { id, at, stands } = world.nodes[node].phase else {
                     return None;
                 };
+
                 let this = &mut world.nodes[node];
                 if stands {
                     let at = if self.rule(OmittedRule::FromTheQuestion) {

@@ -1,4 +1,5 @@
-//! Generates the Rust code of `proto/`. The code is checked in, so that a build needs no protobuf compiler.
+//! Generates the Rust code of `proto/`. The code is checked in, so that a build needs no protobuf
+//! compiler.
 
 use prost::Message;
 use std::error::Error;
@@ -74,13 +75,15 @@ mod tests {
                 .map(|file| (file.file_name(), fs::read(file.path()).unwrap()))
                 .collect()
         };
+
         for name in &crate_names().unwrap() {
             let fresh = tempfile::tempdir().unwrap();
             generate(name, fresh.path()).unwrap();
             let is_current = contents(fresh.path()) == contents(&checked_in(name));
             assert!(
                 is_current,
-                "the generated code of {name} is outdated; run `cargo run --package twinsite-protogen`"
+                "the generated code of {name} is outdated; run `cargo run --package \
+                 twinsite-protogen`"
             );
         }
     }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 use twinsite_model::{BootTime, WallTime};
 
-/// True time in nanoseconds since the beginning of a simulation. No part of the cluster ever sees it.
+/// True time in nanoseconds since the beginning of a simulation. No part of the cluster ever sees
+/// it.
 pub(crate) type TrueTime = u64;
 
 const MILLION: u128 = 1_000_000;
@@ -48,13 +49,15 @@ impl HostClock {
         (1_000_000 + i64::from(self.rate_ppm)).unsigned_abs().into()
     }
 
-    /// Returns the clock's value ignoring pauses. Other nodes perceive a lease's length by this measure.
+    /// Returns the clock's value ignoring pauses. Other nodes perceive a lease's length by this
+    /// measure.
     pub(crate) fn undisturbed(&self, now: TrueTime) -> u64 {
         let passed = u128::from(now.abs_diff(self.since)) * self.rate();
         // Every poll reads the clock, and a division of 128 bits is slow.
         let passed = u64::try_from(passed)
             .map_or_else(|_| passed / MILLION, |small| (small / 1_000_000).into());
-        // A pause may have begun before the last rate change; the current rate approximates its length well enough.
+        // A pause may have begun before the last rate change; the current rate approximates its
+        // length well enough.
         if now >= self.since {
             self.counted + passed as u64
         } else {
@@ -93,8 +96,8 @@ impl HostClock {
         self.still.is_some()
     }
 
-    /// Resumes the guest. The boot clock continues from its previous value, even if its rate changed
-    /// meanwhile. Returns the time that the clock missed.
+    /// Resumes the guest. The boot clock continues from its previous value, even if its rate
+    /// changed meanwhile. Returns the time that the clock missed.
     pub(crate) fn resume(&mut self, now: TrueTime) -> Duration {
         let Some(shown) = self.still.take() else {
             return Duration::ZERO;

@@ -1,9 +1,9 @@
 //! A runtime whose time, randomness and task order derive from a seed.
 //!
-//! The cluster's code is generic over openraft's `AsyncRuntime`, and gets [`SimRuntime`] here. Tasks belong
-//! to a *process*, and processes to a *machine* with its own clocks. A process can be frozen (its tasks stop,
-//! its clock runs) or killed (its tasks are dropped). A machine can be paused together with its clock. True
-//! time advances only when all tasks are idle.
+//! The cluster's code is generic over openraft's `AsyncRuntime`, and gets [`SimRuntime`] here.
+//! Tasks belong to a *process*, and processes to a *machine* with its own clocks. A process can be
+//! frozen (its tasks stop, its clock runs) or killed (its tasks are dropped). A machine can be
+//! paused together with its clock. True time advances only when all tasks are idle.
 
 #![allow(
     clippy::expect_used,

@@ -15,8 +15,8 @@ pub enum Rule {
     AnnouncedGrows,
     /// After healing, every address is soon answered, and the cluster then stays stable.
     Recovers,
-    /// A cluster is founded once, if a node with its history is reachable. Two histories never mix, and only the one
-    /// without a quorum stops.
+    /// A cluster is founded once, if a node with its history is reachable. Two histories never mix,
+    /// and only the one without a quorum stops.
     OneHistory,
     /// A term has one leader.
     OneLeader,
@@ -32,7 +32,8 @@ pub enum Rule {
     OneCall,
     /// Every node that has started once can read every log entry.
     Readable,
-    /// A floating address is announced only at a site that answered for it, under a token as new as the agreed one.
+    /// A floating address is announced only at a site that answered for it, under a token as new as
+    /// the agreed one.
     AnnouncedFollows,
     /// A new room is placed only where a quorum is known to exist.
     QuorumFirst,
@@ -42,10 +43,11 @@ pub enum Rule {
     OnePrimary,
     /// The managed Redis keeps acknowledged writes, except for the loss that the cluster reports.
     LossIsSaid,
-    /// Only an operator makes an empty or stale Redis server primary while another server has the data.
+    /// Only an operator makes an empty or stale Redis server primary while another server has the
+    /// data.
     GoodCopyStays,
-    /// While one majority of the voters and a candidate owner are healthy, external clients are served at the
-    /// address in time.
+    /// While one majority of the voters and a candidate owner are healthy, external clients are
+    /// served at the address in time.
     Served,
     /// The headline is not good while clients fail, and the cluster names a lasting fault.
     HeadlineIsTrue,
@@ -57,7 +59,8 @@ pub enum Rule {
     OneActiveSite,
     /// A second entrance is closed only while it is cut off and the first serves.
     AnEntranceIsOpen,
-    /// A second entrance that is cut off from the active site closes in time, and no address moves for it.
+    /// A second entrance that is cut off from the active site closes in time, and no address moves
+    /// for it.
     CutEntranceCloses,
     /// A node whose certificate is withdrawn gets no later entry.
     WithdrawnLearnsNothing,

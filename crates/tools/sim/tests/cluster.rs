@@ -34,7 +34,9 @@ fn the_reload_of_a_distant_leader_closes_no_connection() {
 fn a_failing_run_is_shrunk() {
     let mistake = SeededBug::ScriptForgetsMaximum;
     let breaks = |run: &Run| run.execute().violation.map(|violation| violation.rule);
-    // Pick a run with a moderate number of events. Each extra event costs more attempts, at half a second each.
+
+    // Pick a run with a moderate number of events. Each extra event costs more attempts, at half a
+    // second each.
     let is_long = |run: &Run| {
         let report = run.execute();
         report.violation.is_some() && (10..=25).contains(&report.events)
@@ -45,7 +47,9 @@ fn a_failing_run_is_shrunk() {
         .unwrap();
     let short = shrink(&run, |_| {}).unwrap();
     assert_eq!(breaks(&short), breaks(&run));
-    let (left, all) = (short.only.unwrap().len() as u64, run.execute().events);
+
+    let left = short.only.unwrap().len() as u64;
+    let all = run.execute().events;
     assert!(left * 2 <= all, "{left} of {all}");
     assert!(
         shrink(&Run::of(run.seed), |_| {}).is_none(),

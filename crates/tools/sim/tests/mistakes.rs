@@ -1,7 +1,9 @@
-//! Shows that every rule is needed: the simulation detects the removal of any one from the real controller or lease client.
+//! Shows that every rule is needed: the simulation detects the removal of any one from the real
+//! controller or lease client.
 //!
-//! `mistakes.json` stores a seed that exposes each seeded bug. A change of the simulation can make a seed stale. The test
-//! then fails, and `cargo xtask mistakes` runs it with a search that rewrites the file.
+//! `mistakes.json` stores a seed that exposes each seeded bug. A change of the simulation can make
+//! a seed stale. The test then fails, and `cargo xtask mistakes` runs it with a search that
+//! rewrites the file.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -14,7 +16,8 @@ use twinsite_sim::cluster::{Run, SeededBug};
 const WITHIN_CLUSTERS: u64 = 1_000;
 const SEEDS_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mistakes.json");
 
-/// The lease rules have their own tests in the controller. `TWINSITE_MISTAKE` selects seeded bugs by a part of their name.
+/// The lease rules have their own tests in the controller. `TWINSITE_MISTAKE` selects seeded bugs
+/// by a part of their name.
 #[test]
 fn every_seeded_bug_is_detected() {
     let filter = std::env::var("TWINSITE_MISTAKE").unwrap_or_default();
@@ -26,6 +29,7 @@ fn every_seeded_bug_is_detected() {
     let mut mistakes = SeededBug::all();
     mistakes.retain(|mistake| !shown.contains(mistake) && format!("{mistake:?}").contains(&filter));
     assert_ne!(mistakes, [], "there is no {filter}");
+
     let searched = if std::env::var_os("TWINSITE_UPDATE_SEEDS").is_some() {
         WITHIN_CLUSTERS
     } else {
@@ -38,11 +42,11 @@ fn every_seeded_bug_is_detected() {
             .iter()
             .any(|mistake| format!("{mistake:?}") == *name)
     });
-    let (stored, missed, next) = (
-        Mutex::new(stored),
-        Mutex::new(Vec::new()),
-        AtomicUsize::new(0),
-    );
+
+    let stored = Mutex::new(stored);
+    let missed = Mutex::new(Vec::new());
+
+    let next = AtomicUsize::new(0);
     let work = || {
         while let Some(mistake) = mistakes.get(next.fetch_add(1, Ordering::Relaxed)) {
             let name = format!("{mistake:?}");
@@ -58,6 +62,7 @@ fn every_seeded_bug_is_detected() {
                 missed.lock().push(*mistake);
                 continue;
             };
+
             println!("{name}: seed {seed} breaks {rule:?}");
             // Each new seed is written immediately, so that an interrupted search keeps it.
             let mut stored = stored.lock();
@@ -70,6 +75,7 @@ fn every_seeded_bug_is_detected() {
             }
         }
     };
+
     // A failed assertion counts as detection, so its panic message is suppressed.
     let loud = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
@@ -79,6 +85,7 @@ fn every_seeded_bug_is_detected() {
         }
     });
     std::panic::set_hook(loud);
+
     let missed = missed.into_inner();
     let problem = if searched == 0 {
         "the stored seeds are stale; run `cargo xtask mistakes`".to_owned()

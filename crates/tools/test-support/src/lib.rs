@@ -1,4 +1,5 @@
-//! The rules that all tests share: how a test is skipped, how it waits, and which time limits apply.
+//! The rules that all tests share: how a test is skipped, how it waits, and which time limits
+//! apply.
 
 #![allow(clippy::panic, reason = "a test's tools end the test")]
 
@@ -18,7 +19,8 @@ const LOAD_ALLOWANCE: Duration = Duration::from_secs(20);
 /// Time for which a loaded machine may stall a running connection.
 const STALL_ALLOWANCE: Duration = Duration::from_secs(4);
 
-/// Reports that the current test, or a part of it, cannot run on this machine. The caller then returns.
+/// Reports that the current test, or a part of it, cannot run on this machine. The caller then
+/// returns.
 ///
 /// # Panics
 /// If the variable `CI` is set, because a green run must prove that every test ran.
@@ -29,6 +31,7 @@ pub fn skip(why: &str) {
         env::var_os("CI").is_none(),
         "CI is set, so no test may be skipped: {line}"
     );
+
     // The test harness would hide the output of `eprintln`.
     write!(io::stderr(), "skipped {line}").ok();
     if let Some(path) = env::var_os("TWINSITE_SKIPPED") {
@@ -53,7 +56,8 @@ pub fn require(program: &str) -> Option<PathBuf> {
     found
 }
 
-/// Returns the place of a Debian package's file, unpacked or installed, or [skips](skip) the test if it is missing.
+/// Returns the place of a Debian package's file, unpacked or installed, or [skips](skip) the test
+/// if it is missing.
 #[track_caller]
 pub fn require_file(path: &str) -> Option<PathBuf> {
     let unpacked = env::var_os("TWINSITE_TOOLS")
@@ -68,12 +72,14 @@ pub fn require_file(path: &str) -> Option<PathBuf> {
     found
 }
 
-/// Whether the test has the machine to itself, and must therefore meet strict times. `cargo xtask accept` asks for that.
+/// Whether the test has the machine to itself, and must therefore meet strict times.
+/// `cargo xtask accept` asks for that.
 pub fn is_strict() -> bool {
     env::var_os("TWINSITE_STRICT").is_some()
 }
 
-/// Returns an upper limit for a measured duration: `strict` if [`is_strict`], or else one that a loaded machine keeps.
+/// Returns an upper limit for a measured duration: `strict` if [`is_strict`], or else one that a
+/// loaded machine keeps.
 pub fn time_limit(strict: Duration) -> Duration {
     if is_strict() {
         strict
@@ -82,7 +88,8 @@ pub fn time_limit(strict: Duration) -> Duration {
     }
 }
 
-/// Like [`time_limit`], for a pause in a connection that must keep running. A connection that hangs fails it on any machine.
+/// Like [`time_limit`], for a pause in a connection that must keep running. A connection that hangs
+/// fails it on any machine.
 pub fn pause_limit(strict: Duration) -> Duration {
     if is_strict() {
         strict
@@ -99,9 +106,11 @@ mod tests {
     #[test]
     fn a_missing_program_is_reported_and_fails_under_ci() {
         const CHILD: &str = "TWINSITE_TEST_CHILD";
+
         if env::var_os(CHILD).is_some() {
             return assert_eq!(require("no-such-program"), None);
         }
+
         let name = "tests::a_missing_program_is_reported_and_fails_under_ci";
         let mut child = Command::new(env::current_exe().unwrap());
         child.arg(name).env_clear().env(CHILD, "1");

@@ -1,4 +1,5 @@
-//! Waits for a condition in an asynchronous test. The waits follow tokio's clock, so they also work while it is paused.
+//! Waits for a condition in an asynchronous test. The waits follow tokio's clock, so they also work
+//! while it is paused.
 
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

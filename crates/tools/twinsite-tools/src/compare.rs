@@ -12,14 +12,16 @@ use twinsite_drill::cluster_api::{ClusterApi, ClusterApiError};
 use twinsite_lab::lab::LabNetwork;
 use twinsite_lab::process::{Cluster, Launcher};
 
-/// Creates the lab and enters the clients' namespace. Must run before the runtime starts its threads.
+/// Creates the lab and enters the clients' namespace. Must run before the runtime starts its
+/// threads.
 pub fn enter_lab() -> Result<Arc<LabNetwork>, CliError> {
     let lab = LabNetwork::up(&comparison::layout(ProfileArgument::Lan.into()))?;
     lab.enter()?;
     Ok(lab)
 }
 
-/// Runs the comparison and prints the results as JSON. Ctrl-C stops all started processes and prints no results.
+/// Runs the comparison and prints the results as JSON. Ctrl-C stops all started processes and
+/// prints no results.
 pub async fn run(arguments: CompareArguments, lab: Arc<LabNetwork>) -> Result<Exit, CliError> {
     let options = ComparisonOptions {
         runs: arguments.runs,
@@ -27,6 +29,7 @@ pub async fn run(arguments: CompareArguments, lab: Arc<LabNetwork>) -> Result<Ex
         causes: chosen("--cause", &Cause::ALL, Cause::as_str, &arguments.cause)?,
         launcher: Launcher::new(twinsite_cli::commands::tools::find("twinsite")),
     };
+
     let connect = |cluster: &Cluster| -> Result<Box<dyn ClusterApi>, ClusterApiError> {
         let refused = |error: CliError| ClusterApiError {
             message: error.to_string(),
@@ -41,6 +44,7 @@ pub async fn run(arguments: CompareArguments, lab: Arc<LabNetwork>) -> Result<Ex
             &cluster.layout().spec(),
         )))
     };
+
     let mut on_progress = |now: &str| anstream::eprintln!("{now}");
     let comparison = tokio::select! {
         comparison = comparison::compare(&lab, &options, &connect, &mut on_progress) => comparison,
@@ -94,6 +98,7 @@ mod tests {
             chosen(&["planned", "host-cut"]).unwrap(),
             [Cause::HostCut, Cause::Planned]
         );
+
         let refused = chosen(&["flood"]).unwrap_err().to_string();
         assert!(
             refused.contains("--cause flood: choose one of host-cut, killed, frozen, planned"),

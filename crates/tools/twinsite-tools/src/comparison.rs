@@ -1,23 +1,24 @@
-//! Compares twinsite with keepalived, in one lab and one run. The owner of an address is cut off, killed,
-//! frozen or asked to leave. The comparison measures how long clients get no response, and how long two hosts
-//! answer concurrently.
+//! Compares twinsite with keepalived, in one lab and one run. The owner of an address is cut off,
+//! killed, frozen or asked to leave. The comparison measures how long clients get no response, and
+//! how long two hosts answer concurrently.
 //!
-//! Each system has two hosts, one per site, and twinsite has a witness at a third. In every round each system
-//! is restarted and runs each cause once. The order of the systems rotates between rounds, so that other load
-//! on the machine affects all alike.
+//! Each system has two hosts, one per site, and twinsite has a witness at a third. In every round
+//! each system is restarted and runs each cause once. The order of the systems rotates between
+//! rounds, so that other load on the machine affects all alike.
 //!
-//! All systems get the same clients and the same prober. Clients request a page that the host itself serves,
-//! so that neither system has a second hop. For keepalived, which has no proxy, the sample meeting server
-//! responds; for twinsite, the node's own page.
+//! All systems get the same clients and the same prober. Clients request a page that the host
+//! itself serves, so that neither system has a second hop. For keepalived, which has no proxy, the
+//! sample meeting server responds; for twinsite, the node's own page.
 //!
 //! A new connection starts every 2 ms and times out after
-//! [`CONNECT_TIMEOUT`](twinsite_drill::http_client::CONNECT_PATIENCE). A SYN is retransmitted only after a
-//! second, but that cannot hide a recovery, because the next connection finds it 2 ms later.
+//! [`CONNECT_TIMEOUT`](twinsite_drill::http_client::CONNECT_PATIENCE). A SYN is retransmitted only
+//! after a second, but that cannot hide a recovery, because the next connection finds it 2 ms
+//! later.
 //!
-//! * The **gap** is the longest time without a response on any connection while the cause lasts ([`LASTS`]).
-//!   The time after the repair is counted separately.
-//! * **Two hosts** is the time in which `measure::hosts` proves that two hosts answered. It includes the
-//!   repair, when a cut host returns or a frozen process resumes.
+//! * The **gap** is the longest time without a response on any connection while the cause lasts
+//!   ([`LASTS`]). The time after the repair is counted separately.
+//! * **Two hosts** is the time in which `measure::hosts` proves that two hosts answered. It
+//!   includes the repair, when a cut host returns or a frozen process resumes.
 
 mod keepalived;
 mod numbers;
@@ -52,7 +53,8 @@ pub enum System {
     /// twinsite with its default timings.
     #[serde(rename = "twinsite-wan")]
     TwinsiteWan,
-    /// twinsite with its timings for one region. Only its sites are 10 ms apart, and lose 1 % of their packets.
+    /// twinsite with its timings for one region. Only its sites are 10 ms apart, and lose 1 % of
+    /// their packets.
     #[serde(rename = "twinsite-region")]
     TwinsiteRegion,
     /// twinsite with its fast timings.
@@ -85,7 +87,8 @@ impl System {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
-    /// The owner's host loses all traffic in both directions. Its interface stays up, so it does not notice.
+    /// The owner's host loses all traffic in both directions. Its interface stays up, so it does
+    /// not notice.
     HostCut,
     /// SIGKILL to the owner's process; for keepalived, to all its processes on that host.
     Killed,
@@ -141,7 +144,11 @@ pub enum CompareError {
     #[error("the cluster API call failed: {0}")]
     Api(#[from] ClusterApiError),
     /// Not exactly one host answers.
-    #[error("after {} exactly one host should answer for the floating address; answering: {}", humantime::format_duration(*timeout), names(answering))]
+    #[error(
+        "after {} exactly one host should answer for the floating address; answering: {}",
+        humantime::format_duration(*timeout),
+        names(answering)
+    )]
     NotSteady {
         /// The time waited.
         timeout: Duration,
@@ -186,8 +193,8 @@ pub fn layout(profile: Profile) -> Layout {
     )
 }
 
-/// Runs all trials. The lab must match [`layout`], and this process must be in the clients' namespace. A
-/// failed measurement is recorded, and the others continue.
+/// Runs all trials. The lab must match [`layout`], and this process must be in the clients'
+/// namespace. A failed measurement is recorded, and the others continue.
 pub async fn compare(
     lab: &Arc<LabNetwork>,
     options: &ComparisonOptions,
@@ -197,6 +204,7 @@ pub async fn compare(
     let _awake = CpuIdleInhibitor::keep();
     let mut trials: BTreeMap<(System, Cause), Vec<Trial>> = BTreeMap::new();
     let mut failed = Vec::new();
+
     let mut systems = options.systems.clone();
     for round in 1..=options.runs {
         for system in &systems {
@@ -217,6 +225,7 @@ pub async fn compare(
                 failed.push(why);
             }
         }
+
         // Rotate the order between rounds, so that no system always runs first.
         let first = usize::from(!systems.is_empty());
         systems.rotate_left(first);
@@ -256,8 +265,10 @@ async fn run_system(
             }
         }
     }
+
     system_under_test.end().await;
-    // Heal after a system instead of before it, because newly created ports cannot be configured yet.
+    // Heal after a system instead of before it, because newly created ports cannot be configured
+    // yet.
     lab.heal_hosts()?;
     outcome
 }

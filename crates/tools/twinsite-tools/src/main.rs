@@ -1,4 +1,5 @@
-//! The commands of `twinsite` that only developers run. `twinsite` starts this program with its own arguments.
+//! The commands of `twinsite` that only developers run. `twinsite` starts this program with its own
+//! arguments.
 
 #![allow(
     unreachable_pub,

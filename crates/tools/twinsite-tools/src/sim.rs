@@ -34,6 +34,7 @@ fn one(seed: u64, arguments: &SimArguments) -> Result<Exit, CliError> {
         timeline: arguments.trace,
         mistake: None,
     };
+
     if arguments.shrink {
         let shorten = move |on_progress: &dyn Fn()| {
             shrink(&run, |left| {
@@ -47,16 +48,19 @@ fn one(seed: u64, arguments: &SimArguments) -> Result<Exit, CliError> {
             output::line(&format!("seed {seed}: no rule is broken"))?;
             return Ok(Exit::Done);
         };
+
         run = short;
         output::line(&format!(
             "seed {seed}: the shortened run breaks the same rule; repeat it with: {}",
             command(&run)
         ))?;
     }
+
     let report = watch(seed, arguments, move |_| run.execute())?;
     for line in &report.timeline {
         output::line(line)?;
     }
+
     let broken = report.violation.as_ref().map(ToString::to_string);
     if arguments.json {
         let hash = format!("{:016x}", report.hash);
@@ -74,6 +78,7 @@ fn one(seed: u64, arguments: &SimArguments) -> Result<Exit, CliError> {
         );
         output::line(&format!("seed {seed}: {verdict}"))?;
     }
+
     Ok(if broken.is_none() {
         Exit::Done
     } else {
@@ -81,7 +86,8 @@ fn one(seed: u64, arguments: &SimArguments) -> Result<Exit, CliError> {
     })
 }
 
-/// Does the work for one seed on another thread. Fails if that neither ends nor calls its argument within the timeout.
+/// Does the work for one seed on another thread. Fails if that neither ends nor calls its argument
+/// within the timeout.
 fn watch<T: Send + 'static>(
     seed: u64,
     arguments: &SimArguments,
@@ -129,7 +135,9 @@ fn many(arguments: &SimArguments) -> Result<Exit, CliError> {
         budget: arguments.budget.map_or(Duration::MAX, |budget| budget.0),
         seed_timeout: arguments.seed_timeout.0,
     };
-    let (mut ended, mut printed) = (0_u64, began);
+
+    let mut ended = 0_u64;
+    let mut printed = began;
     let on_result = |seed, report: Option<&SeedReport>| {
         match report.map(|report| &report.violation) {
             None => anstream::eprintln!("{}", unfinished(seed, arguments)),
@@ -143,6 +151,7 @@ fn many(arguments: &SimArguments) -> Result<Exit, CliError> {
             anstream::eprintln!("{ended} seeds so far, {rate:.1} seeds/s; the last was {seed}");
         }
     };
+
     let found = sweep.run(|seed| Run::of(seed).execute(), on_result);
     if arguments.json {
         output::json(&as_json(
@@ -153,6 +162,7 @@ fn many(arguments: &SimArguments) -> Result<Exit, CliError> {
     } else {
         print(&found, arguments, began.elapsed().as_secs_f64())?;
     }
+
     let has_passed =
         found.violations.is_empty() && found.unfinished.is_empty() && found.missing().is_empty();
     Ok(if has_passed {
@@ -180,6 +190,7 @@ fn as_json(found: &SweepReport, first: u64, seconds: f64) -> serde_json::Value {
             .iter()
             .filter_map(|(former, now)| Some((*former, *found.counts.get(now)?))),
     );
+
     json!({
         "seeds": found.seeds,
         "first": first,
@@ -200,6 +211,7 @@ fn print(found: &SweepReport, arguments: &SimArguments, seconds: f64) -> Result<
     for (what, count) in &found.counts {
         output::line(&format!("{count:>12} {what}"))?;
     }
+
     for (seed, violation) in &found.violations {
         output::line(&format!("seed {seed}: VIOLATION of {violation}"))?;
         output::line(&format!("  repeat it with: {}", command(&Run::of(*seed))))?;
@@ -207,18 +219,22 @@ fn print(found: &SweepReport, arguments: &SimArguments, seconds: f64) -> Result<
             "  shorten it with: twinsite sim --seed {seed} --shrink"
         ))?;
     }
+
     for what in found.missing() {
         output::line(&format!("NEVER came up in {} seeds: {what}", found.seeds))?;
     }
     for seed in &found.unfinished {
         output::line(&unfinished(*seed, arguments))?;
     }
+
     if let Some(further) = found.seeds.checked_sub(1) {
-        let (first, broken) = (arguments.first, found.violations.len());
+        let first = arguments.first;
+        let broken = found.violations.len();
         output::line(&format!(
             "ran seeds {first} to {}; {broken} broke a rule",
             first + further
         ))?;
     }
+
     Ok(())
 }

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use twinsite_sim::Violation;
 use twinsite_sim::cluster::SeedReport;
 
-/// Minimum number of seeds in which every counted event must occur. With fewer, one may be missing by chance.
+/// Minimum number of seeds in which every counted event must occur. With fewer, one may be missing
+/// by chance.
 const SEEDS_FOR_EVERYTHING: u64 = 200;
 
 /// The combined result of many seeds.
@@ -59,16 +60,21 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// Runs the seeds. `on_result` gets each report immediately, or `None` for a seed that does not end.
+    /// Runs the seeds. `on_result` gets each report immediately, or `None` for a seed that does not
+    /// end.
     ///
-    /// No seed starts after an unfinished one, because its thread cannot be stopped and may fill the memory.
+    /// No seed starts after an unfinished one, because its thread cannot be stopped and may fill
+    /// the memory.
     pub fn run(
         mut self,
         execute: fn(u64) -> SeedReport,
         mut on_result: impl FnMut(u64, Option<&SeedReport>),
     ) -> SweepReport {
-        let (began, (sender, reports)) = (Instant::now(), channel());
-        let (mut found, mut running) = (SweepReport::default(), BTreeMap::new());
+        let began = Instant::now();
+        let (sender, reports) = channel();
+        let mut found = SweepReport::default();
+
+        let mut running = BTreeMap::new();
         loop {
             while running.len() < self.threads.max(1)
                 && found.unfinished.is_empty()
@@ -80,9 +86,11 @@ impl Sweep {
                 running.insert(seed, Instant::now());
                 found.seeds += 1;
             }
+
             let Some((&oldest, started)) = running.first_key_value() else {
                 break;
             };
+
             match reports.recv_timeout(self.seed_timeout.saturating_sub(started.elapsed())) {
                 Ok((seed, report)) => {
                     running.remove(&seed);
@@ -96,6 +104,7 @@ impl Sweep {
                 }
             }
         }
+
         found.violations.sort_by_key(|(seed, _)| *seed);
         found
     }
@@ -111,6 +120,7 @@ mod tests {
         if seed == 3 {
             thread::sleep(Duration::MAX);
         }
+
         let violation = (seed == 2).then(|| Violation {
             rule: Rule::OneAnswer,
             at_seconds: 1.0,

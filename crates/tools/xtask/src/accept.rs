@@ -1,5 +1,5 @@
-//! `cargo xtask accept`: runs the strict checks, in parts. Each part keeps its report under `target/reports`.
-//! An interrupted part resumes, as long as the revision is the same.
+//! `cargo xtask accept`: runs the strict checks, in parts. Each part keeps its report under
+//! `target/reports`. An interrupted part resumes, as long as the revision is the same.
 
 mod parts;
 
@@ -28,7 +28,8 @@ pub struct AcceptArguments {
     /// Use the long counts, with which a part can take hours
     #[arg(long)]
     long: bool,
-    /// Use this optimised program for the tests of speed, instead of building one; the drills then use it too
+    /// Use this optimised program for the tests of speed, instead of building one; the drills then
+    /// use it too
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// Start over, ignoring the results of an earlier run of this revision
@@ -83,6 +84,7 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     } else {
         &arguments.parts
     };
+
     // The drills use these programs.
     ensure_all(&[("redis-server", "redis-server"), ("nft", "nftables")]);
     let (counts, suffix) = if arguments.long {
@@ -90,6 +92,7 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     } else {
         (Counts::Short, "")
     };
+
     let revision = revision();
     let given = arguments.program.as_deref().map(absolute).transpose()?;
     let drill_program = given
@@ -97,12 +100,14 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
         .unwrap_or_else(|| target().join("debug/twinsite"));
     let mut planned = Vec::new();
     for part in wanted {
-        let (mut jobs, part) = (part.jobs(counts, &drill_program)?, part.name() + suffix);
+        let mut jobs = part.jobs(counts, &drill_program)?;
+        let part = part.name() + suffix;
         let mut report = Report::open(&part);
         report.items.retain(|name, item| {
             let is_current = arguments.failed || (item.revision == revision && !arguments.again);
             is_current && item.is_done() && jobs.iter().any(|job| job.item == *name)
         });
+
         let all = jobs.len();
         jobs.retain(|job| !report.items.contains_key(&job.item));
         let expected = jobs.iter().map(|job| job.expected).sum();
@@ -113,6 +118,7 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
         );
         planned.push((part, report, jobs));
     }
+
     let expected = planned
         .iter()
         .flat_map(|(_, _, jobs)| jobs)
@@ -126,6 +132,7 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
             prepare(nextest("list").args(["--workspace", "--filterset", filter]))?;
         }
     }
+
     let jobs = planned.iter_mut().flat_map(|(_, _, jobs)| jobs);
     for job in jobs.filter(|job| job.item == NEEDS_OPTIMISED_PROGRAM) {
         job.command.env(
@@ -135,12 +142,14 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
                 .map_or_else(crate::package::build_program, Ok)?,
         );
     }
+
     settle_disk()?;
     let _awake = CpuIdleInhibitor::keep();
     let mut failed = 0;
     for (part, report, jobs) in planned {
         failed += run_part(&part, &revision, report, jobs)?;
     }
+
     if failed == 0 {
         Ok(())
     } else {
@@ -162,17 +171,20 @@ fn run_part(
     jobs: Vec<Job>,
 ) -> Result<usize, TaskError> {
     for mut job in jobs {
-        let (command, limit) = (describe(&job.command), time_limit(job.expected));
+        let command = describe(&job.command);
+        let limit = time_limit(job.expected);
         anstream::println!(
             "{part}: {}: {command} ({}) ...",
             job.item,
             about(job.expected)
         );
+
         let began = Instant::now();
         take_skipped();
         let times = target().join("measured.jsonl");
         fs::remove_file(&times).ok();
         job.command.env("TWINSITE_MEASURED", &times);
+
         let mut disturbed = 0;
         let (ended, measured) = if job.kind == JobKind::Drill {
             match run_drill(&mut job.command, limit, &mut disturbed) {
@@ -197,10 +209,12 @@ fn run_part(
         let seconds = began.elapsed().as_secs_f64();
         let word = if passed { "passed" } else { "FAILED" };
         anstream::println!("{part}: {}: {word} in {seconds:.1} s", job.item);
+
         let left_out = take_skipped();
         for line in &left_out {
             anstream::println!("{part}: {}: skipped {line}", job.item);
         }
+
         let revision = revision.to_owned();
         report.items.insert(
             job.item,
@@ -216,6 +230,7 @@ fn run_part(
         );
         report.save(part)?;
     }
+
     let passed = report.items.values().filter(|item| item.is_done()).count();
     results::record(
         part,
@@ -302,8 +317,8 @@ impl Report {
     }
 }
 
-/// Returns the revision of the tested sources: the trees of `crates`, `proto` and `scenarios`. A change of a
-/// document or report therefore does not invalidate a run.
+/// Returns the revision of the tested sources: the trees of `crates`, `proto` and `scenarios`. A
+/// change of a document or report therefore does not invalidate a run.
 pub fn revision() -> String {
     let tree = |folder: &str| {
         output(
@@ -316,6 +331,7 @@ pub fn revision() -> String {
         .into_iter()
         .map(tree)
         .collect();
+
     let clean = output(
         Command::new("git")
             .args([
@@ -333,6 +349,7 @@ pub fn revision() -> String {
     } else {
         "+changed"
     };
+
     trees.map_or_else(
         || "unknown".to_owned(),
         |trees| {

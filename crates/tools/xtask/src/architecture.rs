@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The folders of `crates`, from the bottom up. A crate depends only on its own folder and on earlier ones.
+/// The folders of `crates`, from the bottom up. A crate depends only on its own folder and on
+/// earlier ones.
 const GROUPS: [&str; 8] = [
     "core",
     "support",
@@ -19,7 +20,8 @@ const GROUPS: [&str; 8] = [
 ];
 const FOLDER_FILES_MAX: usize = 25;
 
-/// Returns a package and everything that it is built with. Each of our own crates comes with its folder in `crates`.
+/// Returns a package and everything that it is built with. Each of our own crates comes with its
+/// folder in `crates`.
 fn dependencies(package: &str) -> BTreeSet<(String, Option<String>)> {
     let mut tree = cargo(&[
         "tree",
@@ -31,6 +33,7 @@ fn dependencies(package: &str) -> BTreeSet<(String, Option<String>)> {
         "--package",
         package,
     ]);
+
     let crates = format!("({}/", root().join("crates").display());
     let entry = |line: &str| {
         let group = line
@@ -53,6 +56,7 @@ fn dependencies_point_down() {
         .filter_map(|(name, it)| Some((name, it?)))
         .collect();
     assert!(own.len() > GROUPS.len(), "{own:?}");
+
     for (package, group) in &own {
         assert!(
             level(group).is_some(),
@@ -107,6 +111,7 @@ fn no_folder_has_too_many_source_files() {
             .chain((sources > FOLDER_FILES_MAX).then(|| folder.to_owned()))
             .collect()
     }
+
     let found = ["crates", "tests/tests"]
         .map(|folder| crowded(&root().join(folder)))
         .concat();

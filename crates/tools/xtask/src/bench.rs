@@ -1,4 +1,5 @@
-//! `cargo xtask bench`: measures twinsite. A comparison runs the other programs in the same run on the same machine.
+//! `cargo xtask bench`: measures twinsite. A comparison runs the other programs in the same run on
+//! the same machine.
 
 use crate::accept::{machine, revision};
 use crate::child::capture;
@@ -53,6 +54,7 @@ impl BuildProfile {
             ]))?;
             return Ok(target().join("release"));
         }
+
         anstream::eprintln!(
             "building with `dist`; with its training, that takes about 40 min on two cores"
         );
@@ -81,16 +83,18 @@ impl BuildProfile {
 /// The available benchmarks.
 #[derive(Subcommand)]
 enum Benchmark {
-    /// Compare failover with keepalived in a lab: how long clients wait, and how long two hosts answer. Needs
-    /// root; each run of all systems takes about five minutes
+    /// Compare failover with keepalived in a lab: how long clients wait, and how long two hosts
+    /// answer. Needs root; each run of all systems takes about five minutes
     Failover(Failover),
-    /// Compare the proxy's cost per request and message with other proxies, each alone on one processor
+    /// Compare the proxy's cost per request and message with other proxies, each alone on one
+    /// processor
     Proxy {
         /// Options for `twinsite-bench proxy`; see its --help
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         options: Vec<String>,
     },
-    /// Compare how soon 9,000 WebSockets return after a crash, beside HAProxy with keepalived. Needs root
+    /// Compare how soon 9,000 WebSockets return after a crash, beside HAProxy with keepalived.
+    /// Needs root
     Rush {
         /// Options for `twinsite-bench rush`; see its --help
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -102,14 +106,15 @@ enum Benchmark {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         options: Vec<String>,
     },
-    /// Measure clusters of growing size: upstreams, routes, floating IPs, edge nodes, rooms and connections.
-    /// Needs root, and takes about 20 minutes after the build
+    /// Measure clusters of growing size: upstreams, routes, floating IPs, edge nodes, rooms and
+    /// connections. Needs root, and takes about 20 minutes after the build
     Scale {
         /// Options for `twinsite-bench scale`; see its --help
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         options: Vec<String>,
     },
-    /// Measure memory, disk and descriptors in a lab with a fault each minute. Needs root, and takes two hours
+    /// Measure memory, disk and descriptors in a lab with a fault each minute. Needs root, and
+    /// takes two hours
     Soak {
         /// Options for `twinsite-bench soak`; see its --help
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -131,7 +136,8 @@ struct Failover {
     /// Number of trials per system and cause
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: u32,
-    /// Only this system: keepalived-1s, keepalived-100ms, twinsite-wan, twinsite-region, twinsite-lan; may be given several times
+    /// Only this system: keepalived-1s, keepalived-100ms, twinsite-wan, twinsite-region,
+    /// twinsite-lan; may be given several times
     #[arg(long, value_name = "NAME")]
     system: Vec<String>,
     /// Only this cause: host-cut, killed, frozen, planned; may be given several times
@@ -185,6 +191,7 @@ struct Numbers {
 pub fn measure(arguments: &BenchArguments) -> Result<(), TaskError> {
     make_folder(&reports())?;
     let profile = arguments.profile;
+
     match &arguments.benchmark {
         Benchmark::Failover(arguments) => failover(profile, arguments),
         Benchmark::Proxy { options } => proxy(profile, options),
@@ -254,6 +261,7 @@ fn proxy(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
         ("taskset", "util-linux"),
     ];
     require("proxy", &packages, options)?;
+
     let mut command = profile.command("proxy", options)?;
     // A partial run is only printed, not saved.
     if options.iter().any(|option| {
@@ -263,6 +271,7 @@ fn proxy(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
     }) {
         return run_benchmark(&mut command);
     }
+
     run_benchmark(
         command
             .arg("--keep")
@@ -285,6 +294,7 @@ fn rush(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
         ],
         options,
     )?;
+
     run_benchmark(
         profile
             .command("rush", options)?
@@ -327,6 +337,7 @@ fn redis(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
         ],
         options,
     )?;
+
     let mut command = profile.command("redis", options)?;
     command
         .arg("--keep")
@@ -427,6 +438,7 @@ fn table(comparison: &Comparison, machine: &str, keepalived: &str) -> String {
     rows.push(std::array::from_fn(|column| {
         if column < 2 { "---" } else { "---:" }.to_owned()
     }));
+
     let mut cells: Vec<_> = comparison.cells.iter().collect();
     cells.sort_by_key(|cell| place(&cell.cause));
     for cell in cells {
@@ -439,7 +451,8 @@ fn table(comparison: &Comparison, machine: &str, keepalived: &str) -> String {
             format!("{} ms", cell.return_gap_ms.median),
             format!("{} ms", cell.two_hosts_ms.median),
             format!("{} ms", cell.two_hosts_ms.max),
-            // Clients always fail in an unplanned outage. Only a planned move must have no failed requests.
+            // Clients always fail in an unplanned outage. Only a planned move must have no failed
+            // requests.
             if cell.cause == "planned" {
                 format!(
                     "{} ({} attempts)",
@@ -450,6 +463,7 @@ fn table(comparison: &Comparison, machine: &str, keepalived: &str) -> String {
             },
         ]);
     }
+
     let width = |column: usize| {
         rows.iter()
             .map(|row| row[column].chars().count())
@@ -470,11 +484,19 @@ fn table(comparison: &Comparison, machine: &str, keepalived: &str) -> String {
         }
         text += "|\n";
     }
+
     text += &format!(
-        "\nBased on {} runs on {machine}; keepalived {keepalived}. Each cause lasts {} s and is then repaired. Gap: the longest time without an answer to a new connection (one every 2 ms), during the fault and then from the repair on. Two hosts: the time in which two hosts answered for the address concurrently, including the repair. Probes to each host every millisecond (at most {} ms apart) measure it. keepalived's hosts keep answering even when keepalived is dead or frozen. Only for `region`, the round trip between any two sites takes 10 ms, and 1 % of the packets are lost in each direction.\n",
+        "\n\
+         Based on {} runs on {machine}; keepalived {keepalived}. Each cause lasts {} s and is \
+         then repaired. Gap: the longest time without an answer to a new connection (one every 2 \
+         ms), during the fault and then from the repair on. Two hosts: the time in which two \
+         hosts answered for the address concurrently, including the repair. Probes to each host \
+         every millisecond (at most {} ms apart) measure it. keepalived's hosts keep answering \
+         even when keepalived is dead or frozen. Only for `region`, the round trip between any \
+         two sites takes 10 ms, and 1 % of the packets are lost in each direction.\n",
         comparison.runs,
         comparison.lasts_ms as f64 / 1_000.0,
-        comparison.probes_apart_max_ms,
+        comparison.probes_apart_max_ms
     );
     text
 }
@@ -522,6 +544,7 @@ mod tests {
             failed_attempts: 4,
             trials: vec![serde::de::IgnoredAny; 2],
         };
+
         let comparison = Comparison {
             runs: 2,
             lasts_ms: 6_000,
@@ -537,6 +560,7 @@ mod tests {
             "{text}"
         );
         assert!(lines[3].ends_with(" 3 (4 attempts) |"), "{text}");
+
         let lengths: Vec<_> = lines[..4].iter().map(|line| line.chars().count()).collect();
         assert!(lengths.windows(2).all(|pair| pair[0] == pair[1]), "{text}");
         assert!(

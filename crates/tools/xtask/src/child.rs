@@ -21,11 +21,13 @@ pub fn status(command: &mut Command, limit: Duration) -> Result<ExitStatus, Task
         source,
     };
     offer_to(command);
+
     // The child stays in this process group, so that Ctrl-C reaches it.
     let mut child = command.stdin(Stdio::null()).spawn().map_err(failed)?;
     if let Some(status) = wait(&mut child, limit).map_err(failed)? {
         return Ok(status);
     }
+
     let pid = Pid::from_child(&child);
     let others = descendants(pid);
     kill_process(pid, Signal::TERM).ok();
@@ -44,6 +46,7 @@ pub fn capture(command: &mut Command, limit: Duration) -> Result<(ExitStatus, Ve
         path: std::env::temp_dir(),
         source,
     };
+
     // A pipe would have no end while a leftover process holds it.
     let mut file = tempfile::tempfile().map_err(failed)?;
     let status = status(command.stdout(file.try_clone().map_err(failed)?), limit)?;
@@ -92,6 +95,7 @@ mod tests {
                 "setsid sh -c 'echo started; sleep 30; echo survived' & wait",
             ])
             .stdout(writer);
+
         let error = status(&mut command, Duration::from_secs(2)).unwrap_err();
         assert!(matches!(error, TaskError::TimedOut { .. }), "{error}");
         drop(command);

@@ -1,7 +1,7 @@
 //! Builds in the profile `dist`, with profile-guided optimisation (PGO).
 //!
-//! An instrumented build runs the benchmarks, and its counts guide the real build. Both need the same settings, because the
-//! counts refer to functions by their symbol names.
+//! An instrumented build runs the benchmarks, and its counts guide the real build. Both need the
+//! same settings, because the counts refer to functions by their symbol names.
 
 use crate::error::TaskError;
 use crate::folders::{cargo_home, root, target};
@@ -11,12 +11,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Variable that names the counts of an earlier training. Trainings differ, so only equal counts give an equal program.
+/// Variable that names the counts of an earlier training. Trainings differ, so only equal counts
+/// give an equal program.
 const COUNTS_VARIABLE: &str = "TWINSITE_PROFDATA";
 /// Variable that names `llvm-profdata`, for a compiler that rustup cannot complete.
 const MERGER_VARIABLE: &str = "LLVM_PROFDATA";
 /// Cases of `twinsite-bench proxy` for the training.
-const CASES: &str = "small small-half 64k 10m small-tls 64k-tls small-h2 handshakes-browser ws-64 ws-16k ws-64-tls ws-open";
+const CASES: &str = "small small-half 64k 10m small-tls 64k-tls small-h2 handshakes-browser ws-64 ws-16k \
+     ws-64-tls ws-open";
 
 /// A cargo command in the profile `dist`. Its output contains no path of this machine.
 fn cargo_dist(arguments: &[&str], pgo_flag: String) -> Command {
@@ -37,6 +39,7 @@ fn cargo_dist(arguments: &[&str], pgo_flag: String) -> Command {
             .map(|map| format!("--remap-path-prefix={map}"))
             .chain([pgo_flag]),
     );
+
     let mut c_flags: Vec<_> = maps
         .iter()
         .map(|map| format!("'-ffile-prefix-map={map}'"))
@@ -44,9 +47,11 @@ fn cargo_dist(arguments: &[&str], pgo_flag: String) -> Command {
     let is_gcc = output(Command::new("cc").arg("--version"))
         .is_some_and(|version| !version.contains("clang"));
     if cfg!(target_arch = "x86_64") && is_gcc {
-        // aws-lc copies its AES-GCM context for each TLS record. With GCC's default, `rep movsq`, that was 1 % of a profile.
+        // aws-lc copies its AES-GCM context for each TLS record. With GCC's default, `rep movsq`,
+        // that was 1 % of a profile.
         c_flags.push("-mstringop-strategy=libcall".to_owned());
     }
+
     let mut command = cargo(arguments);
     command
         .args(["--locked", "--profile", "dist"])
@@ -93,25 +98,28 @@ pub fn counts() -> Result<PathBuf, TaskError> {
             source,
         });
     }
-    let (merger, folder) = (llvm_profdata()?, target().join("training"));
+
+    let merger = llvm_profdata()?;
+    let folder = target().join("training");
     let mut instrumented = cargo_dist(
         &["rustc", "-p", "twinsite"],
         "-Cprofile-generate".to_owned(),
     );
+
     // The counters are placed before linking, so this link needs little optimisation.
     run(instrumented
         .arg("--target-dir")
         .arg(&folder)
         .args(["--", "-Copt-level=1"]))?;
-    let (program, counts) = (
-        folder.join("dist/twinsite"),
-        folder.join("twinsite.profdata"),
-    );
+
+    let program = folder.join("dist/twinsite");
+    let counts = folder.join("twinsite.profdata");
     let modified = |path: &Path| {
         path.metadata()
             .and_then(|metadata| metadata.modified())
             .ok()
     };
+
     if modified(&counts) < modified(&program) {
         let raw = tempfile::tempdir().map_err(|source| TaskError::File {
             path: std::env::temp_dir(),
@@ -123,16 +131,19 @@ pub fn counts() -> Result<PathBuf, TaskError> {
             .arg(&counts)
             .arg(raw.path()))?;
     }
+
     Ok(counts)
 }
 
-/// Runs the proxy and the Redis endpoint of the instrumented program under load. It writes its counts to `raw`.
+/// Runs the proxy and the Redis endpoint of the instrumented program under load. It writes its
+/// counts to `raw`.
 fn train(program: &Path, raw: &Path) -> Result<(), TaskError> {
     ensure_all(&[
         ("h2load", "nghttp2-client"),
         ("redis-server", "redis-server"),
     ]);
     run(build().args(["--bin", "twinsite-bench"]))?;
+
     let bench = |arguments: &[&str]| {
         let mut command = Command::new(target().join("debug/twinsite-bench"));
         command
@@ -142,6 +153,7 @@ fn train(program: &Path, raw: &Path) -> Result<(), TaskError> {
         command.env("LLVM_PROFILE_FILE", raw.join("%m.profraw"));
         command
     };
+
     let cases = CASES.split(' ').flat_map(|case| ["--case", case]);
     run(bench(&["proxy", "--proxy", "twinsite", "--seconds", "3"]).args(cases))?;
     run(&mut bench(&[

@@ -55,6 +55,7 @@ fn read() -> Result<Vec<Scenario>, TaskError> {
         path: path.to_owned(),
         source,
     };
+
     let entries = fs::read_dir(&folder).map_err(|error| failed(&folder, error))?;
     let mut scenarios = Vec::new();
     for entry in entries {
@@ -86,14 +87,16 @@ impl Drill {
         Duration::from_secs(if self.needs_lab { 24 } else { 10 })
     }
 
-    /// Builds `twinsite drill run NAME`, which uses a lab if it can. Its reports go to the target folder.
+    /// Builds `twinsite drill run NAME`, which uses a lab if it can. Its reports go to the target
+    /// folder.
     pub fn as_operator(&self, program: &Path, runs: u32) -> Command {
         let mut command = self.command(program, ["drill", "run"], runs);
         command.arg("--reports").arg(target().join("drills"));
         command
     }
 
-    /// Builds `twinsite demo --scenario NAME`, on loopback addresses, and with the embedded store if possible.
+    /// Builds `twinsite demo --scenario NAME`, on loopback addresses, and with the embedded store
+    /// if possible.
     pub fn in_demo(&self, program: &Path, runs: u32) -> Command {
         let mut command = self.command(program, ["demo", "--scenario"], runs);
         command.args((!self.needs_redis).then_some("--embedded"));

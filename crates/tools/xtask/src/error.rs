@@ -22,7 +22,10 @@ pub enum TaskError {
         status: ExitStatus,
     },
     /// A program did not exit in time.
-    #[error("`{program}` did not end within {} and was stopped; run it alone to see where it hangs", humantime::format_duration(*limit))]
+    #[error(
+        "`{program}` did not end within {} and was stopped; run it alone to see where it hangs",
+        humantime::format_duration(*limit)
+    )]
     TimedOut {
         /// The program and its arguments.
         program: String,

@@ -15,7 +15,8 @@ pub fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 
-/// Folder for the files of test clusters: in memory where possible, so that a test that copies much does not delay the Raft log of another.
+/// Folder for the files of test clusters: in memory where possible, so that a test that copies much
+/// does not delay the Raft log of another.
 pub fn temporary_folder() -> PathBuf {
     const FREE_BYTES_MIN: u64 = 4 << 30;
     let memory = Path::new("/dev/shm");
@@ -51,7 +52,8 @@ pub(crate) fn nodejs() -> PathBuf {
     folder().join("nodejs")
 }
 
-/// Returns the folders with programs. An ordinary user's `PATH` lacks `sbin`. A fetched Node.js replaces an older one.
+/// Returns the folders with programs. An ordinary user's `PATH` lacks `sbin`. A fetched Node.js
+/// replaces an older one.
 pub(crate) fn search_path() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let last = ["/usr/sbin".into(), "/sbin".into(), folder().join("bin")];

@@ -17,7 +17,12 @@ pub struct FuzzArguments {
     #[arg(value_parser = READERS, default_values = READERS)]
     readers: Vec<String>,
     /// Time for each reader
-    #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = humantime::parse_duration)]
+    #[arg(
+        long = "for",
+        value_name = "DURATION",
+        default_value = "10m",
+        value_parser = humantime::parse_duration
+    )]
     budget: Duration,
 }
 
@@ -27,6 +32,7 @@ pub fn run_all(arguments: &FuzzArguments) -> Result<(), TaskError> {
     for reader in &arguments.readers {
         let corpus = target().join("fuzz/corpus").join(reader);
         make_folder(&corpus)?;
+
         // The readers have no `unsafe`, and a sanitizer would need a nightly compiler.
         let mut command = cargo(&[
             "fuzz",
@@ -39,6 +45,7 @@ pub fn run_all(arguments: &FuzzArguments) -> Result<(), TaskError> {
             FOLDER,
             "--target-dir",
         ]);
+
         command
             .arg(target().join("fuzz"))
             .arg(reader)

@@ -14,6 +14,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
             .iter()
             .any(|name| path.ends_with(name))
     });
+
     own.flat_map(|path| {
         if path.is_dir() {
             files(&path)
@@ -88,6 +89,7 @@ fn every_link_and_anchor_exists() {
                 .map(move |link| (page.clone(), link))
         })
         .collect();
+
     let broken: Vec<_> = all
         .iter()
         .filter(|(page, link)| !exists(page, link))
@@ -102,7 +104,8 @@ fn every_link_and_anchor_exists() {
 /// Messages, alerts and comments name pages by their path from the project's root.
 #[test]
 fn every_page_that_another_file_names_exists() {
-    let (readme, mut count) = (root().join("README.md"), 0);
+    let readme = root().join("README.md");
+    let mut count = 0;
     for file in files(&root())
         .into_iter()
         .filter(|file| !file.ends_with("xtask/src/links.rs"))

@@ -23,7 +23,8 @@ pub fn run_all() -> Result<(), TaskError> {
         ]))?;
     }
 
-    // The feature and the flag add the targets of `cargo fuzz`, and change no dependency of the product.
+    // The feature and the flag add the targets of `cargo fuzz`, and change no dependency of the
+    // product.
     let [product, models] = MANIFESTS;
     run(clippy(product, &["--features=twinsite-fuzz-targets/targets"]).arg("--cfg=fuzzing"))?;
     run(&mut clippy(models, &[]))?;
@@ -78,8 +79,9 @@ fn check_scripts() -> Result<(), TaskError> {
         path: folder.clone(),
         source: std::io::Error::other(why),
     })?;
-    let check = "cp \"$0\"/*.mjs . && node_modules/.bin/tsc --noEmit --allowJs --checkJs --strict --noUnusedLocals \
-                 --skipLibCheck --target es2022 --module nodenext *.mjs";
+
+    let check = "cp \"$0\"/*.mjs . && node_modules/.bin/tsc --noEmit --allowJs --checkJs --strict \
+         --noUnusedLocals --skipLibCheck --target es2022 --module nodenext *.mjs";
     run(Command::new("sh")
         .args(["-c", check])
         .arg(root().join("tests/media"))
@@ -87,7 +89,8 @@ fn check_scripts() -> Result<(), TaskError> {
     .map(drop)
 }
 
-/// Whether cargo-deny's folder holds a database. Its lock file proves no database, because even a failed lookup creates it.
+/// Whether cargo-deny's folder holds a database. Its lock file proves no database, because even a
+/// failed lookup creates it.
 fn holds_advisories(folder: &Path) -> bool {
     let inside = fs::read_dir(folder).into_iter().flatten().flatten();
     inside

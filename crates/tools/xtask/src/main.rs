@@ -1,4 +1,5 @@
-//! `cargo xtask`: checks and packages this project. One command runs a sample of the checks, and one the strict ones.
+//! `cargo xtask`: checks and packages this project. One command runs a sample of the checks, and
+//! one the strict ones.
 
 #![allow(
     unreachable_pub,
@@ -35,7 +36,9 @@ use std::process::ExitCode;
 #[command(
     name = "cargo xtask",
     about = "Test and package this project",
-    after_help = "Examples:\n  cargo xtask test\n  cargo xtask test redis\n  cargo xtask test cluster -- a_full_disk\n  cargo xtask accept core-drills\n  cargo xtask sim --for 10m\n  cargo xtask bench failover\n  cargo xtask package"
+    after_help = "Examples:\n  cargo xtask test\n  cargo xtask test redis\n  cargo xtask test cluster -- \
+         a_full_disk\n  cargo xtask accept core-drills\n  cargo xtask sim --for 10m\n  cargo \
+         xtask bench failover\n  cargo xtask package"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -44,13 +47,15 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run what `cargo test` leaves out: the other crates, and one test of each kind with real peers and kernels; fetches their tools
+    /// Run what `cargo test` leaves out: the other crates, and one test of each kind with real
+    /// peers and kernels; fetches their tools
     Test(test::TestArguments),
     /// Check format, lints, licences and the sources of dependencies
     Lint,
     /// Fuzz the readers of HTTP/1, RESP, Caddyfiles and TOML with `cargo fuzz`
     Fuzz(fuzz::FuzzArguments),
-    /// Run the strict checks, in an estimated three hours; resumes an earlier run of the same revision; reports in target/reports
+    /// Run the strict checks, in an estimated three hours; resumes an earlier run of the same
+    /// revision; reports in target/reports
     Accept(accept::AcceptArguments),
     /// Compare with other programs, in the same run; reports in target/reports
     Bench(bench::BenchArguments),
@@ -62,7 +67,8 @@ enum Task {
     Release,
     /// Run the seeded simulation of whole clusters
     Sim(simulate::SimulateArguments),
-    /// Find a seed for each seeded bug of the simulation that has lost its own, and store it in mistakes.json
+    /// Find a seed for each seeded bug of the simulation that has lost its own, and store it in
+    /// mistakes.json
     Mistakes {
         /// Only the seeded bugs with this text in their name
         name: Option<String>,
@@ -84,6 +90,7 @@ fn main() -> ExitCode {
         Task::Sim(arguments) => simulate::run(&arguments),
         Task::Mistakes { name } => simulate::find_seeds(name.as_deref()),
     };
+
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -1,5 +1,5 @@
-//! `cargo xtask package`: builds the Debian package from the program and the files in `deploy`. It uses
-//! debhelper, like Debian's own packages.
+//! `cargo xtask package`: builds the Debian package from the program and the files in `deploy`. It
+//! uses debhelper, like Debian's own packages.
 
 use crate::error::TaskError;
 use crate::folders::{root, target};
@@ -80,6 +80,7 @@ pub fn pack(program: &Path, tools: Option<&Path>, to: &Path) -> Result<(), TaskE
             )));
         }
     }
+
     make_folder(to)?;
     // dpkg writes its output next to its working folder.
     let work = tempfile::tempdir_in(to).map_err(|source| TaskError::File {
@@ -88,6 +89,7 @@ pub fn pack(program: &Path, tools: Option<&Path>, to: &Path) -> Result<(), TaskE
     })?;
     let source = work.path().join("twinsite");
     lay_out(&source, program)?;
+
     let mut pack = Command::new("dpkg-buildpackage");
     pack.args(["--build=binary", "--no-sign"])
         .current_dir(&source);
@@ -99,6 +101,7 @@ pub fn pack(program: &Path, tools: Option<&Path>, to: &Path) -> Result<(), TaskE
     } else {
         pack.arg("--build-profiles=pkg.twinsite.notools");
     }
+
     // Skip the debug symbol package, because the build has no debug information.
     run(pack.env("DEB_BUILD_OPTIONS", "noautodbgsym"))?;
     for package in find_packages(work.path())? {
@@ -109,11 +112,12 @@ pub fn pack(program: &Path, tools: Option<&Path>, to: &Path) -> Result<(), TaskE
         })?;
         anstream::println!("{}", kept.display());
     }
+
     Ok(())
 }
 
-/// Lays out the tree that debhelper expects: the sources, `debian`, and the program with its manual and
-/// completions under `built`.
+/// Lays out the tree that debhelper expects: the sources, `debian`, and the program with its manual
+/// and completions under `built`.
 fn lay_out(source: &Path, program: &Path) -> Result<(), TaskError> {
     let built = source.join("built");
     let manual = built.join("manual");
@@ -125,6 +129,7 @@ fn lay_out(source: &Path, program: &Path) -> Result<(), TaskError> {
             .arg(root().join(part))
             .arg(source))?;
     }
+
     run(Command::new("mv")
         .arg(source.join("deploy/debian"))
         .arg(source.join("debian")))?;
@@ -134,6 +139,7 @@ fn lay_out(source: &Path, program: &Path) -> Result<(), TaskError> {
         .arg(program)
         .arg(built.join("twinsite")))?;
     run(Command::new(program).arg("manual").arg(&manual))?;
+
     for (shell, file) in SHELLS {
         let script = output(Command::new(program).args(["completion", shell]));
         let script = script.ok_or_else(|| {
@@ -146,11 +152,13 @@ fn lay_out(source: &Path, program: &Path) -> Result<(), TaskError> {
         make_folder(path.parent().unwrap_or(&built))?;
         write(&path, &(script + "\n"))?;
     }
+
     Ok(())
 }
 
-/// Returns the one changelog entry that dpkg needs, with the version and a date. All files in the package get
-/// that date. It is the date of the last commit, so that the same sources give the same package.
+/// Returns the one changelog entry that dpkg needs, with the version and a date. All files in the
+/// package get that date. It is the date of the last commit, so that the same sources give the same
+/// package.
 fn changelog() -> String {
     let dated = output(
         Command::new("git")
@@ -161,7 +169,8 @@ fn changelog() -> String {
         .or_else(|| output(Command::new("date").arg("--rfc-email")))
         .unwrap_or_default();
     format!(
-        "twinsite ({}) unstable; urgency=medium\n\n  * See the source history for the changes.\n\n -- twinsite maintainers <maintainers@twinsite.example>  {date}\n",
+        "twinsite ({}) unstable; urgency=medium\n\n  * See the source history for the \
+         changes.\n\n -- twinsite maintainers <maintainers@twinsite.example>  {date}\n",
         env!("CARGO_PKG_VERSION")
     )
 }

@@ -11,8 +11,8 @@ use std::process::Command;
 
 /// The Debian release in which the package is tested.
 const DEBIAN: &str = "bookworm";
-/// Packages beyond the essential ones: a service manager, the tool that lists and clears kernel rules, and
-/// Ansible's dependencies; Redis without its service, and an HTTPS client.
+/// Packages beyond the essential ones: a service manager, the tool that lists and clears kernel
+/// rules, and Ansible's dependencies; Redis without its service, and an HTTPS client.
 const DEBIAN_PACKAGES: [&str; 8] = [
     "systemd",
     "systemd-sysv",
@@ -85,6 +85,7 @@ fn media_worker() -> Result<(), String> {
         ("/usr/include/absl/base/config.h", "libabsl-dev"),
         ("/usr/include/nlohmann/json.hpp", "nlohmann-json3-dev"),
     ]);
+
     let mut build = Command::new("node");
     build
         .arg(root().join("tests/media/build-worker.mjs"))
@@ -106,7 +107,8 @@ fn python_redis() -> Result<(), String> {
     })
 }
 
-/// Calls `install` with a folder and the list of packages of a folder in `tests`, unless that list is installed.
+/// Calls `install` with a folder and the list of packages of a folder in `tests`, unless that list
+/// is installed.
 fn python_packages(
     name: &str,
     list: &str,
@@ -141,15 +143,19 @@ fn pip_install(folder: &Path, packages: &[&str]) -> Result<(), TaskError> {
     .map(drop)
 }
 
-/// Installs the locked npm packages of a folder in `tests` into the target folder. Returns the reason on failure.
+/// Installs the locked npm packages of a folder in `tests` into the target folder. Returns the
+/// reason on failure.
 pub fn npm_packages(name: &str) -> Result<(), String> {
     ensure_nodejs()?;
-    let (source, folder) = (root().join("tests").join(name), target().join(name));
+    let source = root().join("tests").join(name);
+    let folder = target().join(name);
     let read = |folder: &Path| fs::read(folder.join("package-lock.json")).ok();
+
     // npm writes this last.
     if folder.join("node_modules/.package-lock.json").is_file() && read(&folder) == read(&source) {
         return Ok(());
     }
+
     let install = || -> Result<(), TaskError> {
         let failed = |source| TaskError::File {
             path: folder.clone(),
@@ -159,6 +165,7 @@ pub fn npm_packages(name: &str) -> Result<(), String> {
         for file in [".npmrc", "package.json", "package-lock.json"] {
             fs::copy(source.join(file), folder.join(file)).map_err(failed)?;
         }
+
         // None of the packages needs an install script.
         let arguments = ["ci", "--ignore-scripts", "--no-progress", "--prefix"];
         run(Command::new("npm")
@@ -170,12 +177,13 @@ pub fn npm_packages(name: &str) -> Result<(), String> {
     install().map_err(|error| error.to_string())
 }
 
-/// Creates a minimal Debian root in the target folder, for testing the package. The root is never modified
-/// afterwards. Returns the reason on failure.
+/// Creates a minimal Debian root in the target folder, for testing the package. The root is never
+/// modified afterwards. Returns the reason on failure.
 fn debian_root() -> Result<(), String> {
     if output(Command::new("id").arg("-u")).as_deref() != Some("0") {
         return Err("testing the package needs root".to_owned());
     }
+
     let tools = [
         ("mmdebstrap", "mmdebstrap"),
         ("systemd-nspawn", "systemd-container"),
@@ -186,11 +194,15 @@ fn debian_root() -> Result<(), String> {
     if !ensure_all(&tools) {
         return Err("a packaging tool is not installed".to_owned());
     }
-    let (done, new) = (target().join("debian/root"), target().join("debian/new"));
-    let (has, packages) = (target().join("debian/packages"), DEBIAN_PACKAGES.join(","));
+
+    let done = target().join("debian/root");
+    let new = target().join("debian/new");
+    let has = target().join("debian/packages");
+    let packages = DEBIAN_PACKAGES.join(",");
     if done.is_dir() && fs::read_to_string(&has).is_ok_and(|has| has == packages) {
         return Ok(());
     }
+
     anstream::println!(
         "creating a minimal Debian root for testing the package; it is kept for later runs"
     );
@@ -200,10 +212,12 @@ fn debian_root() -> Result<(), String> {
             .args(["--recursive", "--force"])
             .args([&done, &new]))?;
         make_folder(&new)?;
+
         let include = format!("--include={packages}");
         run(Command::new("mmdebstrap")
             .args(["--variant=minbase", &include, DEBIAN])
             .arg(&new))?;
+
         let failed = |source| TaskError::File {
             path: done.clone(),
             source,
@@ -214,8 +228,8 @@ fn debian_root() -> Result<(), String> {
     make().map_err(|error| error.to_string())
 }
 
-/// Checks that a lab can be created here, which needs root, network namespaces and TAP devices. Returns the
-/// reason otherwise.
+/// Checks that a lab can be created here, which needs root, network namespaces and TAP devices.
+/// Returns the reason otherwise.
 pub fn lab() -> Result<(), &'static str> {
     if output(Command::new("id").arg("-u")).as_deref() != Some("0") {
         return Err("a lab needs root");
@@ -223,6 +237,7 @@ pub fn lab() -> Result<(), &'static str> {
     if !ensure("ip", "iproute2") {
         return Err("a lab needs `ip` of the package iproute2");
     }
+
     let probe = format!("twinsite-probe-{}", std::process::id());
     let netns = |verb| output(Command::new("ip").args(["netns", verb, &probe])).is_some();
     if !(netns("add") && netns("delete")) {
@@ -236,5 +251,6 @@ pub fn lab() -> Result<(), &'static str> {
     {
         return Err("/dev/net/tun cannot be opened here");
     }
+
     Ok(())
 }

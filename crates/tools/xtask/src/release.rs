@@ -6,11 +6,14 @@ use crate::run::{run, write};
 use crate::{package, sbom};
 use std::process::Command;
 
-/// Writes the packages, the static program, the training counts, the bill of materials and the checksums to `target/package`.
+/// Writes the packages, the static program, the training counts, the bill of materials and the
+/// checksums to `target/package`.
 pub fn build() -> Result<(), TaskError> {
     let folder = package::empty_folder()?;
     let name = concat!("twinsite-", env!("CARGO_PKG_VERSION"));
-    // Only the last crate is compiled twice. The packaged program comes second, and stays in `target/dist`.
+
+    // Only the last crate is compiled twice. The packaged program comes second, and stays in
+    // `target/dist`.
     let program = build_program(&["-Ctarget-feature=+crt-static"])?;
     run(Command::new("cp")
         .arg(&program)
@@ -24,6 +27,7 @@ pub fn build() -> Result<(), TaskError> {
         .arg(counts()?)
         .arg(folder.join(format!("{name}.profdata"))))?;
     write(&folder.join(format!("{name}.cdx.json")), &sbom::document()?)?;
+
     let checksums = "sha256sum twinsite* > SHA256SUMS && cat SHA256SUMS";
     run(Command::new("sh")
         .args(["-c", checksums])

@@ -23,11 +23,16 @@ pub fn publish_table(name: &str, title: &str) -> Result<(), TaskError> {
 
 /// Copies the table and the plots of a benchmark into the manual.
 pub fn publish_plots(name: &str, title: &str, machine: &str) -> Result<(), TaskError> {
-    let (manual, plots) = (root().join("docs/benchmarks"), format!("{name}.svg"));
+    let manual = root().join("docs/benchmarks");
+    let plots = format!("{name}.svg");
     let table = read(&reports().join(format!("{name}.md")))?;
     let page = format!(
-        "# {title}\n\nMeasured on {machine}: `cargo xtask bench --profile dist {name}`. \
-         [The benchmark's overview](../../crates/tools/bench/OVERVIEW.md#the-method-of-the-long-measurements) has the method.\n\n{table}\n![The same figures as plots]({plots})\n"
+        "# {title}\n\n\
+         Measured on {machine}: `cargo xtask bench --profile dist {name}`. [The benchmark's \
+         overview](../../crates/tools/bench/OVERVIEW.md#the-method-of-the-long-measurements) has \
+         the method.\n\n\
+         {table}\n\
+         ![The same figures as plots]({plots})\n"
     );
     write(&manual.join(format!("{name}.md")), &page)?;
     write(&manual.join(&plots), &read(&reports().join(&plots))?)

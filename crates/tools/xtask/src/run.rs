@@ -7,7 +7,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Deadline of a program without a closer one. An optimised build on a slow machine takes half of it.
+/// Deadline of a program without a closer one. An optimised build on a slow machine takes half of
+/// it.
 pub const TIME_LIMIT: Duration = Duration::from_hours(2);
 
 /// Creates a folder with its parents.
@@ -39,12 +40,14 @@ pub fn cargo(arguments: &[&str]) -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command.args(arguments).current_dir(root());
+
     // The variable replaces the flags of `.cargo/config.toml`, which the simulation needs.
     if let Ok(flags) = std::env::var("RUSTFLAGS") {
         command.env("RUSTFLAGS", flags + " --cfg tokio_unstable");
     }
-    // Remove the package variables that `cargo run` sets. Otherwise, build scripts that track them would
-    // rerun after each manual cargo call, and all their dependents would be rebuilt.
+
+    // Remove the package variables that `cargo run` sets. Otherwise, build scripts that track them
+    // would rerun after each manual cargo call, and all their dependents would be rebuilt.
     for name in std::env::vars_os().map(|(name, _)| name) {
         let is_package_variable = name.to_str().is_some_and(|name| {
             name.starts_with("CARGO_PKG_")
@@ -55,6 +58,7 @@ pub fn cargo(arguments: &[&str]) -> Command {
             command.env_remove(name);
         }
     }
+
     command
 }
 
@@ -65,7 +69,8 @@ pub fn run(command: &mut Command) -> Result<Duration, TaskError> {
 
 /// Like [`run`], with another deadline.
 pub fn run_within(command: &mut Command, limit: Duration) -> Result<Duration, TaskError> {
-    let (began, program) = (Instant::now(), describe(command));
+    let began = Instant::now();
+    let program = describe(command);
     let status = child::status(command, limit)?;
     if status.success() {
         Ok(began.elapsed())
@@ -74,7 +79,8 @@ pub fn run_within(command: &mut Command, limit: Duration) -> Result<Duration, Ta
     }
 }
 
-/// Flushes pending writes to disk, mainly those of builds, because they would slow the next measurement.
+/// Flushes pending writes to disk, mainly those of builds, because they would slow the next
+/// measurement.
 pub fn settle_disk() -> Result<(), TaskError> {
     run(&mut Command::new("sync")).map(drop)
 }
@@ -87,7 +93,8 @@ pub fn output(command: &mut Command) -> Option<String> {
         .then(|| String::from_utf8_lossy(&printed).trim().to_owned())
 }
 
-/// Returns the deadline for work of this expected duration. Some machines are three times slower than others.
+/// Returns the deadline for work of this expected duration. Some machines are three times slower
+/// than others.
 pub fn time_limit(expected: Duration) -> Duration {
     expected
         .saturating_mul(4)
@@ -110,7 +117,8 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// Cargo names a folder after each unit before it compiles any, so a compiler that fails is enough.
+    /// Cargo names a folder after each unit before it compiles any, so a compiler that fails is
+    /// enough.
     #[test]
     #[ignore = "runs cargo"]
     fn the_demo_the_tools_and_one_test_share_their_build() {
@@ -122,6 +130,7 @@ mod tests {
         )
         .unwrap();
         run(Command::new("chmod").arg("+x").arg(&wrapper)).unwrap();
+
         for selection in [
             "build --bin twinsite --features testing",
             "test",
@@ -134,6 +143,7 @@ mod tests {
                 .args(["--offline", "--target-dir"])
                 .arg(folder.path());
             assert_eq!(output(command.env("RUSTC_WRAPPER", &wrapper)), None);
+
             let units = std::fs::read_dir(folder.path().join("debug/.fingerprint"))
                 .unwrap()
                 .flatten();
@@ -150,7 +160,8 @@ mod tests {
         }
     }
 
-    /// Different features of a package cause a rebuild of all its dependents. A plain build has no seeded faults.
+    /// Different features of a package cause a rebuild of all its dependents. A plain build has no
+    /// seeded faults.
     #[test]
     #[ignore = "runs cargo"]
     fn the_demo_and_the_tests_ask_for_the_same_features() {
@@ -170,6 +181,7 @@ mod tests {
                 .map(|line| line.trim_end_matches(" (*)").trim_end().to_owned())
                 .collect()
         };
+
         let plain = packages(&["--edges", "no-dev"]);
         assert_eq!(
             plain
@@ -177,6 +189,7 @@ mod tests {
                 .find(|line| line.contains("seeded-faults") || line.contains("test-util")),
             None
         );
+
         let mut run = packages(&[
             "--edges",
             "no-dev",
@@ -186,6 +199,7 @@ mod tests {
             "testing",
         ]);
         run.retain(|line| !line.starts_with("twinsite "));
+
         let build = packages(&["--edges", "no-dev", "--workspace"]);
         let test = packages(&["--workspace"]);
         assert!(run.len() > 100);
@@ -194,6 +208,7 @@ mod tests {
             None,
             "the demo builds a tool"
         );
+
         let otherwise =
             |less: &BTreeSet<String>, more| less.difference(more).cloned().collect::<Vec<_>>();
         let none: [&str; 0] = [];

@@ -30,6 +30,7 @@ pub fn document() -> Result<String, TaskError> {
         "--package=twinsite",
         "--edges=normal,no-proc-macro",
     ]);
+
     let tree = output(tree.args(["--prefix=none", "--format={p}|{l}|"]));
     let tree = tree.ok_or_else(|| {
         TaskError::Failed("`cargo tree --locked` failed; run it to see the cause".to_owned())
@@ -46,6 +47,7 @@ pub fn document() -> Result<String, TaskError> {
             "hashes": [{ "alg": "SHA-256", "content": checksum.as_ref()? }],
         }))
     });
+
     let glibc =
         output(Command::new("dpkg-query").args(["--show", "--showformat=${Version}", "libc-bin"]))
             .map(|version| {
@@ -57,6 +59,7 @@ pub fn document() -> Result<String, TaskError> {
                     "licenses": [{ "expression": "LGPL-2.1-or-later" }],
                 })
             });
+
     let program =
         json!({ "type": "application", "name": "twinsite", "version": env!("CARGO_PKG_VERSION") });
     let document = json!({

@@ -15,7 +15,12 @@ pub struct SimulateArguments {
     #[arg(long, default_value_t = 1_000)]
     seeds: u64,
     /// Run seeds for this long instead, such as 10m
-    #[arg(long = "for", value_name = "DURATION", conflicts_with_all = ["seeds", "seed"], value_parser = humantime::parse_duration)]
+    #[arg(
+        long = "for",
+        value_name = "DURATION",
+        conflicts_with_all = ["seeds", "seed"],
+        value_parser = humantime::parse_duration
+    )]
     budget: Option<Duration>,
     /// Begin with this seed; a random unused one if omitted
     #[arg(long)]
@@ -45,7 +50,8 @@ fn sim(arguments: &[&str]) -> Command {
     command
 }
 
-/// Builds the command for a range of seeds. The range is in its arguments, so that the printed command repeats the run.
+/// Builds the command for a range of seeds. The range is in its arguments, so that the printed
+/// command repeats the run.
 fn sweep(seeds: u64, first: u64) -> Command {
     sim(&["--seeds", &seeds.to_string(), "--first", &first.to_string()])
 }
@@ -75,7 +81,8 @@ pub fn run(arguments: &SimulateArguments) -> Result<(), TaskError> {
     run_within(&mut command, time_limit(expected)).map(drop)
 }
 
-/// Searches a seed for each seeded bug that its stored seed no longer exposes, and rewrites `mistakes.json`.
+/// Searches a seed for each seeded bug that its stored seed no longer exposes, and rewrites
+/// `mistakes.json`.
 pub fn find_seeds(filter: Option<&str>) -> Result<(), TaskError> {
     let mut command = cargo(&["test", "--workspace", "--test", "mistakes"]);
     command

@@ -1,4 +1,5 @@
-//! `cargo xtask test`: selects tests, fetches their tools, and calls nextest. `.config/nextest.toml` has the schedule.
+//! `cargo xtask test`: selects tests, fetches their tools, and calls nextest.
+//! `.config/nextest.toml` has the schedule.
 
 mod needs;
 mod selection;
@@ -15,15 +16,16 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// The nice value that root gives to the nodes of a test cluster. The tests take it too. Otherwise the nodes of several
-/// clusters would leave no processor time for their links, servers and clients.
+/// The nice value that root gives to the nodes of a test cluster. The tests take it too. Otherwise
+/// the nodes of several clusters would leave no processor time for their links, servers and
+/// clients.
 const NODE_NICE: i32 = -10;
 
 /// Arguments of `cargo xtask test`.
 #[derive(Args)]
 pub struct TestArguments {
-    /// Run all tests of these areas. An area is a folder of `crates` or a crate (`traffic`, `proxy`), or a module of the
-    /// end-to-end tests (`redis`, `founding::acme`)
+    /// Run all tests of these areas. An area is a folder of `crates` or a crate (`traffic`,
+    /// `proxy`), or a module of the end-to-end tests (`redis`, `founding::acme`)
     #[arg(value_name = "AREA")]
     areas: Vec<String>,
     /// Run every test, and check the crates' documentation
@@ -43,7 +45,8 @@ pub fn run_selected(arguments: &TestArguments) -> Result<(), TaskError> {
         areas => Selection::of_areas(&workspace, areas)?,
     };
 
-    // An option of `nextest run` may be unknown to `nextest list`, so only the leading names narrow the list.
+    // An option of `nextest run` may be unknown to `nextest list`, so only the leading names narrow
+    // the list.
     let names = arguments
         .nextest
         .iter()
@@ -84,7 +87,8 @@ pub fn prepare(list: &mut Command) -> Result<(), TaskError> {
     prerequisites::fetch(&tests.lines().flat_map(needs::of_test).collect())
 }
 
-/// Builds a command of nextest that also covers the targets and the tests that `cargo test` leaves out.
+/// Builds a command of nextest that also covers the targets and the tests that `cargo test` leaves
+/// out.
 pub fn nextest(verb: &str) -> Command {
     let mut command = cargo(&["nextest", verb, "--all-targets", "--run-ignored=all"]);
     command

@@ -1,4 +1,5 @@
-//! Fetches missing programs into `target/tools`. Children find them there by `PATH` and `TWINSITE_TOOLS`.
+//! Fetches missing programs into `target/tools`. Children find them there by `PATH` and
+//! `TWINSITE_TOOLS`.
 
 use crate::error::TaskError;
 use crate::folders::{folder, nodejs, search_path, unpacked_root};
@@ -21,7 +22,8 @@ const NODEJS_MIN: u32 = 20;
 const NODEJS: &str = "20.20.2";
 const NPM: &str = "10.9.2";
 
-/// Debian packages that work without an installation. Every package that has a service is among them.
+/// Debian packages that work without an installation. Every package that has a service is among
+/// them.
 const UNPACKABLE: [&str; 16] = [
     "caddy",
     "coturn",
@@ -54,12 +56,14 @@ pub fn ensure_cargo_tool((name, version): (&str, &str)) -> Result<(), TaskError>
     if found(name) {
         return Ok(());
     }
+
     anstream::println!("fetching {name} into {}", folder().display());
     // A ready program saves minutes of compilation.
     let prefix = folder().join(name);
     if fetch_from_conda(&prefix, &format!("{name}={version}")) {
         return add_launcher(&prefix.join("bin").join(name));
     }
+
     let mut install = cargo(&[
         "install",
         "--locked",
@@ -100,6 +104,7 @@ pub fn ensure_nodejs() -> Result<(), String> {
     if is_usable() {
         return Ok(());
     }
+
     anstream::println!("fetching Node.js {NODEJS} into {}", nodejs().display());
     // Without micromamba, the npm of Debian fetches both.
     if !fetch_from_conda(&nodejs(), &format!("nodejs={NODEJS}")) && ensure("npm", "npm") {
@@ -108,6 +113,7 @@ pub fn ensure_nodejs() -> Result<(), String> {
         } else {
             "x64"
         };
+
         let mut npm = Command::new("npm");
         npm.args([
             "install",
@@ -124,6 +130,7 @@ pub fn ensure_nodejs() -> Result<(), String> {
         ]))
         .map_err(|error| error.to_string())?;
     }
+
     is_usable()
         .then_some(())
         .ok_or_else(|| format!("install Node.js {NODEJS_MIN} or later, with npm"))
@@ -142,6 +149,7 @@ pub fn ensure_all(wanted: &[(&str, &str)]) -> bool {
             .filter(|(program, _)| !found(program))
             .map(|(_, package)| *package)
     };
+
     if found("apt-get") {
         let (unpackable, others): (Vec<_>, Vec<_>) =
             missing().partition(|package| UNPACKABLE.contains(package));
@@ -152,6 +160,7 @@ pub fn ensure_all(wanted: &[(&str, &str)]) -> bool {
             anstream::eprintln!("xtask: {error}");
         }
     }
+
     let packages = missing().collect::<Vec<_>>().join(" ");
     if !packages.is_empty() {
         anstream::println!("missing Debian packages: as root, run `apt-get install {packages}`");
@@ -172,11 +181,13 @@ fn install(packages: &[&str]) -> Result<(), TaskError> {
     if packages.is_empty() || !rustix::process::geteuid().is_root() {
         return Ok(());
     }
+
     anstream::println!(
         "installing on this machine, because they cannot be unpacked: {}",
         packages.join(" ")
     );
     run(&mut apt(&["update"]))?;
+
     // At this run level, no dependency starts a service.
     run(apt(&["install", "--no-install-recommends"])
         .env("RUNLEVEL", "1")
@@ -184,20 +195,24 @@ fn install(packages: &[&str]) -> Result<(), TaskError> {
     .map(drop)
 }
 
-/// Unpacks packages with the dependencies that this machine lacks. Needs no root, and runs no script of a package.
+/// Unpacks packages with the dependencies that this machine lacks. Needs no root, and runs no
+/// script of a package.
 fn unpack(packages: &[&str]) -> Result<(), TaskError> {
     if packages.is_empty() {
         return Ok(());
     }
+
     anstream::println!(
         "unpacking below {}: {}",
         folder().display(),
         packages.join(" ")
     );
+
     let state = folder().join("apt");
     for part in ["lists/partial", "archives/partial"] {
         make_folder(&state.join(part))?;
     }
+
     let options = [
         format!("-oDir::State::Lists={}/lists", state.display()),
         format!("-oDir::Cache={}", state.display()),
@@ -209,6 +224,7 @@ fn unpack(packages: &[&str]) -> Result<(), TaskError> {
             .args(&options)
             .args(packages),
     )?;
+
     for archive in
         files_in(&state.join("archives")).filter(|file| file.extension() == Some("deb".as_ref()))
     {
@@ -217,6 +233,7 @@ fn unpack(packages: &[&str]) -> Result<(), TaskError> {
             .arg(archive)
             .arg(unpacked_root()))?;
     }
+
     let folders = ["bin", "sbin", "usr/bin", "usr/sbin"].map(|folder| unpacked_root().join(folder));
     folders
         .iter()
@@ -233,7 +250,8 @@ fn files_in(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
         .filter(|path| path.is_file())
 }
 
-/// Puts a script on the search path that starts a program with the unpacked libraries. Other programs do not see those.
+/// Puts a script on the search path that starts a program with the unpacked libraries. Other
+/// programs do not see those.
 fn add_launcher(program: &Path) -> Result<(), TaskError> {
     let quoted = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
     let libraries = ["lib", "usr/lib"].map(|folder| {
@@ -243,6 +261,7 @@ fn add_launcher(program: &Path) -> Result<(), TaskError> {
         .join("bin")
         .join(program.file_name().unwrap_or_default());
     make_folder(&folder().join("bin"))?;
+
     write(
         &path,
         &format!(

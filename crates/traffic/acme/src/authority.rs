@@ -63,12 +63,14 @@ impl<'a> Authority<'a> {
                 cluster,
             });
         }
+
         let binding = spec
             .external_account
             .as_ref()
             .map(external_account)
             .transpose()
             .map_err(OrderError::Local)?;
+
         let contact: Vec<_> = acme
             .contact
             .iter()
@@ -80,6 +82,7 @@ impl<'a> Authority<'a> {
             terms_of_service_agreed: acme.accept_terms,
             only_return_existing: false,
         };
+
         let created = builder
             .create(&new, spec.directory.clone(), binding.as_ref())
             .await;
@@ -89,6 +92,7 @@ impl<'a> Authority<'a> {
             )),
             error => error,
         })?;
+
         let this = Self {
             spec,
             is_new_account: true,
@@ -101,9 +105,11 @@ impl<'a> Authority<'a> {
         Ok(this)
     }
 
-    /// Gives the account a new key, if an excluded node may know the present one (RFC 8555 section 7.3.5).
+    /// Gives the account a new key, if an excluded node may know the present one (RFC 8555 section
+    /// 7.3.5).
     pub(crate) async fn replace_exposed_key(mut self) -> Result<(), OrderError> {
-        let (cluster, directory) = (self.cluster, &self.spec.directory);
+        let cluster = self.cluster;
+        let directory = &self.spec.directory;
         if !cluster
             .state()
             .acme
@@ -113,6 +119,7 @@ impl<'a> Authority<'a> {
         {
             return Ok(());
         }
+
         // An issuer that cannot commit the new key would lose the account.
         cluster.catch_up().await;
         if cluster.state().acme.issuer == Some(cluster.me()) {
@@ -121,6 +128,7 @@ impl<'a> Authority<'a> {
                 .await?;
             tracing::info!(account = self.account.id(), "acme account key replaced");
         }
+
         Ok(())
     }
 
@@ -135,7 +143,9 @@ impl<'a> Authority<'a> {
             .share_key(&key)
             .await
             .map_err(OrderError::Local)?;
-        let (url, authority) = (self.account.id().to_owned(), self.spec.directory.clone());
+
+        let url = self.account.id().to_owned();
+        let authority = self.spec.directory.clone();
         let account = Some(AcmeAccount {
             url,
             key: key.id().clone(),
@@ -182,6 +192,7 @@ impl<'a> Authority<'a> {
             Some(profile) => NewOrder::new(&identifiers).profile(profile),
             None => NewOrder::new(&identifiers),
         };
+
         let own =
             current.filter(|current| current.authority.as_ref() == Some(&self.spec.directory));
         if let Some(replaced) = own.and_then(renewal_id) {
@@ -194,6 +205,7 @@ impl<'a> Authority<'a> {
                 Err(error) => return Err(self.error(&error)),
             }
         }
+
         let error = match self.account.new_order(&request()).await {
             Ok(order) => return Ok(order),
             Err(error) => error,
@@ -209,8 +221,8 @@ impl<'a> Authority<'a> {
         }
     }
 
-    /// Whether the authority confirms that the account is no longer valid. A doubtful account stays, because a new
-    /// one lacks its raised limits and may need another external account key.
+    /// Whether the authority confirms that the account is no longer valid. A doubtful account
+    /// stays, because a new one lacks its raised limits and may need another external account key.
     async fn is_account_closed(&self) -> bool {
         let result = self.account.order(self.account.id().to_owned()).await;
         match self
@@ -238,12 +250,14 @@ impl<'a> Authority<'a> {
         response.header(header::LOCATION).map(str::to_owned)
     }
 
-    /// Searches the account's list of orders (RFC 8555 section 7.1.2.1) for an open one with these names.
+    /// Searches the account's list of orders (RFC 8555 section 7.1.2.1) for an open one with these
+    /// names.
     pub(crate) async fn open_order(&self, hosts: &HostNames) -> Result<Option<Order>, OrderError> {
         let account = self.read(self.account.id()).await?;
         let Some(list) = account["orders"].as_str().filter(|url| !url.is_empty()) else {
             return Ok(None);
         };
+
         let list = self.read(list).await?;
         let urls: Vec<_> = list["orders"]
             .as_array()
@@ -251,6 +265,7 @@ impl<'a> Authority<'a> {
             .flatten()
             .filter_map(Value::as_str)
             .collect();
+
         // The standard does not specify whether the newest order is the first or the last.
         let (first, rest) = urls.split_at(urls.len().saturating_sub(LISTED_ORDERS_MAX));
         for url in rest
@@ -270,11 +285,12 @@ impl<'a> Authority<'a> {
                 return self.order(url).await.map(Some);
             }
         }
+
         Ok(None)
     }
 
-    /// Reads any resource; `null` if the authority rejects the request. The library signs a read only for an
-    /// order, so its result is ignored in favour of the raw response.
+    /// Reads any resource; `null` if the authority rejects the request. The library signs a read
+    /// only for an order, so its result is ignored in favour of the raw response.
     async fn read(&self, url: &str) -> Result<Value, OrderError> {
         let result = self.order(url).await;
         match (
@@ -289,7 +305,8 @@ impl<'a> Authority<'a> {
         }
     }
 
-    /// Returns the suggested renewal window and the delay until the next query; `None` without support for RFC 9773.
+    /// Returns the suggested renewal window and the delay until the next query; `None` without
+    /// support for RFC 9773.
     pub(crate) async fn renewal_window(
         &self,
         certificate: &IssuedCertificate,
@@ -297,6 +314,7 @@ impl<'a> Authority<'a> {
         let Some(id) = renewal_id(certificate) else {
             return Ok(None);
         };
+
         match self.account.renewal_info(&id).await {
             Ok((info, delay)) => {
                 let window = [info.suggested_window.start, info.suggested_window.end];
@@ -348,6 +366,7 @@ fn classify(
             "{url} is unreachable: {error}; check the URL and this node's network"
         ));
     };
+
     let problem = if let Error::Api(problem) = error {
         Some(problem)
     } else {
@@ -358,6 +377,7 @@ fn classify(
         || format!("status {}, {error}", response.status.as_u16()),
         describe_with_remedy,
     );
+
     let is_limited = is("rateLimited") || response.status == StatusCode::TOO_MANY_REQUESTS;
     let pause = response
         .retry_after(now)

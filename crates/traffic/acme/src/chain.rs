@@ -11,8 +11,8 @@ use twinsite_model::acme::{CHAIN_BYTES_MAX, HostNames, IssuedCertificate};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 use x509_parser::time::ASN1Time;
 
-/// Checks a PEM chain against its key and the time, and returns its host names and its record. The record has
-/// only the certificates, because the text may contain the key as well.
+/// Checks a PEM chain against its key and the time, and returns its host names and its record. The
+/// record has only the certificates, because the text may contain the key as well.
 pub fn read_chain(
     pem: &str,
     key: &PrivateKey,
@@ -24,6 +24,7 @@ pub fn read_chain(
         .iter()
         .map(|der| X509Certificate::from_der(der).map(|it| it.1))
         .collect();
+
     let parsed = parsed.map_err(|error| format!("the chain has a damaged certificate: {error}"))?;
     let own = parsed
         .first()
@@ -45,6 +46,7 @@ pub fn read_chain(
             );
         }
     }
+
     let time = |time: ASN1Time| {
         WallTime(
             u64::try_from(time.timestamp())
@@ -52,15 +54,14 @@ pub fn read_chain(
                 .saturating_mul(1_000),
         )
     };
-    let (begins, expires) = (
-        time(own.validity().not_before),
-        time(own.validity().not_after),
-    );
+    let begins = time(own.validity().not_before);
+    let expires = time(own.validity().not_after);
     if expires <= now {
         return Err(format!(
             "the certificate expired at {expires}: use a valid one, or check this host's clock"
         ));
     }
+
     let names = own.subject_alternative_name().ok().flatten();
     let hosts = names
         .iter()
@@ -69,20 +70,20 @@ pub fn read_chain(
             GeneralName::DNSName(name) if !name.contains(',') => Some(name),
             _ => None,
         });
-    let (hosts, chain) = (
-        HostNames::new(hosts),
-        chain.iter().map(to_pem).collect::<String>(),
-    );
+    let hosts = HostNames::new(hosts);
+    let chain = chain.iter().map(to_pem).collect::<String>();
     if hosts.iter().next().is_none() {
         return Err(
             "the certificate has no DNS name among its subject alternative names".to_owned(),
         );
     }
+
     if chain.len() > CHAIN_BYTES_MAX {
         return Err(format!(
             "the chain has more than {CHAIN_BYTES_MAX} bytes: keep only its intermediates"
         ));
     }
+
     let serial = own.serial.to_str_radix(16);
     Ok((
         hosts,
@@ -145,7 +146,8 @@ mod tests {
 
     #[test]
     fn an_unusable_chain_names_its_cause() {
-        let ((chain, key), (other, _)) = (certificate(KeyType::P256), certificate(KeyType::P256));
+        let (chain, key) = certificate(KeyType::P256);
+        let (other, _) = certificate(KeyType::P256);
         for (pem, now, cause) in [
             (key.expose(), NOW, "has no certificate"),
             (&other, NOW, "another certificate"),

@@ -1,4 +1,5 @@
-//! The loop of the node that orders certificates. It handles one certificate at a time, the most urgent first.
+//! The loop of the node that orders certificates. It handles one certificate at a time, the most
+//! urgent first.
 
 use crate::authority::Authority;
 use crate::cluster::{ClusterLink, CommitRefusal};
@@ -18,7 +19,8 @@ use twinsite_model::{Format, State};
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest interval between two reviews of a certificate (RFC 9773 section 4.3).
 const REVIEW_INTERVAL_MAX: Duration = Duration::from_hours(6);
-/// Multiple of `retry_delay` after which a failed review or check is repeated. No certificate waits for them.
+/// Multiple of `retry_delay` after which a failed review or check is repeated. No certificate waits
+/// for them.
 const REVIEW_RETRY_FACTOR: u32 = 8;
 
 /// Orders and renews the certificates of one specification.
@@ -51,7 +53,8 @@ impl CertificateIssuer {
         }
     }
 
-    /// Runs until it is dropped. That is safe at any point, because a successor continues from the committed records.
+    /// Runs until it is dropped. That is safe at any point, because a successor continues from the
+    /// committed records.
     pub fn run(mut self) -> BoxFuture<'static, ()> {
         async move {
             self.cluster.catch_up().await;
@@ -68,7 +71,8 @@ impl CertificateIssuer {
 
     /// Does the most urgent piece of work.
     pub(crate) async fn step(&mut self) -> Result<(), CommitRefusal> {
-        let (state, empty) = (self.cluster.state(), Arc::default());
+        let state = self.cluster.state();
+        let empty = Arc::default();
         for (directory, account) in state
             .acme
             .accounts
@@ -79,6 +83,7 @@ impl CertificateIssuer {
                 self.checks.remove(directory);
             }
         }
+
         let record = |hosts| state.acme.certificates.get(hosts).unwrap_or(&empty);
         let plans = self
             .certificates
@@ -87,6 +92,7 @@ impl CertificateIssuer {
         let due = plans
             .filter(|(_, plan)| plan.at <= self.cluster.now())
             .min_by_key(|(_, plan)| plan.at);
+
         // The order itself shows whether its authority works.
         let in_use = due.as_ref().map(|(_, plan)| &plan.authority);
         let is_unchecked =
@@ -97,12 +103,14 @@ impl CertificateIssuer {
                 .insert(authority.directory, Instant::now() + delay);
             return Ok(());
         }
+
         let attempt = |hosts| Attempt {
             cluster: &*self.cluster,
             acme: &self.acme,
             hosts,
             record: state.managed_certificate(hosts),
         };
+
         if let Some((hosts, plan)) = due {
             let mut attempt = attempt(hosts);
             return match attempt.run(&plan).await {
@@ -115,6 +123,7 @@ impl CertificateIssuer {
                 }
             };
         }
+
         let unreviewed = self.certificates.iter().find_map(|hosts| {
             let current = record(hosts).current.as_ref()?;
             let is_recent = |(serial, at): &(String, Instant)| {
@@ -130,6 +139,7 @@ impl CertificateIssuer {
                 (current.serial.clone(), Instant::now() + delay),
             );
         }
+
         Ok(())
     }
 
@@ -146,8 +156,9 @@ impl CertificateIssuer {
     }
 }
 
-/// Contacts an authority, and creates the account there before a certificate needs it: an unused external account
-/// key may expire within days. It also replaces an exposed account key. Returns the delay until the next check.
+/// Contacts an authority, and creates the account there before a certificate needs it: an unused
+/// external account key may expire within days. It also replaces an exposed account key. Returns
+/// the delay until the next check.
 async fn check(
     cluster: &dyn ClusterLink,
     acme: &AcmeSpec,
@@ -166,6 +177,7 @@ async fn check(
         Err(OrderError::RateLimited(error, pause)) => (Some(error), pause.max(retry_delay)),
         Err(error) => (Some(error.to_string()), retry_delay),
     };
+
     if let Some(error) = &error {
         tracing::warn!(
             authority = authority.directory,
@@ -173,6 +185,7 @@ async fn check(
             "certificate authority is unusable"
         );
     }
+
     record_authority_error(
         cluster,
         &authority.directory,
@@ -191,7 +204,8 @@ async fn record_authority_error(
     if state.format >= Format::FOUNDING
         && state.acme.authority_errors.get(authority) != error.as_ref()
     {
-        let (issuer, authority) = (cluster.me(), authority.to_owned());
+        let issuer = cluster.me();
+        let authority = authority.to_owned();
         cluster
             .commit(AcmeCommand::SetAuthorityError {
                 issuer,
@@ -209,7 +223,9 @@ async fn record_failure(
     had_account: bool,
     error: OrderError,
 ) -> Result<(), CommitRefusal> {
-    let (cluster, text) = (attempt.cluster, error.to_string());
+    let cluster = attempt.cluster;
+    let text = error.to_string();
+
     let mut node = None;
     match error {
         OrderError::Superseded(refusal) => return Err(refusal),
@@ -233,24 +249,27 @@ async fn record_failure(
                 .await?;
             attempt.end_order().await;
             if had_account && attempt.record.failure.is_none() {
-                // The order stays due, and the next attempt creates an account. After a failure, that attempt waits as usual.
+                // The order stays due, and the next attempt creates an account. After a failure,
+                // that attempt waits as usual.
                 return attempt.commit().await;
             }
         }
     }
+
     attempt
         .record
         .fail(attempt.acme, &text, node, cluster.now());
     attempt.commit().await
 }
 
-/// Checks that a certificate's key still exists, and follows the authority's renewal window. Returns the delay
-/// until the next review.
+/// Checks that a certificate's key still exists, and follows the authority's renewal window.
+/// Returns the delay until the next review.
 async fn review(
     mut attempt: Attempt<'_>,
     current: &IssuedCertificate,
 ) -> Result<Duration, CommitRefusal> {
-    let (cluster, acme) = (attempt.cluster, attempt.acme);
+    let cluster = attempt.cluster;
+    let acme = attempt.acme;
     let is_key_lost = cluster
         .find_key(&current.key, acme.retry_delay.0)
         .await
@@ -258,6 +277,7 @@ async fn review(
     if std::mem::replace(&mut attempt.record.is_key_lost, is_key_lost) != is_key_lost {
         attempt.commit().await?;
     }
+
     let authorities = acme.authorities();
     let own = authorities
         .iter()
@@ -265,6 +285,7 @@ async fn review(
     let Some(own) = own.filter(|_| !is_key_lost) else {
         return Ok(REVIEW_INTERVAL_MAX);
     };
+
     match async {
         Authority::connect(cluster, acme, own)
             .await?
@@ -285,7 +306,11 @@ async fn review(
         Err(OrderError::Superseded(refusal)) => Err(refusal),
         Err(OrderError::RateLimited(_, pause)) => Ok(pause),
         Err(error) => {
-            tracing::info!(hosts = %attempt.hosts, %error, "renewal information is unavailable; keeping the schedule");
+            tracing::info!(
+                hosts = %attempt.hosts,
+                %error,
+                "renewal information is unavailable; keeping the schedule"
+            );
             Ok(acme.retry_delay.0.saturating_mul(REVIEW_RETRY_FACTOR))
         }
     }

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use twinsite_model::acme::{CERTIFICATES_MAX, KeyId};
 
-/// Maximum number of stored keys. A certificate uses three, and unused ones are removed with a delay.
+/// Maximum number of stored keys. A certificate uses three, and unused ones are removed with a
+/// delay.
 const KEYS_MAX: usize = 16 * CERTIFICATES_MAX;
 
 /// A node's private keys.
@@ -36,10 +37,12 @@ impl KeyStore {
             if self.ids().len() >= KEYS_MAX {
                 return Err(io::Error::other(format!("it already has {KEYS_MAX} keys")));
             }
+
             DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
                 .create(&self.directory)?;
+
             let mut file = tempfile::NamedTempFile::new_in(&self.directory)?;
             file.write_all(key.expose().as_bytes())?;
             file.as_file().sync_all()?;
@@ -49,6 +52,7 @@ impl KeyStore {
                 .take(2)
                 .try_for_each(|directory| File::open(directory)?.sync_all())
         };
+
         write().map_err(|error| {
             format!(
                 "a key cannot be stored in {}: {error}",
@@ -79,7 +83,8 @@ impl KeyStore {
             .collect()
     }
 
-    /// Removes the keys that are not in use and older than `age_min`. A new key arrives before its record.
+    /// Removes the keys that are not in use and older than `age_min`. A new key arrives before its
+    /// record.
     pub fn remove_unused(&self, used: &BTreeSet<&KeyId>, age_min: Duration) {
         for id in self.ids().iter().filter(|id| !used.contains(id)) {
             let age = fs::metadata(self.path(id))

@@ -1,7 +1,9 @@
-//! Waits until the name servers of a zone have the TXT records of an order, because an authority validates only once.
+//! Waits until the name servers of a zone have the TXT records of an order, because an authority
+//! validates only once.
 //!
-//! The wait is an aid and never fails an order. This host may be unable to reach the name servers, or may see another
-//! copy of the zone than the authority does. For the same reason, a forged response can only change the delay.
+//! The wait is an aid and never fails an order. This host may be unable to reach the name servers,
+//! or may see another copy of the zone than the authority does. For the same reason, a forged
+//! response can only change the delay.
 
 use crate::cluster::TxtRecord;
 use futures_util::future::join_all;
@@ -38,7 +40,8 @@ struct DnsResponse {
     alias: Option<String>,
 }
 
-/// Finds and asks the name servers of zones. It serves one order, so it keeps its results without a time limit.
+/// Finds and asks the name servers of zones. It serves one order, so it keeps its results without a
+/// time limit.
 pub(crate) struct NameServers {
     resolvers: Vec<SocketAddr>,
     /// The port of the zones' name servers.
@@ -83,10 +86,15 @@ impl NameServers {
                 }
             }
         };
+
         if timeout(limit, wait).await.is_err()
             && let Some((name, server)) = missing
         {
-            tracing::warn!(name, %server, "name server still lacks a challenge record; validating anyway");
+            tracing::warn!(
+                name,
+                %server,
+                "name server still lacks a challenge record; validating anyway"
+            );
         }
     }
 
@@ -94,7 +102,8 @@ impl NameServers {
     async fn lacking_server(&mut self, record: &TxtRecord) -> Option<SocketAddr> {
         let mut delivered = BTreeSet::new();
         for (server, response) in self.txt_responses(&record.name).await {
-            // A wildcard's alias answers for the name until the record arrives (RFC 4592, section 3.3.3).
+            // A wildcard's alias answers for the name until the record arrives (RFC 4592, section
+            // 3.3.3).
             match response.alias {
                 None if response.values.contains(&record.value) => {}
                 Some(alias)
@@ -161,6 +170,7 @@ impl NameServers {
             .flatten()
             .take(SERVERS_MAX)
             .map(|host| lookup_host((host, self.port)));
+
         join_all(lookups)
             .await
             .into_iter()
@@ -188,6 +198,7 @@ impl NameServers {
                 .filter(|(_, result)| result.is_none())
                 .map(|(server, _)| *server),
         );
+
         results
             .into_iter()
             .filter_map(|(server, result)| Some((server, result?)))
@@ -208,7 +219,8 @@ fn resolvers(text: &str) -> Vec<SocketAddr> {
 /// Asks one server; `None` if it does not respond.
 async fn query(server: SocketAddr, name: &str, kind: TYPE) -> Option<DnsResponse> {
     let mut request = Packet::new_query(fastrand::u16(..));
-    // Only the search for a zone's name servers goes to a resolver, whose cache would hide a new TXT record.
+    // Only the search for a zone's name servers goes to a resolver, whose cache would hide a new
+    // TXT record.
     if kind == TYPE::NS {
         request.set_flags(PacketFlag::RECURSION_DESIRED);
     }
@@ -218,7 +230,9 @@ async fn query(server: SocketAddr, name: &str, kind: TYPE) -> Option<DnsResponse
         CLASS::IN.into(),
         false,
     ));
-    let (id, request) = (request.id(), request.build_bytes_vec().ok()?);
+
+    let id = request.id();
+    let request = request.build_bytes_vec().ok()?;
     let any: IpAddr = if server.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
     } else {
@@ -226,6 +240,7 @@ async fn query(server: SocketAddr, name: &str, kind: TYPE) -> Option<DnsResponse
     };
     let socket = UdpSocket::bind((any, 0)).await.ok()?;
     socket.connect(server).await.ok()?;
+
     let mut buffer = [0; RESPONSE_BYTES_MAX];
     for _ in 0..QUERIES_MAX {
         socket.send(&request).await.ok()?;
@@ -233,6 +248,7 @@ async fn query(server: SocketAddr, name: &str, kind: TYPE) -> Option<DnsResponse
             return Some(parse(&buffer[..received.ok()?], id, name).unwrap_or_default());
         }
     }
+
     None
 }
 
@@ -243,7 +259,8 @@ fn parse(bytes: &[u8], id: u16, name: &str) -> Option<DnsResponse> {
     let is_complete = packet.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)
         && !packet.has_flags(PacketFlag::TRUNCATION)
         && matches!(packet.rcode(), RCODE::NoError | RCODE::NameError);
-    let (mut values, mut alias) = (Vec::new(), None);
+    let mut values = Vec::new();
+    let mut alias = None;
     for answer in packet
         .answers
         .into_iter()
@@ -256,6 +273,7 @@ fn parse(bytes: &[u8], id: u16, name: &str) -> Option<DnsResponse> {
             _ => {}
         }
     }
+
     Some(DnsResponse {
         values,
         is_complete,

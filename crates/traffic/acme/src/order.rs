@@ -21,11 +21,14 @@ use twinsite_model::spec::{AcmeSpec, ChallengeKind};
 
 /// First and longest interval between two polls of an order.
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(5)];
-/// Time for the authority to validate or to issue. The order continues in the next attempt. Tests wait for it in real time.
+/// Time for the authority to validate or to issue. The order continues in the next attempt. Tests
+/// wait for it in real time.
 const POLL_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 180 });
-/// Time after `dns_delay` in which the name servers must get the records. OVH's may need several minutes.
+/// Time after `dns_delay` in which the name servers must get the records. OVH's may need several
+/// minutes.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_mins(5);
-/// Longest wait for a certificate whose validity begins in the future, as it may by this host's clock.
+/// Longest wait for a certificate whose validity begins in the future, as it may by this host's
+/// clock.
 const CLOCK_SKEW_MAX: Duration = Duration::from_mins(2);
 
 /// The record of one certificate, with the means to change it.
@@ -39,11 +42,9 @@ pub(crate) struct Attempt<'a> {
 impl Attempt<'_> {
     /// Commits the record.
     pub(crate) async fn commit(&mut self) -> Result<(), CommitRefusal> {
-        let (issuer, hosts, record) = (
-            self.cluster.me(),
-            self.hosts.clone(),
-            Arc::new(self.record.clone()),
-        );
+        let issuer = self.cluster.me();
+        let hosts = self.hosts.clone();
+        let record = Arc::new(self.record.clone());
         self.record.revision = self
             .cluster
             .commit(AcmeCommand::Update {
@@ -64,10 +65,12 @@ impl Attempt<'_> {
             self.end_order().await;
             (order, key) = self.open(&authority).await?;
         }
+
         if order.state().status == OrderStatus::Pending {
             self.validate(&authority, &mut order, &plan.challenges)
                 .await?;
         }
+
         if order.state().status == OrderStatus::Ready {
             let request = key.signing_request(self.hosts).map_err(OrderError::Local)?;
             order
@@ -75,11 +78,13 @@ impl Attempt<'_> {
                 .await
                 .map_err(|error| authority.error(&error))?;
         }
+
         self.poll_while(OrderStatus::Processing, &authority, &mut order)
             .await?;
         if order.state().status != OrderStatus::Valid {
             return Err(self.failure(&authority, &mut order).await);
         }
+
         let chain = order
             .certificate()
             .await
@@ -93,6 +98,7 @@ impl Attempt<'_> {
         if !names.covers_all(self.hosts) {
             return Err(unusable(format!("it names only `{names}`")));
         }
+
         sleep(
             certificate
                 .begins
@@ -100,7 +106,9 @@ impl Attempt<'_> {
                 .min(CLOCK_SKEW_MAX),
         )
         .await;
-        // Nodes that were down when the order began get the key before they must present the certificate.
+
+        // Nodes that were down when the order began get the key before they must present the
+        // certificate.
         self.cluster
             .share_key(&key)
             .await
@@ -120,6 +128,7 @@ impl Attempt<'_> {
             .order
             .clone()
             .filter(|order| order.authority == *directory && !authority.is_new_account);
+
         let known_key = match &begun {
             Some(order) => {
                 self.cluster
@@ -132,6 +141,7 @@ impl Attempt<'_> {
             Some(key) => key,
             None => self.new_key().await?,
         };
+
         let mut record = match begun.clone() {
             Some(order) => AcmeOrder {
                 key: key.id().clone(),
@@ -148,6 +158,7 @@ impl Attempt<'_> {
             }
         };
         self.save(&record).await?;
+
         let order = match &record.url {
             Some(url) => authority.order(url).await?,
             None if begun.is_some()
@@ -166,8 +177,9 @@ impl Attempt<'_> {
         Ok((order, key))
     }
 
-    /// Whether an operator has requested a renewal while the authority still validates an earlier attempt. The
-    /// authority may not try again for a day, so only a new order tests the operator's repair.
+    /// Whether an operator has requested a renewal while the authority still validates an earlier
+    /// attempt. The authority may not try again for a day, so only a new order tests the operator's
+    /// repair.
     async fn is_overruled(
         &self,
         authority: &Authority<'_>,
@@ -180,6 +192,7 @@ impl Attempt<'_> {
         {
             return Ok(false);
         }
+
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let authorization = authorization.map_err(|error| authority.error(&error))?;
@@ -191,6 +204,7 @@ impl Attempt<'_> {
                 return Ok(true);
             }
         }
+
         Ok(false)
     }
 
@@ -238,6 +252,7 @@ impl Attempt<'_> {
             record.challenges = responses(authority, order, kinds).await?;
             self.save(&record).await?;
         }
+
         let records = self.txt_records();
         if let Some(provider) = self.acme.dns.filter(|_| !records.is_empty()) {
             let change = TxtChange {
@@ -254,6 +269,7 @@ impl Attempt<'_> {
                 .wait_for(&records, PROPAGATION_TIMEOUT)
                 .await;
         }
+
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization.map_err(|error| authority.error(&error))?;
@@ -271,29 +287,35 @@ impl Attempt<'_> {
             let Some(kind) = own.map(|own| own.kind) else {
                 continue;
             };
+
             let Some(mut challenge) = authorization.challenge(challenge_type(kind)) else {
                 continue;
             };
             if challenge.status != ChallengeStatus::Pending {
                 continue;
             }
-            // The authority validates only once, so a request during a failover would fail the whole order.
+
+            // The authority validates only once, so a request during a failover would fail the
+            // whole order.
             if kind != ChallengeKind::Dns {
                 self.cluster
                     .await_owners(self.record.revision)
                     .await
                     .map_err(OrderError::Temporary)?;
             }
+
             match challenge
                 .set_ready()
                 .await
                 .map_err(|error| authority.error(&error))
             {
-                // A former issuer may have triggered the challenge meanwhile. The order's status has the result.
+                // A former issuer may have triggered the challenge meanwhile. The order's status
+                // has the result.
                 Ok(()) | Err(OrderError::Rejected(_)) => {}
                 Err(error) => return Err(error),
             }
         }
+
         self.poll_while(OrderStatus::Pending, authority, order)
             .await
     }
@@ -305,7 +327,9 @@ impl Attempt<'_> {
         authority: &Authority<'_>,
         order: &mut Order,
     ) -> Result<(), OrderError> {
-        let (deadline, [mut interval, longest]) = (Instant::now() + POLL_TIMEOUT, POLL_INTERVALS);
+        let deadline = Instant::now() + POLL_TIMEOUT;
+        let [mut interval, longest] = POLL_INTERVALS;
+
         let mut hint = Duration::ZERO;
         while order.state().status == status && Instant::now() < deadline {
             sleep(interval.max(hint)).await;
@@ -320,11 +344,14 @@ impl Attempt<'_> {
             if current != Some(self.record.revision) {
                 return Err(CommitRefusal("the record changed during the order".to_owned()).into());
             }
+
             order
                 .refresh()
                 .await
                 .map_err(|error| authority.error(&error))?;
-            // In a successful response, `Retry-After` is an estimate and no rate limit. ZeroSSL names a whole day.
+
+            // In a successful response, `Retry-After` is an estimate and no rate limit. ZeroSSL
+            // names a whole day.
             hint = authority
                 .retry_after()
                 .unwrap_or_default()
@@ -335,12 +362,11 @@ impl Attempt<'_> {
 
     /// Explains an order that has not become valid, with the authority's words and a remedy.
     async fn failure(&self, authority: &Authority<'_>, order: &mut Order) -> OrderError {
-        let (status, general) = (
-            order.state().status,
-            order.state().error.as_ref().map(describe_with_remedy),
-        );
+        let status = order.state().status;
+        let general = order.state().error.as_ref().map(describe_with_remedy);
         if let Some(error) = self.challenge_error(order).await {
-            // Some authorities keep a failed challenge open and retry it. The next attempt needs a new one.
+            // Some authorities keep a failed challenge open and retry it. The next attempt needs a
+            // new one.
             if status == OrderStatus::Pending {
                 deactivate_pending(order).await;
             }
@@ -432,12 +458,15 @@ async fn responses(
     order: &mut Order,
     kinds: &[ChallengeKind],
 ) -> Result<Vec<ChallengeResponse>, OrderError> {
-    let (mut responses, mut authorizations) = (Vec::new(), order.authorizations());
+    let mut responses = Vec::new();
+    let mut authorizations = order.authorizations();
+
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization.map_err(|error| authority.error(&error))?;
         if authorization.status != AuthorizationStatus::Pending {
             continue;
         }
+
         let host = authorization
             .identifier()
             .identifier
@@ -449,19 +478,20 @@ async fn responses(
                 .iter()
                 .any(|it| it.r#type == challenge_type(*kind))
         };
+
         let kind = kinds.iter().copied().find(is_offered);
         let Some((kind, challenge)) =
             kind.and_then(|kind| Some((kind, authorization.challenge(challenge_type(kind))?)))
         else {
             let why = format!(
-                "the authority offers none of the challenge types for `{host}`: change `acme.challenges`"
+                "the authority offers none of the challenge types for `{host}`: change \
+                 `acme.challenges`"
             );
             return Err(OrderError::Rejected(why));
         };
-        let (token, key_authorization) = (
-            challenge.token.clone(),
-            challenge.key_authorization().as_str().to_owned(),
-        );
+
+        let token = challenge.token.clone();
+        let key_authorization = challenge.key_authorization().as_str().to_owned();
         responses.push(ChallengeResponse {
             kind,
             host,
@@ -472,7 +502,8 @@ async fn responses(
     Ok(responses)
 }
 
-/// Gives up the pending authorisations of an order, so that the authority does not reuse them for the next one.
+/// Gives up the pending authorisations of an order, so that the authority does not reuse them for
+/// the next one.
 async fn deactivate_pending(order: &mut Order) {
     let mut authorizations = order.authorizations();
     while let Some(Ok(mut authorization)) = authorizations.next().await {

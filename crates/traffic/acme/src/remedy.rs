@@ -3,7 +3,8 @@
 use instant_acme::{ChallengeType, Problem};
 use std::net::IpAddr;
 
-/// Maximum length of the authority's words about a validation, in characters. The stored error must have room for the remedy.
+/// Maximum length of the authority's words about a validation, in characters. The stored error must
+/// have room for the remedy.
 const DETAIL_LENGTH_MAX: usize = 300;
 /// Start of Let's Encrypt's text if only its validators in other countries fail.
 const SECONDARY: &str = "During secondary validation: ";
@@ -37,7 +38,8 @@ fn describe(problem: &Problem) -> String {
     }
 }
 
-/// Describes the rejection of a request or an order. An authority checks CAA records again when it issues.
+/// Describes the rejection of a request or an order. An authority checks CAA records again when it
+/// issues.
 pub(crate) fn describe_with_remedy(problem: &Problem) -> String {
     if is_type(problem, "caa") {
         format!("{}; {CAA_REMEDY}", describe(problem))
@@ -66,6 +68,7 @@ fn remedy(kind: &ChallengeType, problem: &Problem, addresses: &[IpAddr]) -> Stri
     let (is_secondary, detail) = detail
         .strip_prefix(SECONDARY)
         .map_or((false, detail), |rest| (true, rest));
+
     // Let's Encrypt begins with the address that it connected to.
     let reached = detail
         .split_once(": ")
@@ -76,12 +79,14 @@ fn remedy(kind: &ChallengeType, problem: &Problem, addresses: &[IpAddr]) -> Stri
     } else {
         80
     };
+
     let own: Vec<_> = addresses.iter().map(ToString::to_string).collect();
     let own = if own.is_empty() {
         "the nodes".to_owned()
     } else {
         own.join(" and ")
     };
+
     if is("caa") {
         CAA_REMEDY.to_owned()
     } else if *kind == ChallengeType::Dns01 {
@@ -94,13 +99,15 @@ fn remedy(kind: &ChallengeType, problem: &Problem, addresses: &[IpAddr]) -> Stri
     } else if let Some(stray) = stray {
         let record = if stray.is_ipv6() { "AAAA" } else { "A" };
         format!(
-            "{stray} is no floating IP: remove that {record} record, so that the name points only to {own}"
+            "{stray} is no floating IP: remove that {record} record, so that the name points \
+             only to {own}"
         )
     } else if is_secondary {
         format!("the authority validates from several countries: open port {port} for all of them")
     } else if is("unauthorized") || is("incorrectResponse") || is("tls") {
         format!(
-            "another server responds at port {port}: point all A and AAAA records to {own}, past any CDN"
+            "another server responds at port {port}: point all A and AAAA records to {own}, \
+             past any CDN"
         )
     } else if let Some(reached) = reached.filter(|_| !addresses.is_empty()) {
         format!("open port {port} of {reached}")
@@ -117,10 +124,12 @@ mod tests {
     #[test]
     fn each_type_of_failed_validation_has_its_own_remedy() {
         use ChallengeType::{Dns01, Http01, TlsAlpn01};
+
         let long = format!(
             "203.0.113.10: Fetching http://a.example.org/{}: Timeout",
             "x".repeat(900)
         );
+
         for (kind, name, detail, remedy) in [
             (
                 Http01,
@@ -190,6 +199,7 @@ mod tests {
                 status: None,
                 subproblems: Vec::new(),
             };
+
             let text = failed_validation(
                 "a.example.org",
                 &kind,

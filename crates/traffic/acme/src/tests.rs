@@ -1,4 +1,5 @@
-//! Tests of the issuer against authorities that reject or delay. The end-to-end tests cover successful orders.
+//! Tests of the issuer against authorities that reject or delay. The end-to-end tests cover
+//! successful orders.
 
 mod authority;
 mod cluster;
@@ -40,7 +41,8 @@ struct IssuerTest {
 
 impl IssuerTest {
     async fn start(keys: &str, format: Format) -> Self {
-        let (authority, folder) = (MockAuthority::start().await, tempfile::tempdir().unwrap());
+        let authority = MockAuthority::start().await;
+        let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("ca.pem"), &authority.pem).unwrap();
         let text = format!("{SPEC}{keys}").replace("ORIGIN", &authority.origin);
         let text = text.replace("FOLDER", folder.path().to_str().unwrap());
@@ -51,6 +53,7 @@ impl IssuerTest {
             spec.acme.clone().unwrap(),
             spec.acme_certificates(),
         );
+
         Self {
             authority,
             cluster,
@@ -184,10 +187,12 @@ async fn a_lost_account_is_replaced_before_the_first_failure() {
             .await
             .is_ok()
     );
+
     test.authority.state().overrides = vec![(
         "/first/new-order",
         problem(400, "accountDoesNotExist", "unknown"),
     )];
+
     // This authority rejects the new account too, which must end the retries.
     test.fail(1).await;
     assert_eq!(test.authority.state().count("/first/new-account"), 2);
@@ -279,6 +284,7 @@ async fn renew_interrupts_the_polling_of_an_earlier_attempt() {
     test.fail(1).await;
     test.run_until(|test| test.record().failure.unwrap().retry_at <= test.cluster.now())
         .await;
+
     let certificates = [HostNames::new([HOST])].into();
     let renew = async {
         test.cluster

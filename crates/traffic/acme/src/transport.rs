@@ -1,5 +1,5 @@
-//! HTTPS for the ACME library. It keeps the last response, because the library drops `Retry-After` and the
-//! account's list of orders.
+//! HTTPS for the ACME library. It keeps the last response, because the library drops `Retry-After`
+//! and the account's list of orders.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -35,7 +35,8 @@ impl RawResponse {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// Returns the delay of `Retry-After`, which is a number of seconds or a date (RFC 9110 section 10.2.3).
+    /// Returns the delay of `Retry-After`, which is a number of seconds or a date (RFC 9110 section
+    /// 10.2.3).
     pub(crate) fn retry_after(&self, now: WallTime) -> Option<Duration> {
         let value = self.header(header::RETRY_AFTER)?.trim();
         let delay = match value.parse() {
@@ -129,6 +130,7 @@ impl HttpClient for Transport {
                 Err(format!("no response within {} s", REQUEST_TIMEOUT.as_secs()).into())
             });
             *transport.last.lock() = result.as_ref().ok().cloned();
+
             let raw = result.map_err(instant_acme::Error::Other)?;
             let (mut parts, ()) = Response::new(()).into_parts();
             (parts.status, parts.headers) = (raw.status, raw.headers);

@@ -12,8 +12,8 @@ pub struct StoredAnnouncement {
     pub token: Option<Token>,
 }
 
-/// Fields to write, token first. After a crash between the writes, the next pass writes the address, and the
-/// token already keeps older announcements out.
+/// Fields to write, token first. After a crash between the writes, the next pass writes the
+/// address, and the token already keeps older announcements out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AnnouncementDiff {
     /// Whether the token must be written.
@@ -45,6 +45,7 @@ pub fn compare(
             given: wanted.token,
         });
     }
+
     Ok(AnnouncementDiff {
         token: there.token != Some(wanted.token),
         address: there.address != Some(wanted.address),
@@ -63,7 +64,8 @@ mod tests {
             token: Token::new(1, 5),
         };
         let of = |address, token| compare(StoredAnnouncement { address, token }, &wanted);
-        let (older, newer) = (Token::new(1, 4), Token::new(2, 1));
+        let older = Token::new(1, 4);
+        let newer = Token::new(2, 1);
         assert_eq!(
             of(None, None),
             Ok(AnnouncementDiff {
@@ -71,6 +73,7 @@ mod tests {
                 address: true
             })
         );
+
         assert_eq!(
             of(Some(address(1)), Some(wanted.token)),
             Ok(AnnouncementDiff {
@@ -92,6 +95,7 @@ mod tests {
                 address: false
             })
         );
+
         for there in [Some(address(1)), Some(address(2)), None] {
             assert_eq!(
                 of(there, Some(newer)),

@@ -28,17 +28,18 @@ pub struct FloatingIpObservation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Announcement {
     pub address: IpAddr,
-    /// Version of the cluster state behind this decision. It grows with every owner change of any floating
-    /// IP, because the tokens of two addresses are not comparable. An announcement with an older token never
-    /// replaces this one.
+    /// Version of the cluster state behind this decision. It grows with every owner change of any
+    /// floating IP, because the tokens of two addresses are not comparable. An announcement with an
+    /// older token never replaces this one.
     pub token: Token,
 }
 
-/// Returns the address to announce. `None` if the observations allow no decision, so the current announcement stays.
+/// Returns the address to announce. `None` if the observations allow no decision, so the current
+/// announcement stays.
 ///
-/// With `mode = site` this is always the site's own address. With `mode = floating` it is the first floating
-/// IP that this site was recently seen to answer for. If the site answers for none, it is the site's own
-/// address.
+/// With `mode = site` this is always the site's own address. With `mode = floating` it is the first
+/// floating IP that this site was recently seen to answer for. If the site answers for none, it is
+/// the site's own address.
 pub fn decide(
     mode: AnnounceMode,
     site_address: Option<IpAddr>,
@@ -47,16 +48,19 @@ pub fn decide(
     if mode == AnnounceMode::Site {
         return site_address;
     }
+
     for floating in observed {
         match floating.seen {
             ObservedLocation::Here => return Some(floating.address),
-            // Announcing another address while this one is silent would change the announcement on every short outage.
+            // Announcing another address while this one is silent would change the announcement on
+            // every short outage.
             ObservedLocation::Nowhere {
                 expected_here: true,
             } => return None,
             ObservedLocation::Elsewhere | ObservedLocation::Nowhere { .. } => {}
         }
     }
+
     observed
         .iter()
         .any(|floating| floating.seen == ObservedLocation::Elsewhere)
@@ -97,6 +101,7 @@ mod tests {
         ] {
             assert_eq!(decide(AnnounceMode::Site, own, observed), own);
         }
+
         assert_eq!(
             decide(
                 AnnounceMode::Site,
@@ -144,6 +149,7 @@ mod tests {
             of(ObservedLocation::Elsewhere, ObservedLocation::Here),
             Some(address(11))
         );
+
         assert_eq!(
             of(ObservedLocation::Elsewhere, ObservedLocation::Elsewhere),
             own
@@ -153,6 +159,7 @@ mod tests {
             None,
             "it answers again any moment"
         );
+
         assert_eq!(of(SILENT_HERE, ObservedLocation::Here), None);
         assert_eq!(
             of(SILENT, ObservedLocation::Here),

@@ -32,7 +32,8 @@ pub enum AnnounceError {
     },
     /// The stored announcement has a newer token.
     #[error(
-        "cannot write {path}: {why}; if an earlier cluster on this host wrote the file, remove {path}.token"
+        "cannot write {path}: {why}; if an earlier cluster on this host wrote the file, remove \
+         {path}.token"
     )]
     Stale {
         path: PathBuf,
@@ -70,8 +71,8 @@ impl Announcer {
         Self { files }
     }
 
-    /// Compares every file with the announcement and rewrites those that differ, with the address or its host
-    /// name. Files are read each time, so that outside changes are repaired.
+    /// Compares every file with the announcement and rewrites those that differ, with the address
+    /// or its host name. Files are read each time, so that outside changes are repaired.
     pub fn reconcile(&mut self, wanted: &Announcement, name: Option<&str>) -> Vec<ReconcileResult> {
         let each = self.files.iter().map(|(upstream, path)| ReconcileResult {
             upstream: upstream.clone(),
@@ -86,8 +87,8 @@ fn reconcile(
     wanted: &Announcement,
     name: Option<&str>,
 ) -> Result<bool, AnnounceError> {
-    // Several nodes of a site may maintain the same file. No other node may write between reading the token
-    // and writing the file.
+    // Several nodes of a site may maintain the same file. No other node may write between reading
+    // the token and writing the file.
     let _lock = lock(path)?;
     let token_path = token_path(path);
     let there = StoredAnnouncement {
@@ -97,6 +98,7 @@ fn reconcile(
             None => text.trim().parse().ok(),
         }),
     };
+
     let stale = |why| AnnounceError::Stale {
         path: path.to_owned(),
         why,
@@ -105,6 +107,7 @@ fn reconcile(
     if token {
         replace(&token_path, &format!("{}\n", wanted.token))?;
     }
+
     if address {
         replace(
             path,
@@ -114,11 +117,12 @@ fn reconcile(
             ),
         )?;
     }
+
     Ok(address)
 }
 
-/// Removes the token files, so that the next announcement is accepted with any token. Meant for a node
-/// without data: its files may come from an earlier cluster with unrelated tokens.
+/// Removes the token files, so that the next announcement is accepted with any token. Meant for a
+/// node without data: its files may come from an earlier cluster with unrelated tokens.
 ///
 /// # Errors
 ///
@@ -153,8 +157,8 @@ fn beside(path: &Path, ending: &str) -> PathBuf {
 
 /// Locks a file until the result is dropped or the process exits.
 ///
-/// Returns `None` after [`LOCK_TIMEOUT`], because a stalled lock holder must not block all updates. If that
-/// holder later writes a stale value, the next comparison repairs it.
+/// Returns `None` after [`LOCK_TIMEOUT`], because a stalled lock holder must not block all updates.
+/// If that holder later writes a stale value, the next comparison repairs it.
 fn lock(path: &Path) -> Result<Option<File>, AnnounceError> {
     let path = beside(path, ".lock");
     let failed = |source: io::Error| AnnounceError::File {
@@ -167,6 +171,7 @@ fn lock(path: &Path) -> Result<Option<File>, AnnounceError> {
         .append(true)
         .open(&path)
         .map_err(failed)?;
+
     let begun = Instant::now();
     loop {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -194,7 +199,8 @@ fn read(path: &Path) -> Result<Option<String>, AnnounceError> {
     }
 }
 
-/// Replaces a file atomically and durably: a reader sees the old text or the new one, even after a power loss.
+/// Replaces a file atomically and durably: a reader sees the old text or the new one, even after a
+/// power loss.
 fn replace(path: &Path, text: &str) -> Result<(), AnnounceError> {
     let folder = path
         .parent()
@@ -213,6 +219,7 @@ fn replace(path: &Path, text: &str) -> Result<(), AnnounceError> {
         new.persist(path).map_err(|error| error.error)?;
         File::open(folder)?.sync_all()
     };
+
     write().map_err(|source| AnnounceError::File {
         what: "write",
         path: path.to_owned(),
@@ -301,6 +308,7 @@ mod tests {
                 .result
                 .unwrap()
         };
+
         let name = Some("media.example.org");
         assert!(write(announcement(1, 5), name));
         assert_eq!(fs::read_to_string(&path).unwrap(), "media.example.org\n");
@@ -339,6 +347,7 @@ mod tests {
             for writer in writers.collect::<Vec<_>>() {
                 writer.join().unwrap();
             }
+
             let token = fs::read_to_string(token_path(&path)).unwrap();
             assert_eq!(token.trim().parse(), Ok(Token::new(1, round * 8 + 8)));
             assert_eq!(
@@ -347,6 +356,7 @@ mod tests {
                 "round {round}"
             );
         }
+
         let mut left: Vec<_> = fs::read_dir(folder.path())
             .unwrap()
             .map(|entry| entry.unwrap().file_name())
@@ -371,6 +381,7 @@ mod tests {
             "it stands still: {:?}",
             begun.elapsed()
         );
+
         drop(held);
         assert!(lock(&path).unwrap().is_some(), "no process holds it");
         assert!(write(&mut announcer(&path), announcement(2, 6)).unwrap());

@@ -1,9 +1,9 @@
-//! HTTP endpoint from which a local meeting instance gets the address to announce. The instance can also wait
-//! for a change and report its current address.
+//! HTTP endpoint from which a local meeting instance gets the address to announce. The instance can
+//! also wait for a change and report its current address.
 //!
-//! `GET /v1/announced-ip?upstream=NAME` responds immediately. With `after=REVISION&wait=30s` it responds when
-//! the address differs from that revision, or when the wait ends. `announces=ADDRESS` reports the address
-//! that the instance announces.
+//! `GET /v1/announced-ip?upstream=NAME` responds immediately. With `after=REVISION&wait=30s` it
+//! responds when the address differs from that revision, or when the wait ends. `announces=ADDRESS`
+//! reports the address that the instance announces.
 
 mod query;
 
@@ -49,7 +49,8 @@ pub struct InstanceReport {
 }
 
 impl InstanceReport {
-    /// The address or host name, empty if the instance announces none. `None` once the report has expired.
+    /// The address or host name, empty if the instance announces none. `None` once the report has
+    /// expired.
     pub fn announces(&self) -> Option<&str> {
         (self.until > Instant::now()).then_some(&self.announces)
     }
@@ -141,12 +142,15 @@ impl AnnounceEndpoint {
             let why = format!("`{upstream}` is not an [[instance]] in this node's node.toml");
             return refuse(StatusCode::NOT_FOUND, why);
         }
+
         if let Some(announces) = question.announces.clone() {
             self.record_report(upstream, announces, question.wait + SILENCE_MAX);
         }
+
         if let Some(announced) = self.newer(&question).await {
             return found(upstream, &announced, *self.forwarded.borrow(), as_text);
         }
+
         let why = "the location of the floating IP is not known yet; try again".to_owned();
         let mut answer = refuse(StatusCode::SERVICE_UNAVAILABLE, why);
         answer
@@ -155,7 +159,8 @@ impl AnnounceEndpoint {
         answer
     }
 
-    /// Waits for an address newer than the client's revision. Returns the current one when the wait ends.
+    /// Waits for an address newer than the client's revision. Returns the current one when the wait
+    /// ends.
     async fn newer(&self, question: &AnnounceQuery) -> Option<String> {
         let mut published = self.published.subscribe();
         let is_newer = |all: &BTreeMap<_, Option<String>>| {
@@ -185,6 +190,7 @@ fn read<B>(request: &Request<B>) -> Result<(AnnounceQuery, bool), (StatusCode, S
             "use the GET method".to_owned(),
         ));
     }
+
     let question = AnnounceQuery::parse(request.uri().query().unwrap_or_default());
     let question = question.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
     let accept = request

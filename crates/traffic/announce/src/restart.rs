@@ -3,7 +3,8 @@
 use std::time::Duration;
 use twinsite_model::UpstreamName;
 
-/// An instance that is down for longer counts as broken rather than restarting, and is not waited for.
+/// An instance that is down for longer counts as broken rather than restarting, and is not waited
+/// for.
 const COMES_BACK_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// An instance of a site.
@@ -18,8 +19,8 @@ pub struct Instance {
     pub people: u32,
 }
 
-/// Returns the instance to restart next: one at a time, fewest participants first. Every node computes the
-/// same result, so no coordination is needed.
+/// Returns the instance to restart next: one at a time, fewest participants first. Every node
+/// computes the same result, so no coordination is needed.
 pub fn next_to_restart(instances: &[Instance]) -> Option<&UpstreamName> {
     let wrong = instances.iter().filter(|instance| instance.is_wrong);
     let next = wrong.min_by_key(|instance| (instance.people, &instance.upstream))?;
@@ -52,16 +53,19 @@ mod tests {
             of("e", true, 0),
         ];
         assert_eq!(next(&all).as_deref(), Some("c"));
+
         all[2].down_for = Some(Duration::from_secs(3));
         assert_eq!(
             next(&all).as_deref(),
             Some("c"),
             "it is on its way back, and still its turn"
         );
+
         (all[2].is_wrong, all[2].people) = (false, 1);
         assert_eq!(next(&all), None, "it does not serve yet");
         all[2].down_for = None;
         assert_eq!(next(&all).as_deref(), Some("e"));
+
         all[4].is_wrong = false;
         assert_eq!(next(&all).as_deref(), Some("b"));
         all[3].down_for = Some(Duration::from_secs(3600));
@@ -70,6 +74,7 @@ mod tests {
             Some("b"),
             "no restart waits for a broken instance"
         );
+
         all[1].is_wrong = false;
         all[0].is_wrong = false;
         assert_eq!(next(&all), None);

@@ -1,5 +1,5 @@
-//! Polls the address that each meeting instance announces. The value is read back from the instance, not
-//! remembered from the last write.
+//! Polls the address that each meeting instance announces. The value is read back from the
+//! instance, not remembered from the last write.
 
 use crate::cookies::CookieJar;
 use crate::exchange::{ProbeError, ProbeResponse, get};
@@ -21,7 +21,8 @@ const HURRIED: u32 = 10;
 const ANNOUNCED_PATH: &str = "/announced";
 /// Maximum length of an address or host name.
 const ANNOUNCED_BYTES_MAX: usize = 253;
-/// Longest pause between requests to an instance without the page. Each request may cost it a write to its session store.
+/// Longest pause between requests to an instance without the page. Each request may cost it a write
+/// to its session store.
 const BACKOFF_MAX: Duration = Duration::from_mins(5);
 
 /// An instance's response at `/announced`.
@@ -45,11 +46,9 @@ impl AnnouncementPoller {
     /// Starts the task, with no targets yet.
     pub fn start(dial: DialMap, every: Duration) -> Self {
         let targets: Arc<Mutex<BTreeMap<UpstreamName, ConnectTarget>>> = Arc::default();
-        let (announced, soon, stop) = (
-            watch::Sender::default(),
-            Arc::new(Notify::new()),
-            CancellationToken::new(),
-        );
+        let announced = watch::Sender::default();
+        let soon = Arc::new(Notify::new());
+        let stop = CancellationToken::new();
         let work = poll_loop(
             dial,
             every,
@@ -57,6 +56,7 @@ impl AnnouncementPoller {
             announced.clone(),
             Arc::clone(&soon),
         );
+
         let stopped = stop.clone();
         tokio::spawn(async move { stopped.run_until_cancelled(work).await });
         Self {
@@ -93,6 +93,7 @@ async fn poll_loop(
 ) {
     let connector = Connector::new(dial);
     let mut hurried = 0_u32;
+
     let mut readers: BTreeMap<(UpstreamName, ConnectTarget), PageReader> = BTreeMap::new();
     loop {
         let pause = if hurried > 0 {
@@ -105,10 +106,11 @@ async fn poll_loop(
             () = sleep(pause) => {}
             () = soon.notified() => hurried = HURRIED,
         }
+
         let current_targets = targets.lock().clone();
         let reads = current_targets.into_iter().map(|instance| {
-            let (connector, mut reader) =
-                (&connector, readers.remove(&instance).unwrap_or_default());
+            let connector = &connector;
+            let mut reader = readers.remove(&instance).unwrap_or_default();
             async move {
                 reader.read(connector, &instance.1, every).await;
                 (instance, reader)
@@ -118,6 +120,7 @@ async fn poll_loop(
             .await
             .into_iter()
             .collect();
+
         let answers: BTreeMap<_, _> = readers
             .iter()
             .filter_map(|((name, _), reader)| Some((name.clone(), reader.page.clone()?)))
@@ -146,6 +149,7 @@ impl PageReader {
         if self.next.is_some_and(|next| Instant::now() < next) {
             return;
         }
+
         let answer = get(
             connector,
             target,
@@ -170,6 +174,7 @@ impl PageReader {
         if let Some(page) = &self.page {
             self.has_page = *page != AnnouncedPage::Absent;
         }
+
         let is_wasted = !self.has_page && matches!(answer, Ok(_) | Err(ProbeError::Late(_)));
         self.backoff = if is_wasted {
             (2 * self.backoff).max(interval).min(BACKOFF_MAX)
@@ -210,6 +215,7 @@ mod tests {
             (&reader.page, reader.backoff),
             (&Some(AnnouncedPage::Absent), BACKOFF_MAX)
         );
+
         reader.record(&body(r#"{"announcedIp":"a\nb"}"#), second);
         assert_eq!(reader.page, Some(AnnouncedPage::Text("a\\nb".to_owned())));
         reader.record(&Err(ProbeError::Late(second)), second);

@@ -12,7 +12,8 @@ use twinsite_model::spec::{HealthSpec, ProbeKind, ProbeSettings, UpstreamProtoco
 
 /// A Socket.IO handshake without a room: the server answers and forgets it.
 const HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
-/// Number of consecutive late checks after which a connect timeout means a full accept queue, not a lost host.
+/// Number of consecutive late checks after which a connect timeout means a full accept queue, not a
+/// lost host.
 const LATE_BEFORE_FULL_QUEUE: u32 = 2;
 
 /// Kind of a failed check.
@@ -20,7 +21,8 @@ const LATE_BEFORE_FULL_QUEUE: u32 = 2;
 pub(crate) enum FailureKind {
     /// The upstream cannot be reached.
     Gone,
-    /// A new connection got no response, or was closed. That is also the sign of a full accept queue.
+    /// A new connection got no response, or was closed. That is also the sign of a full accept
+    /// queue.
     Unconnected,
     /// It accepts a connection and does not respond in time.
     Late,
@@ -108,17 +110,17 @@ impl Checker {
         if let (Some(port), Some((host, _))) = (settings.port, service.rsplit_once(':')) {
             target.address = format!("{host}:{port}");
         }
+
         let is_tcp = target.protocol == UpstreamProtocol::Tcp;
         // The health port of another protocol belongs to another server.
         target.proxy_protocol = target
             .proxy_protocol
             .filter(|_| !is_tcp || target.address == service);
         target.protocol = settings.protocol.unwrap_or(target.protocol);
-        let (timeout, handshake, cookies) = (
-            health.timeout.0,
-            health.socket_io && !is_tcp,
-            CookieJar::default(),
-        );
+
+        let timeout = health.timeout.0;
+        let handshake = health.socket_io && !is_tcp;
+        let cookies = CookieJar::default();
         Self {
             connector,
             service,
@@ -146,6 +148,7 @@ impl Checker {
         {
             *failure = Failure::sick(format!("health port: {}", failure.detail));
         }
+
         self.late_streak = match result.as_ref().map_err(|failure| failure.kind) {
             Err(FailureKind::Late) => self.late_streak.saturating_add(1),
             Err(FailureKind::Unsent(_)) => self.late_streak,
@@ -154,7 +157,8 @@ impl Checker {
         result
     }
 
-    /// Returns the failure of a connection to the upstream's own port, if that gets no response within `timeout`.
+    /// Returns the failure of a connection to the upstream's own port, if that gets no response
+    /// within `timeout`.
     pub(crate) async fn silence_within(&self, timeout: Duration) -> Option<Failure> {
         let failure = self.connect(&self.service, timeout).await.err();
         failure.filter(|failure| failure.kind == FailureKind::Unconnected)
@@ -173,6 +177,7 @@ impl Checker {
             self.etag = answer.headers.get(header::ETAG).cloned();
         }
         judge_response(&self.settings, &answer).map_err(Failure::sick)?;
+
         if self.handshake {
             let answer = self
                 .get(
@@ -222,6 +227,7 @@ impl Checker {
             .host
             .as_deref()
             .unwrap_or(self.target.authority());
+
         let request = ProbeRequest {
             host,
             path,
@@ -249,7 +255,8 @@ fn classify(error: &ProbeError, late_streak: u32) -> Failure {
     }
 }
 
-/// Requires an accepted status code. A successful JSON response with a field `status` must not report a failure there.
+/// Requires an accepted status code. A successful JSON response with a field `status` must not
+/// report a failure there.
 pub(crate) fn judge_response(
     settings: &ProbeSettings,
     answer: &ProbeResponse,
@@ -257,6 +264,7 @@ pub(crate) fn judge_response(
     if !settings.accepts(answer.status.as_u16()) {
         return Err(format!("answers {} at {}", answer.status, settings.path()));
     }
+
     let text = answer
         .body
         .strip_prefix("\u{feff}".as_bytes())
@@ -293,6 +301,7 @@ fn is_failure(status: &serde_json::Value) -> bool {
         "notserving",
         "outofservice",
     ];
+
     let is_server_error = |code: u64| (500..600).contains(&code);
     match status {
         serde_json::Value::String(word) => {

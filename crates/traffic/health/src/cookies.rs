@@ -1,4 +1,5 @@
-//! Cookies of a series of probes. Without them, every request creates a session in the service's store.
+//! Cookies of a series of probes. Without them, every request creates a session in the service's
+//! store.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use std::collections::BTreeMap;
@@ -11,7 +12,8 @@ const COOKIES_MAX: usize = 16;
 pub(crate) struct CookieJar(BTreeMap<String, String>);
 
 impl CookieJar {
-    /// Request headers that continue the session. A service sets a `Secure` cookie only for requests that came by HTTPS.
+    /// Request headers that continue the session. A service sets a `Secure` cookie only for
+    /// requests that came by HTTPS.
     pub(crate) fn headers(&self) -> Vec<(HeaderName, HeaderValue)> {
         let proto = (
             HeaderName::from_static("x-forwarded-proto"),

@@ -1,4 +1,5 @@
-//! One request on a new connection. A server that accepts no connection is unhealthy, even if its old ones work.
+//! One request on a new connection. A server that accepts no connection is unhealthy, even if its
+//! old ones work.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
@@ -23,7 +24,8 @@ pub(crate) struct ProbeResponse {
     pub(crate) body: Bytes,
 }
 
-/// Reasons for which a request gets no response. They contain no varying numbers, so that equal failures compare equal.
+/// Reasons for which a request gets no response. They contain no varying numbers, so that equal
+/// failures compare equal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProbeError {
     #[error("{host} is not known: {why}")]
@@ -107,6 +109,7 @@ impl ProbeRequest<'_> {
         for (name, value) in self.headers {
             request = request.header(name, value);
         }
+
         let io = TokioIo::new(stream);
         match spoken {
             HttpVersion::Http1 => {
@@ -149,6 +152,7 @@ impl ProbeRequest<'_> {
             })
         };
         tokio::pin!(answer);
+
         tokio::select! {
             answered = &mut answer => answered,
             // The response future also reports a failed connection.

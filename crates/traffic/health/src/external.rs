@@ -79,6 +79,7 @@ mod tests {
             incarnation: Incarnation(255),
         };
         assert_eq!(parse_identity(body), Some(answered));
+
         for other in [
             &b"<html>"[..],
             b"{}",

@@ -1,9 +1,9 @@
-//! Probes whether media sent to a floating IP reaches its instance. A datagram goes to the last port of each
-//! instance, which responds with its name.
+//! Probes whether media sent to a floating IP reaches its instance. A datagram goes to the last
+//! port of each instance, which responds with its name.
 //!
-//! The request is `twinsite-media 1 NONCE`, padded with spaces to 128 bytes. The response is `twinsite-media
-//! 1 NONCE NAME`. It is never longer than the request, so that it cannot amplify a flood.
-//! `twinsite-stale 1 NONCE` works alike, and its response ends in a number of milliseconds.
+//! The request is `twinsite-media 1 NONCE`, padded with spaces to 128 bytes. The response is
+//! `twinsite-media 1 NONCE NAME`. It is never longer than the request, so that it cannot amplify a
+//! flood. `twinsite-stale 1 NONCE` works alike, and its response ends in a number of milliseconds.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -72,17 +72,16 @@ impl MediaProbes {
     /// Starts the task, with no targets yet.
     pub fn start(dial: DialMap) -> Self {
         let targets: Arc<Mutex<Vec<MediaTarget>>> = Arc::default();
-        let (answers, soon, stop) = (
-            watch::Sender::default(),
-            Arc::new(Notify::new()),
-            CancellationToken::new(),
-        );
+        let answers = watch::Sender::default();
+        let soon = Arc::new(Notify::new());
+        let stop = CancellationToken::new();
         let work = probe_loop(
             dial,
             Arc::clone(&targets),
             answers.clone(),
             Arc::clone(&soon),
         );
+
         let stopped = stop.clone();
         tokio::spawn(async move { stopped.run_until_cancelled(work).await });
         Self {
@@ -133,6 +132,7 @@ async fn probe_loop(
             }
             found.extend(futures_util::future::join_all(questions).await);
         }
+
         answers.send_if_modified(|known| {
             let changed = **known != found;
             if changed {
@@ -151,7 +151,8 @@ async fn probe_loop(
 pub async fn ask(upstream: &UpstreamName, to: SocketAddr) -> MediaAnswer {
     let mut answer = MediaAnswer::Silent;
     for _ in 0..TRIES {
-        // Each attempt uses a new source port, because a router's state for the previous port may point to a failed host.
+        // Each attempt uses a new source port, because a router's state for the previous port may
+        // point to a failed host.
         let result = timeout(ATTEMPT_TIMEOUT, exchange(GREETING, to)).await;
         answer = match result {
             Ok(Ok(by)) if by == upstream.as_str() => MediaAnswer::Reached,
@@ -168,7 +169,8 @@ pub async fn ask(upstream: &UpstreamName, to: SocketAddr) -> MediaAnswer {
     answer
 }
 
-/// Asks an instance how long ago it last handed out an address that no longer works. `None` if it does not respond.
+/// Asks an instance how long ago it last handed out an address that no longer works. `None` if it
+/// does not respond.
 pub async fn stale_announcement_age(to: SocketAddr) -> Option<Duration> {
     let answer = timeout(ATTEMPT_TIMEOUT, exchange("twinsite-stale 1", to))
         .await
@@ -184,6 +186,7 @@ async fn exchange(greeting: &str, to: SocketAddr) -> io::Result<String> {
     };
     let socket = UdpSocket::bind(here).await?;
     socket.connect(to).await?;
+
     let request = format!("{greeting} {:016x}", fastrand::u64(..));
     let question = format!("{request:<QUESTION_BYTES$}");
     socket.send(question.as_bytes()).await?;
@@ -196,7 +199,8 @@ async fn exchange(greeting: &str, to: SocketAddr) -> io::Result<String> {
     }
 }
 
-/// Returns the name or number in a response; `None` if the datagram is not a response to this request.
+/// Returns the name or number in a response; `None` if the datagram is not a response to this
+/// request.
 fn read(answer: &[u8], request: &str) -> Option<String> {
     let value = str::from_utf8(answer)
         .ok()?
@@ -238,9 +242,11 @@ mod tests {
                 by: "two".to_owned()
             }
         );
+
         let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = silent.local_addr().unwrap();
         assert_eq!(ask(&one, address).await, MediaAnswer::Silent);
+
         // The socket keeps its port, and the kernel rejects datagrams from any other sender.
         silent.connect(address).await.unwrap();
         assert_eq!(ask(&one, address).await, MediaAnswer::Unattended);
@@ -252,6 +258,7 @@ mod tests {
             read(b"twinsite-media 1 abc one", "twinsite-media 1 abc").as_deref(),
             Some("one")
         );
+
         for other in [
             &b"twinsite-media 1 abd one"[..],
             b"twinsite-media 1 abc",

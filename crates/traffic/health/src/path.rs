@@ -1,4 +1,5 @@
-//! Single probes of a network path. They judge the path, not the server, so any response is a success.
+//! Single probes of a network path. They judge the path, not the server, so any response is a
+//! success.
 
 use crate::exchange::{ProbeError, get};
 use crate::external::WHO_PATH;
@@ -64,7 +65,8 @@ pub async fn probe_handshake_from(
     }
 }
 
-/// Requests the identity page with padding. A refusal is a success, although it proves the path only for small packets.
+/// Requests the identity page with padding. A refusal is a success, although it proves the path
+/// only for small packets.
 pub async fn probe_padded(
     connector: &Connector,
     address: SocketAddr,
@@ -111,10 +113,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_probe_leaves_from_the_given_address() {
-        let (listener, source) = (
-            TcpListener::bind("127.44.9.5:0").await.unwrap(),
-            [127, 44, 9, 6].into(),
-        );
+        let listener = TcpListener::bind("127.44.9.5:0").await.unwrap();
+        let source = [127, 44, 9, 6].into();
         assert_eq!(
             probe_handshake_from(source, listener.local_addr().unwrap(), LONG).await,
             Ok(())
@@ -133,6 +133,7 @@ mod tests {
         )
         .await;
         assert_eq!(probed, Err(PathProbeError::Late));
+
         let mut request = Vec::new();
         listener
             .accept()

@@ -17,8 +17,8 @@ impl RiseFallCounter {
         }
     }
 
-    /// Records a probe result and returns whether the status changed. An opposite result restarts the streak,
-    /// so that interleaved results never add up.
+    /// Records a probe result and returns whether the status changed. An opposite result restarts
+    /// the streak, so that interleaved results never add up.
     pub(crate) fn record(&mut self, good: bool, rise: u32, fall: u32) -> bool {
         if self.streak_good == good {
             self.streak = self.streak.saturating_add(1);
@@ -56,6 +56,7 @@ mod tests {
         assert_eq!(judge.healthy(), None);
         assert!(judge.record(true, 2, 3));
         assert_eq!(judge.healthy(), Some(true));
+
         for _ in 0..10 {
             assert!(!judge.record(false, 2, 3));
             assert!(!judge.record(false, 2, 3));
@@ -63,6 +64,7 @@ mod tests {
             assert!(!judge.record(true, 2, 3));
             assert!(!judge.in_doubt());
         }
+
         assert!(!judge.record(false, 2, 3));
         assert!(!judge.record(false, 2, 3));
         assert!(judge.record(false, 2, 3));

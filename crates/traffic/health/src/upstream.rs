@@ -17,9 +17,11 @@ use twinsite_model::{SharedMap, UpstreamName};
 
 /// While the status is unknown or in doubt, probes run this many times faster.
 const DOUBT_FACTOR: u32 = 4;
-/// Time for which an acknowledgement shows that an upstream lives. Keep-alives ask for one each second.
+/// Time for which an acknowledgement shows that an upstream lives. Keep-alives ask for one each
+/// second.
 const ACKNOWLEDGEMENT_AGE_MAX: Duration = Duration::from_secs(2);
-/// Time within which every open connection to a living upstream acknowledges a keep-alive, and the node reads that.
+/// Time within which every open connection to a living upstream acknowledges a keep-alive, and the
+/// node reads that.
 const KEEP_ALIVE_ANSWERED: Duration = Duration::from_millis(1_150);
 /// Maximum length of a published detail, in bytes.
 const DETAIL_BYTES_MAX: usize = 160;
@@ -27,7 +29,8 @@ const DETAIL_BYTES_MAX: usize = 160;
 const EJECTED: &str = "ejected for failed requests; ";
 /// Maximum number of concurrent probes. Each takes a descriptor from the proxy's clients.
 const CONCURRENT_MAX: usize = 1_024;
-/// Longest time between the first probes of two new upstreams. A few upstreams thus get their status immediately.
+/// Longest time between the first probes of two new upstreams. A few upstreams thus get their
+/// status immediately.
 const SPACING_MAX: Duration = Duration::from_millis(5);
 
 /// An upstream to probe.
@@ -51,14 +54,16 @@ impl UpstreamTarget {
     }
 }
 
-/// The health of an upstream as this node sees it. Receivers are not notified if only the times change.
+/// The health of an upstream as this node sees it. Receivers are not notified if only the times
+/// change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthStatus {
     /// Whether the upstream is healthy.
     pub healthy: bool,
     /// Whether the last `fall` probes could not reach it.
     pub gone: bool,
-    /// Whether the newest probe failed in a way that a full accept queue explains. See [`UpstreamProbes::record_acknowledgement`].
+    /// Whether the newest probe failed in a way that a full accept queue explains. See
+    /// [`UpstreamProbes::record_acknowledgement`].
     pub may_be_busy: bool,
     /// Human-readable result of the newest probe. Equal causes have equal text.
     pub detail: String,
@@ -138,9 +143,9 @@ impl UpstreamProbes {
         }
     }
 
-    /// Replaces the targets. An unchanged target keeps its running probe. If only the settings of its probe
-    /// change, it keeps its status until the new probe contradicts that. New probes start in the order of the
-    /// targets, spread over the interval.
+    /// Replaces the targets. An unchanged target keeps its running probe. If only the settings of
+    /// its probe change, it keeps its status until the new probe contradicts that. New probes start
+    /// in the order of the targets, spread over the interval.
     pub fn configure(&self, health: &HealthSpec, targets: Vec<UpstreamTarget>) {
         let mut running = self.running();
         let wanted: BTreeMap<_, _> = targets
@@ -155,6 +160,7 @@ impl UpstreamProbes {
             outdated.extend(new.is_none().then(|| name.clone()));
             new.is_some_and(|new| **new == probe.target) && *probe.health == *health
         });
+
         self.shared.opinions.send_if_modified(|opinions| {
             outdated
                 .iter()
@@ -163,15 +169,19 @@ impl UpstreamProbes {
                 > 0
         });
         self.shared.targets.store(targets.len(), Ordering::Relaxed);
+
         let (health, interval) = (Arc::new(health.clone()), health.interval_for(targets.len()));
         let new: Vec<_> = targets
             .into_iter()
             .filter(|target| !running.contains_key(&target.name))
             .collect();
+
         let spacing = interval.div_f64(new.len().max(1) as f64).min(SPACING_MAX);
         let mut first = Instant::now();
+
         for target in new {
-            let (stop, signals) = (CancellationToken::new(), Arc::<Signals>::default());
+            let stop = CancellationToken::new();
+            let signals = Arc::<Signals>::default();
             let settings = health.probe_with(&target.overrides);
             let probe = Probe {
                 name: target.name.clone(),
@@ -189,6 +199,7 @@ impl UpstreamProbes {
             };
             tokio::spawn(stop.clone().run_until_cancelled_owned(probe.run(first)));
             first += spacing;
+
             let handle = ProbeHandle {
                 target,
                 health: Arc::clone(&health),
@@ -199,7 +210,8 @@ impl UpstreamProbes {
         }
     }
 
-    /// Probes an upstream once that need not be a target. A response that is only slower than `timeout` is no failure.
+    /// Probes an upstream once that need not be a target. A response that is only slower than
+    /// `timeout` is no failure.
     pub async fn probe_once(
         &self,
         health: &HealthSpec,
@@ -218,6 +230,7 @@ impl UpstreamProbes {
             settings,
             &health,
         );
+
         match Box::pin(checker.check()).await {
             Err(failure)
                 if failure.shortage().is_none()
@@ -241,7 +254,8 @@ impl UpstreamProbes {
         }
     }
 
-    /// Checks immediately whether an upstream is lost together with its site. That needs the usual evidence, with shorter timeouts.
+    /// Checks immediately whether an upstream is lost together with its site. That needs the usual
+    /// evidence, with shorter timeouts.
     pub fn suspect_site_loss(&self, name: &UpstreamName, silence: SiteSilence) {
         if let Some(probe) = self
             .running()
@@ -252,8 +266,8 @@ impl UpstreamProbes {
         }
     }
 
-    /// Records that an open connection to an upstream acknowledged a packet this long ago. Its host and its process
-    /// are then alive, so a probe that cannot connect finds it late, and not gone.
+    /// Records that an open connection to an upstream acknowledged a packet this long ago. Its host
+    /// and its process are then alive, so a probe that cannot connect finds it late, and not gone.
     pub fn record_acknowledgement(&self, name: &UpstreamName, age: Duration) {
         if let Some(probe) = self.running().get(name) {
             let mut known = probe.signals.acknowledged_at.lock();
@@ -261,8 +275,8 @@ impl UpstreamProbes {
         }
     }
 
-    /// Marks the details of the upstreams that this node has ejected. Their health stays as the probes find it,
-    /// because any client can cause an ejection.
+    /// Marks the details of the upstreams that this node has ejected. Their health stays as the
+    /// probes find it, because any client can cause an ejection.
     pub fn show_ejected(&self, ejected: BTreeSet<UpstreamName>) {
         let mut known = self.shared.ejected();
         self.shared.opinions.send_if_modified(|opinions| {
@@ -321,20 +335,24 @@ impl Probe {
             .map(|status| status.healthy);
         let mut silences = self.signals.site_silence.subscribe();
         sleep_until(first).await;
+
         let mut history = ProbeHistory {
             judge: RiseFallCounter::starting_at(known),
             responded_at: Instant::now(),
             gone_streak: 0,
         };
+
         loop {
             tokio::select! {
                 biased;
                 Ok(()) = silences.changed() => {}
                 () = self.probe_and_pause(&mut history) => continue,
             }
+
             let Some(silence) = *silences.borrow_and_update() else {
                 continue;
             };
+
             if let Some(failure) = Box::pin(self.loss_with_site(silence)).await {
                 for _ in 0..self.health.fall {
                     self.record(&mut history, &Err(failure.clone()), false);
@@ -346,6 +364,7 @@ impl Probe {
     async fn probe_and_pause(&mut self, history: &mut ProbeHistory) {
         let began = Instant::now();
         let slot = self.shared.slots.acquire().await;
+
         // Boxed, so that a waiting probe does not keep the memory of a connection.
         let outcome = Box::pin(self.checker.check()).await;
         drop(slot);
@@ -355,12 +374,14 @@ impl Probe {
             self.keep_status(failure, shortage);
             return sleep(self.pause(true)).await;
         }
+
         let acknowledged_at = *self.signals.acknowledged_at.lock();
         self.record(
             history,
             &outcome,
             acknowledged_at.is_some_and(|at| at.elapsed() < ACKNOWLEDGEMENT_AGE_MAX),
         );
+
         let pause = self
             .pause(history.judge.in_doubt())
             .saturating_sub(began.elapsed());
@@ -370,7 +391,8 @@ impl Probe {
         }
     }
 
-    /// Judges a result, and publishes the status. `acknowledges` is whether the open connections show a living upstream.
+    /// Judges a result, and publishes the status. `acknowledges` is whether the open connections
+    /// show a living upstream.
     fn record(
         &self,
         history: &mut ProbeHistory,
@@ -382,27 +404,25 @@ impl Probe {
             responded_at,
             gone_streak,
         } = history;
-        let (probed_at, failure) = (
-            Instant::now(),
-            outcome.as_ref().err().map(|failure| failure.kind),
-        );
+        let probed_at = Instant::now();
+        let failure = outcome.as_ref().err().map(|failure| failure.kind);
         *gone_streak = if outcome.as_ref().is_err_and(Failure::is_gone) {
             gone_streak.saturating_add(1)
         } else {
             0
         };
+
         let may_be_busy = failure == Some(FailureKind::Unconnected);
         let busy = (may_be_busy && acknowledges).then(|| Err(Failure::busy()));
         if failure.is_none_or(|kind| kind == FailureKind::Sick) {
             *responded_at = probed_at;
         }
+
         let changed = judge.record(outcome.is_ok(), self.health.rise, self.health.fall);
         if let Some(healthy) = judge.healthy() {
             let gone = *gone_streak >= self.health.fall && busy.is_none();
-            let (detail, responded_at) = (
-                detail(healthy, busy.as_ref().unwrap_or(outcome)),
-                *responded_at,
-            );
+            let detail = detail(healthy, busy.as_ref().unwrap_or(outcome));
+            let responded_at = *responded_at;
             self.publish(
                 HealthStatus {
                     healthy,
@@ -417,10 +437,12 @@ impl Probe {
         }
     }
 
-    /// Returns the failure of an upstream that has given no sign of life since its site fell silent: `fall` connections
-    /// get no response, and no open one acknowledges a packet.
+    /// Returns the failure of an upstream that has given no sign of life since its site fell
+    /// silent: `fall` connections get no response, and no open one acknowledges a packet.
     async fn loss_with_site(&self, silence: SiteSilence) -> Option<Failure> {
-        let (_slot, mut attempts) = (self.shared.slots.acquire().await, 0);
+        let _slot = self.shared.slots.acquire().await;
+        let mut attempts = 0;
+
         loop {
             let failure = self.checker.silence_within(silence.connect_timeout).await?;
             if self
@@ -431,10 +453,12 @@ impl Probe {
             {
                 return None;
             }
+
             attempts += 1;
             if attempts >= self.health.fall && silence.since.elapsed() >= KEEP_ALIVE_ANSWERED {
                 return Some(failure);
             }
+
             // This starts the keep-alives.
             let known = self
                 .shared
@@ -443,6 +467,7 @@ impl Probe {
                 .get(&self.name)
                 .filter(|it| it.healthy)
                 .cloned()?;
+
             self.publish(
                 HealthStatus {
                     may_be_busy: true,
@@ -451,17 +476,19 @@ impl Probe {
                 },
                 false,
             );
+
             // A server may close a new connection immediately.
             sleep_until(silence.since + silence.connect_timeout * attempts).await;
         }
     }
 
-    /// Shows that a probe was not sent, and leaves the vote as it is. Clients can use up ports and descriptors,
-    /// and must not be able to move an address that way.
+    /// Shows that a probe was not sent, and leaves the vote as it is. Clients can use up ports and
+    /// descriptors, and must not be able to move an address that way.
     fn keep_status(&self, failure: &Failure, shortage: LocalShortage) {
         if shortage == LocalShortage::Ports {
             self.shared.port_shortages.fetch_add(1, Ordering::Relaxed);
         }
+
         let known = self.shared.opinions.borrow().get(&self.name).cloned();
         if let Some(known) = known {
             self.publish(
@@ -474,7 +501,8 @@ impl Probe {
         }
     }
 
-    /// Waits for a reported failure. A minimum pause limits the probe rate, however many requests fail.
+    /// Waits for a reported failure. A minimum pause limits the probe rate, however many requests
+    /// fail.
     async fn after_suspicion(&self) {
         let earliest = Instant::now() + self.interval() / DOUBT_FACTOR / 2;
         self.signals.suspect.notified().await;
@@ -502,9 +530,14 @@ impl Probe {
             if opinion.healthy {
                 tracing::info!(upstream = %self.name, "upstream passes its probes");
             } else {
-                tracing::warn!(upstream = %self.name, detail = %opinion.detail, "upstream fails its probes");
+                tracing::warn!(
+                    upstream = %self.name,
+                    detail = %opinion.detail,
+                    "upstream fails its probes"
+                );
             }
         }
+
         let ejected = self.shared.ejected();
         opinion.detail = with_ejection(&opinion.detail, ejected.contains(&self.name));
         self.shared.opinions.send_if_modified(|opinions| {

@@ -27,14 +27,19 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let heads: Arc<Mutex<Vec<String>>> = Arc::default();
-        let (seen, count, answer) = (Arc::clone(&heads), AtomicUsize::new(0), Arc::new(answer));
+        let seen = Arc::clone(&heads);
+        let count = AtomicUsize::new(0);
+
+        let answer = Arc::new(answer);
         let task = tokio::spawn(async move {
             loop {
                 let Ok((mut stream, _)) = listener.accept().await else {
                     return;
                 };
+
                 let number = count.fetch_add(1, Ordering::Relaxed);
-                let (seen, answer) = (Arc::clone(&seen), Arc::clone(&answer));
+                let seen = Arc::clone(&seen);
+                let answer = Arc::clone(&answer);
                 tokio::spawn(async move {
                     let mut head = Vec::new();
                     while !head.ends_with(b"\r\n\r\n") {
@@ -43,6 +48,7 @@ impl Server {
                         };
                         head.push(byte);
                     }
+
                     seen.lock().push(String::from_utf8(head).unwrap());
                     let answer = answer(number);
                     drop(stream.write_all(&answer).await);
@@ -52,6 +58,7 @@ impl Server {
                 });
             }
         });
+
         Self {
             address,
             heads,
@@ -85,7 +92,8 @@ fn closed_port() -> (tokio::net::TcpSocket, String) {
 
 /// Returns the first status from probes with a short timeout.
 async fn impatient_opinion(target: UpstreamTarget) -> HealthStatus {
-    let (probes, mut health) = (UpstreamProbes::start(DialMap::default(), 1), quick());
+    let probes = UpstreamProbes::start(DialMap::default(), 1);
+    let mut health = quick();
     health.timeout.0 = Duration::from_millis(300);
     probes.configure(&health, vec![target]);
     first_opinion(&probes).await
@@ -143,6 +151,7 @@ async fn a_good_response_passes_and_its_cookie_is_kept() {
     .await;
     let opinion = opinion_of(&server, quick()).await;
     assert!(opinion.healthy, "{opinion:?}");
+
     let heads = server.heads();
     assert!(
         heads
@@ -173,14 +182,17 @@ async fn bad_status_fields_codes_and_truncated_responses_fail() {
         opinion_of(&server, quick()).await.detail,
         "sick, reports the status \"down\""
     );
+
     let server = Server::start(|_| answer("503 Service Unavailable", "", "")).await;
     assert_eq!(
         opinion_of(&server, quick()).await.detail,
         "sick, answers 503 Service Unavailable at /health"
     );
+
     let server =
         Server::start(|_| b"HTTP/1.1 200 OK\r\ncontent-length: 500\r\n\r\nshort".to_vec()).await;
     assert!(!opinion_of(&server, quick()).await.healthy);
+
     let server = Server::start(|_| answer("200 OK", "", "<html>")).await;
     assert!(
         opinion_of(&server, quick()).await.healthy,
@@ -211,6 +223,7 @@ async fn the_socket_io_handshake_is_checked_if_enabled() {
         .healthy
     );
     assert!(server.heads()[1].starts_with("GET /socket.io/?EIO=4&transport=polling "));
+
     let server = Server::start(|_| answer("200 OK", "", "ok")).await;
     let opinion = opinion_of(
         &server,
@@ -277,11 +290,13 @@ async fn new_settings_keep_the_status_but_a_new_address_does_not() {
         ..quick()
     };
     probes.configure(&cautious, vec![target(&server.address)]);
+
     let mut opinions = probes.opinions();
     assert!(opinions.borrow_and_update()[&name()].healthy);
     while opinions.borrow()[&name()].probed_at == first.probed_at {
         sleep(Duration::from_millis(10)).await;
     }
+
     let other = Server::start(|_| answer("200 OK", "", "")).await;
     probes.configure(&cautious, vec![target(&other.address)]);
     assert!(opinions.borrow().is_empty());
@@ -321,6 +336,7 @@ async fn the_socket_io_probe_reads_only_the_head_and_revalidates() {
         .await
         .healthy
     );
+
     let second = &server.heads()[1];
     assert!(
         second.starts_with("GET /socket.io/socket.io.js ")
@@ -404,6 +420,7 @@ async fn the_read_back_keeps_its_session_and_reports_any_text() {
     .await;
     let read_back = AnnouncementPoller::start(DialMap::default(), Duration::from_millis(300));
     read_back.configure(vec![(name(), ConnectTarget::cleartext(&*server.address))]);
+
     let mut announced = read_back.announced();
     for page in [
         AnnouncedPage::Absent,
@@ -413,6 +430,7 @@ async fn the_read_back_keeps_its_session_and_reports_any_text() {
         drop(tokio::time::timeout(SOON, seen).await.unwrap());
         shown.store(1, Ordering::Relaxed);
     }
+
     let last = server.heads().pop().unwrap();
     assert!(
         last.contains("cookie: sid=abc") && last.contains("x-forwarded-proto: https"),
@@ -423,8 +441,8 @@ async fn the_read_back_keeps_its_session_and_reports_any_text() {
 proptest::proptest! {
     #![proptest_config(twinsite_fuzz::config())]
 
-    /// For any body, an error status code fails the check, and so does a `status` field that is an object, an
-    /// array or null.
+    /// For any body, an error status code fails the check, and so does a `status` field that is an
+    /// object, an array or null.
     #[test]
     fn fuzz_health_answer(
         body in twinsite_fuzz::mutated(
@@ -448,6 +466,7 @@ proptest::proptest! {
 #[tokio::test]
 async fn first_probes_are_spread_over_the_interval() {
     use twinsite_model::spec::HumanDuration;
+
     let (_socket, closed) = closed_port();
     let target = |number| UpstreamTarget {
         name: format!("m{number:03}").parse().unwrap(),
@@ -458,8 +477,10 @@ async fn first_probes_are_spread_over_the_interval() {
         fall: 1,
         ..HealthSpec::default()
     };
-    let (probes, began) = (UpstreamProbes::start(DialMap::default(), 1), Instant::now());
+    let probes = UpstreamProbes::start(DialMap::default(), 1);
+    let began = Instant::now();
     probes.configure(&health, (0..500).map(target).collect());
+
     let statuses = probes
         .opinions()
         .wait_for(|statuses| statuses.len() == 500)
@@ -481,6 +502,7 @@ async fn failed_requests_and_an_ejection_change_only_the_detail() {
     probes.configure(&quick(), vec![target(&server.address)]);
     first_opinion(&probes).await;
     probes.show_ejected([name()].into());
+
     while server.heads().len() < 20 {
         let opinion = first_opinion(&probes).await;
         assert_eq!(
@@ -494,10 +516,12 @@ async fn failed_requests_and_an_ejection_change_only_the_detail() {
     assert_eq!(first_opinion(&probes).await.detail, "answers");
 }
 
-/// Runs itself again in a process with few descriptors, because the limit applies to all tests of a process.
+/// Runs itself again in a process with few descriptors, because the limit applies to all tests of a
+/// process.
 #[tokio::test]
 async fn a_lack_of_descriptors_is_no_failure_of_the_upstream() {
     const IS_LIMITED: &str = "TWINSITE_TEST_IS_LIMITED";
+
     if std::env::var_os(IS_LIMITED).is_none() {
         let mut again = std::process::Command::new("sh");
         again
@@ -510,6 +534,7 @@ async fn a_lack_of_descriptors_is_no_failure_of_the_upstream() {
         );
         return;
     }
+
     let listener = std::net::TcpListener::bind("127.44.9.3:0").unwrap();
     let probes = UpstreamProbes::start(DialMap::default(), 1);
     let health = HealthSpec {
@@ -522,16 +547,19 @@ async fn a_lack_of_descriptors_is_no_failure_of_the_upstream() {
         vec![target(&listener.local_addr().unwrap().to_string())],
     );
     assert!(first_opinion(&probes).await.healthy);
+
     let mut files = Vec::new();
     while first_opinion(&probes).await.detail == "answers" {
         files.extend(std::iter::from_fn(|| std::fs::File::open("/dev/null").ok()));
         sleep(Duration::from_millis(1)).await;
     }
+
     let opinion = first_opinion(&probes).await;
     assert!(
         opinion.healthy && !opinion.gone && opinion.detail.contains("no free file descriptor"),
         "{opinion:?}"
     );
+
     drop((files, listener));
     probes
         .opinions()
@@ -545,9 +573,11 @@ async fn a_full_queue_is_late_while_open_connections_acknowledge() {
     let (socket, address) = closed_port();
     let _listener = socket.listen(0).unwrap();
     let _queued = tokio::net::TcpStream::connect(&address).await.unwrap();
-    let (probes, mut health) = (UpstreamProbes::start(DialMap::default(), 1), quick());
+    let probes = UpstreamProbes::start(DialMap::default(), 1);
+    let mut health = quick();
     health.timeout.0 = Duration::from_millis(50);
     probes.configure(&health, vec![target(&address)]);
+
     let mut opinions = probes.opinions();
     for (is_gone, word) in [(true, "gone"), (false, "late"), (true, "gone")] {
         let found = opinions.wait_for(|all| all.get(&name()).is_some_and(|it| it.gone == is_gone));
@@ -563,7 +593,8 @@ async fn a_full_queue_is_late_while_open_connections_acknowledge() {
 /// The regular probes would wait for an hour, so every change comes from the silence of the site.
 #[tokio::test]
 async fn an_upstream_is_lost_with_its_site_only_without_any_sign_of_life() {
-    let ((socket, address), hour) = (closed_port(), HumanDuration(Duration::from_hours(1)));
+    let (socket, address) = closed_port();
+    let hour = HumanDuration(Duration::from_hours(1));
     let listener = socket.listen(0).unwrap();
     let probes = UpstreamProbes::start(DialMap::default(), 1);
     let mut upstream = target(&address);
@@ -594,7 +625,8 @@ async fn an_upstream_is_lost_with_its_site_only_without_any_sign_of_life() {
     wait_for(|status| status.healthy).await;
     drop(listener.accept().await);
 
-    // It accepts the quick connection and the regular one after it. That one stays in the queue, and fills it.
+    // It accepts the quick connection and the regular one after it. That one stays in the queue,
+    // and fills it.
     fall_silent(Instant::now());
     drop(listener.accept().await);
     sleep(KEEP_ALIVE_ANSWERED).await;
@@ -618,6 +650,7 @@ async fn the_full_queue_of_a_unix_socket_is_late() {
         folder.path().join("socket"),
     );
     socket.bind(&path).unwrap();
+
     let _listener = socket.listen(0).unwrap();
     let _queued = tokio::net::UnixStream::connect(&path).await.unwrap();
     let status = impatient_opinion(target(&format!("unix:{}", path.display()))).await;

@@ -27,9 +27,11 @@ impl RoundRobin {
     }
 }
 
-/// Chooses an upstream for a connection, or for a request without a room, skipping those already `tried`.
+/// Chooses an upstream for a connection, or for a request without a room, skipping those already
+/// `tried`.
 ///
-/// An upstream that this node has ejected is chosen only if no other is left. `client` is the client's address as text.
+/// An upstream that this node has ejected is chosen only if no other is left. `client` is the
+/// client's address as text.
 pub(crate) fn choose<'a>(
     table: &'a RoutingTable,
     selection: &'a Selection,
@@ -44,10 +46,12 @@ pub(crate) fn choose<'a>(
             let left =
                 upstreams.filter(|upstream| !tried.contains(&upstream.name) && takes(upstream));
             let chosen = one_of(left.clone(), selection, client, turns)?;
+
             // A hash promises the same upstream, so its requests wait.
             if has_room(chosen) || selection.balance == Balance::IpHash {
                 return Some(chosen);
             }
+
             one_of(
                 left.filter(|upstream| has_room(upstream)),
                 selection,
@@ -81,6 +85,7 @@ fn one_of<'a>(
         && left
             .clone()
             .all(|upstream| upstream.load.slow_start_state.share().is_none());
+
     match selection.balance {
         Balance::First => left.clone().next(),
         Balance::IpHash if alike => by_hash(left, client),
@@ -131,8 +136,8 @@ fn by_hash<'a>(candidates: impl Iterator<Item = &'a Upstream>, key: &[u8]) -> Op
     rendezvous::choose(candidates, |upstream| &*upstream.target.address, key)
 }
 
-/// Hashes by weight. An upstream in slow start gets only a growing fraction of its keys, and a key that has
-/// reached it stays there.
+/// Hashes by weight. An upstream in slow start gets only a growing fraction of its keys, and a key
+/// that has reached it stays there.
 fn by_weighted_hash<'a>(
     candidates: impl Iterator<Item = &'a Upstream> + Clone,
     key: &[u8],
@@ -141,7 +146,8 @@ fn by_weighted_hash<'a>(
         let Some(share) = upstream.load.slow_start_state.share() else {
             return true;
         };
-        // Use a hash independent of the choosing hash, or high-scoring keys would be admitted first.
+        // Use a hash independent of the choosing hash, or high-scoring keys would be admitted
+        // first.
         let part = rendezvous::score(upstream.name.as_str(), key);
         rendezvous::fraction(part) < share
     });
@@ -154,7 +160,8 @@ fn address_and_weight(upstream: &Upstream) -> (&str, u32) {
     (&upstream.target.address, upstream.weight)
 }
 
-/// Weighted round robin. Multiples of the golden ratio spread evenly over any partition (Weyl sequence).
+/// Weighted round robin. Multiples of the golden ratio spread evenly over any partition (Weyl
+/// sequence).
 fn by_weighted_turn<'a>(
     candidates: impl Iterator<Item = &'a Upstream> + Clone,
     turn: u32,

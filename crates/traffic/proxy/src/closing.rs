@@ -1,4 +1,5 @@
-//! The rule for every close that neither end has asked for: **closing a working connection needs proof**.
+//! The rule for every close that neither end has asked for: **closing a working connection needs
+//! proof**.
 //!
 //! | cause | proof | place |
 //! |---|---|---|

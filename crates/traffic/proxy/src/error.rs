@@ -15,7 +15,10 @@ pub enum ProxyError {
         source: io::Error,
     },
     /// The access log cannot be written.
-    #[error("access_log {}: {source}; name a file in a folder that this user may write to", path.display())]
+    #[error(
+        "access_log {}: {source}; name a file in a folder that this user may write to",
+        path.display()
+    )]
     AccessLog {
         path: PathBuf,
         /// The operating system's error.
@@ -31,7 +34,8 @@ fn remedy(address: SocketAddr, source: &io::Error) -> String {
     match source.kind() {
         io::ErrorKind::AddrInUse => {
             format!(
-                "`ss -ltnp 'sport = :{}'` shows the process on that port: stop it, or choose another port",
+                "`ss -ltnp 'sport = :{}'` shows the process on that port: stop it, or choose \
+                 another port",
                 address.port()
             )
         }

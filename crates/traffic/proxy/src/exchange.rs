@@ -1,4 +1,5 @@
-//! The exchange with upstreams: chooses an upstream and a connection, retries, and handles the response.
+//! The exchange with upstreams: chooses an upstream and a connection, retries, and handles the
+//! response.
 
 pub(crate) mod headers;
 pub(crate) mod http1;
@@ -45,8 +46,9 @@ use waiting::AbandonGuard;
 
 /// Maximum number of upstreams that one request tries.
 const ATTEMPTS_MAX: usize = 3;
-/// Time that a request waits for its room to move if the room's upstream is unreachable. It covers the
-/// verdict with default probes. After an error, a Socket.IO client would back off for up to three seconds.
+/// Time that a request waits for its room to move if the room's upstream is unreachable. It covers
+/// the verdict with default probes. After an error, a Socket.IO client would back off for up to
+/// three seconds.
 const VERDICT_WAIT: Duration = Duration::from_millis(1_500);
 
 /// A request as it is sent to upstreams.
@@ -68,7 +70,8 @@ pub(crate) struct UpstreamRequest {
     pub(crate) client_ip: IpAddr,
 }
 
-/// The state of a proxied request. It is boxed once, so that it does not move while the request waits.
+/// The state of a proxied request. It is boxed once, so that it does not move while the request
+/// waits.
 pub(crate) struct Exchange {
     pub(crate) table: Arc<RoutingTable>,
     /// Index of the route in the table.
@@ -134,8 +137,10 @@ impl Exchange {
         }
         guard.has_ended = true;
         drop(guard);
+
         // Interim responses must be written before hyper gets the final one.
         poll_fn(|_| self.attached.waiting.outbox.poll_flushed()).await;
+
         let is_page_view = answered.is_err() && is_page_view(&self.request);
         let Self {
             route,
@@ -143,6 +148,7 @@ impl Exchange {
             mut finish,
             ..
         } = *self;
+
         let response = match answered {
             Ok(UpstreamResponse { response, from }) => {
                 let silence = table.routes[route].body_idle_timeout;
@@ -161,6 +167,7 @@ impl Exchange {
                     finish.core.outcomes.record(key, outcome);
                 }
                 attached.log_error(&problem);
+
                 let error = if is_page_view {
                     error_page::built_in(&problem)
                 } else {
@@ -199,6 +206,7 @@ impl Exchange {
             (None, None) => None,
         };
         core.retries.deposit(table.limits.retry_percent, self.began);
+
         let mut tried: Vec<UpstreamName> = Vec::new();
         // The room lookup does not count towards the upstream's time.
         let mut asked_at = if fixed.is_some() {
@@ -206,6 +214,7 @@ impl Exchange {
         } else {
             self.began
         };
+
         while tried.len() < ATTEMPTS_MAX {
             let next = if let Some(fixed) = fixed.take() {
                 fixed
@@ -225,6 +234,7 @@ impl Exchange {
                     .authority
                     .as_ref()
                     .map(|authority| authority.ip());
+
                 let key = self
                     .request
                     .choice
@@ -240,14 +250,17 @@ impl Exchange {
                 )
                 .ok_or(none)?
             };
+
             self.attached.upstream = Some(next.load.open(false));
             self.has_failed.set(false);
+
             if let Some(key) = &mut self.finish.outcome_key {
                 key.scope = OutcomeScope::Requests {
                     route: route.id,
                     upstream: Some(next.id),
                 };
             }
+
             self.name_upstream(next);
             if let Some(logged) = self
                 .attached
@@ -257,15 +270,18 @@ impl Exchange {
             {
                 logged.0.upstream = Some(next.name.clone());
             }
+
             if next.slots.is_some() {
                 Box::pin(self.wait_for_slot(route, next)).await?;
                 asked_at = Instant::now();
             }
+
             let attempt = if self.request.room.is_some() {
                 Box::pin(self.attempt_in_room(route, next, asked_at)).await
             } else {
                 self.attempt(route, next, asked_at).await
             };
+
             match attempt {
                 Ok(answered) => match self.handle_response(route, next, answered, asked_at)? {
                     UpstreamResult::Answered(mut answered) => {
@@ -294,6 +310,7 @@ impl Exchange {
                         AttemptError::Shortage(LocalShortage::Descriptors) => {}
                         _ => self.record_failure(next),
                     }
+
                     if !core.retries.withdraw(Instant::now()) {
                         metrics::counter!("twinsite_proxy_retries_refused_total").increment(1);
                         return Err(RequestError::Unreachable);
@@ -307,9 +324,11 @@ impl Exchange {
                 Err(AttemptError::GivenUp) => return Err(RequestError::RoomUnavailable),
                 Err(AttemptError::Client(problem)) => return Err(problem),
             }
+
             tried.push(next.name.clone());
             asked_at = Instant::now();
         }
+
         Err(RequestError::Unreachable)
     }
 
@@ -332,7 +351,8 @@ impl Exchange {
         Ok(())
     }
 
-    /// Returns the addresses for a PROXY header. Behind a trusted proxy, the port is that of the proxy.
+    /// Returns the addresses for a PROXY header. Behind a trusted proxy, the port is that of the
+    /// proxy.
     fn endpoints(&self) -> ClientEndpoints {
         let context = &self.finish.context;
         ClientEndpoints {
@@ -346,6 +366,7 @@ impl Exchange {
         let Some(choice) = &mut self.request.choice else {
             return;
         };
+
         let address = upstream.target.authority();
         choice.edit_headers(
             &self.table.routes[self.route],
@@ -357,7 +378,8 @@ impl Exchange {
         }
     }
 
-    /// Returns the room's upstream. Assigns one if the room is new or its upstream is no longer usable.
+    /// Returns the room's upstream. Assigns one if the room is new or its upstream is no longer
+    /// usable.
     async fn upstream_of_room<'a>(
         &self,
         table: &'a RoutingTable,
@@ -371,6 +393,7 @@ impl Exchange {
             .authority
             .as_ref()
             .map(|authority| authority.ip());
+
         RoomLookup {
             core: &self.finish.core,
             ip,
@@ -383,7 +406,8 @@ impl Exchange {
         .await
     }
 
-    /// An attempt that ends when the room's upstream is given up. The client would otherwise wait while its room is elsewhere.
+    /// An attempt that ends when the room's upstream is given up. The client would otherwise wait
+    /// while its room is elsewhere.
     async fn attempt_in_room(
         &mut self,
         route: &Route,
@@ -402,6 +426,7 @@ impl Exchange {
             }
             answered
         };
+
         let mut given_up = upstream.load.given_up.subscribe();
         tokio::select! {
             biased;
@@ -410,8 +435,8 @@ impl Exchange {
         }
     }
 
-    /// Tries one upstream. Uses a pooled connection if there is one, and retries on a new connection if the
-    /// pooled one was closed.
+    /// Tries one upstream. Uses a pooled connection if there is one, and retries on a new
+    /// connection if the pooled one was closed.
     async fn attempt(
         &mut self,
         route: &Route,
@@ -420,6 +445,7 @@ impl Exchange {
     ) -> Result<UpstreamResponse, AttemptError> {
         let core = Rc::clone(&self.finish.core);
         let pool = &core.pool;
+
         let mut fresh = self.request.client.is_some() || upstream.target.proxy_protocol.is_some();
         loop {
             let connection = if fresh {
@@ -445,15 +471,21 @@ impl Exchange {
                 )
                 .await
             };
+
             let Connection { sender, reused } = match connection {
                 Ok(connection) => connection,
                 Err(error) => {
-                    tracing::debug!(upstream = %upstream.name, %error, "upstream connection failed");
+                    tracing::debug!(
+                        upstream = %upstream.name,
+                        %error,
+                        "upstream connection failed"
+                    );
                     return Err(error
                         .shortage()
                         .map_or(AttemptError::Unreached, AttemptError::Shortage));
                 }
             };
+
             // The time to connect does not count towards the upstream's time either.
             let asked_at = if reused { asked_at } else { Instant::now() };
             let answered = match sender {
@@ -466,6 +498,7 @@ impl Exchange {
                 Ok(answered) => return Ok(answered),
                 Err(error) => error,
             };
+
             match error {
                 UpstreamError::Unsent(body) => {
                     self.request.body = body;
@@ -484,8 +517,10 @@ impl Exchange {
                 UpstreamError::Lost(error) => {
                     tracing::debug!(upstream = %upstream.name, %error, "no answer from upstream");
                     pool.failed(&upstream.target);
-                    // The kernel accepts connections for a dying process, and then resets them. An orderly close is not
-                    // retried, because a request that crashes its upstream would crash the next one too.
+
+                    // The kernel accepts connections for a dying process, and then resets them. An
+                    // orderly close is not retried, because a request that crashes its upstream
+                    // would crash the next one too.
                     let is_reset = matches!(
                         error.kind(),
                         io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
@@ -502,15 +537,16 @@ impl Exchange {
         }
     }
 
-    /// Whether the request is idempotent (RFC 9110 section 9.2.2) and has no body that an attempt could consume.
+    /// Whether the request is idempotent (RFC 9110 section 9.2.2) and has no body that an attempt
+    /// could consume.
     fn is_repeatable(&self) -> bool {
         self.request.method.is_idempotent() && !self.request.has_body
     }
 
     /// Handles an upstream's response, and starts the tunnel if the response is an upgrade.
     ///
-    /// The room may have moved during a slow handshake. The handshake is then repeated at the new upstream,
-    /// so that the client is never apart from its room, even briefly.
+    /// The room may have moved during a slow handshake. The handshake is then repeated at the new
+    /// upstream, so that the client is never apart from its room, even briefly.
     fn handle_response(
         &mut self,
         route: &Route,
@@ -518,11 +554,9 @@ impl Exchange {
         answered: UpstreamResponse,
         asked_at: Instant,
     ) -> Result<UpstreamResult, RequestError> {
-        let (core, status, now) = (
-            &self.finish.core,
-            answered.response.status(),
-            Instant::now(),
-        );
+        let core = &self.finish.core;
+        let status = answered.response.status();
+        let now = Instant::now();
         let duration = now.saturating_duration_since(asked_at);
         if route
             .failure_rule
@@ -533,6 +567,7 @@ impl Exchange {
         } else if !self.has_failed.get() {
             upstream.load.outlier_detector.record_success();
         }
+
         let counts = RequestSample {
             status: status.as_u16(),
             duration,
@@ -543,6 +578,7 @@ impl Exchange {
         if status != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(UpstreamResult::Answered(answered));
         }
+
         let UpstreamResponse { mut response, from } = answered;
         let agreed = response.headers().get(header::UPGRADE);
         let kind = self
@@ -554,6 +590,7 @@ impl Exchange {
         else {
             return Err(reject_response(upstream, ProtocolViolation::Upgrade));
         };
+
         // Register the tunnel before checking the room, so that no move is missed between the two.
         let mut tunnel = Tunnel::of_upgrade(
             &self.finish,
@@ -562,6 +599,7 @@ impl Exchange {
             route.tunnel_idle_timeout,
             kind,
         );
+
         if let Some(room) = self.request.room
             && !self.request.has_body
             && core
@@ -572,6 +610,7 @@ impl Exchange {
             self.request.client = Some(client);
             return Ok(UpstreamResult::RoomMoved(room));
         }
+
         tunnel.inherit(self.attached.upstream.as_mut());
         tokio::task::spawn_local(tunnel.run(client, connection));
         headers::prepare_response(response.headers_mut(), true);
@@ -599,7 +638,11 @@ impl Exchange {
 /// Logs why an upstream's response is rejected, and returns the error for the client.
 fn reject_response(upstream: &Upstream, violation: ProtocolViolation) -> RequestError {
     if upstream.load.rejection_log.should_log() {
-        tracing::warn!(upstream = %upstream.name, reason = %violation, "upstream response rejected; the client gets 502");
+        tracing::warn!(
+            upstream = %upstream.name,
+            reason = %violation,
+            "upstream response rejected; the client gets 502"
+        );
     }
     RequestError::BadAnswer(violation)
 }

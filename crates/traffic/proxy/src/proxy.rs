@@ -104,6 +104,7 @@ impl Proxy {
             of(&options.own_tls, Scheme::Https),
         ]
         .concat();
+
         let mut listeners = listeners(&own, count)?;
         let address_listeners = listeners
             .iter()
@@ -119,17 +120,20 @@ impl Proxy {
         };
         let access_log = options.access_log.as_ref().map(open).transpose()?;
         options.private_paths = crate::respond::files::real_paths(&options.private_paths);
-        let (options, passwords) = (Arc::new(options), Arc::default());
+
+        let options = Arc::new(options);
+        let passwords = Arc::default();
         let table = Arc::new(ArcSwap::from_pointee(RoutingTable::empty()));
         let (failures, _) = broadcast::channel(FAILURES_KEPT);
-        let (own, live) = (Group::new(None), Arc::new(LiveRooms::default()));
-        let (sids, outcomes) = (Arc::<SidTable>::default(), Arc::<OutcomeMonitor>::default());
+        let own = Group::new(None);
+        let live = Arc::new(LiveRooms::default());
+        let sids = Arc::<SidTable>::default();
+        let outcomes = Arc::<OutcomeMonitor>::default();
         let admission = Admission::new(Descriptors::now());
-        let (no_more, open, stop) = (
-            CancellationToken::new(),
-            TaskTracker::new(),
-            CancellationToken::new(),
-        );
+        let no_more = CancellationToken::new();
+        let open = TaskTracker::new();
+        let stop = CancellationToken::new();
+
         let (cores, receivers) = Cores::new(count);
         for (number, given) in receivers.into_iter().enumerate() {
             let start = WorkerConfig {
@@ -153,6 +157,7 @@ impl Proxy {
                 open: open.token(),
                 stop: stop.clone(),
             };
+
             std::thread::Builder::new()
                 .name(format!("proxy-{number}"))
                 .spawn(move || {
@@ -161,8 +166,11 @@ impl Proxy {
                     }
                 })?;
         }
+
         let floating = Mutex::default();
-        let (address_listeners, connections) = (Mutex::new(address_listeners), Arc::default());
+        let address_listeners = Mutex::new(address_listeners);
+
+        let connections = Arc::default();
         let inner = Inner {
             table,
             cores,
@@ -187,6 +195,7 @@ impl Proxy {
             open,
             stop,
         };
+
         Ok(Self {
             inner: Arc::new(inner),
         })
@@ -214,15 +223,16 @@ impl Proxy {
         self.inner.live.moved(room, to);
     }
 
-    /// Returns the current tunnels to an upstream by room, so that the caller can make their clients rejoin.
+    /// Returns the current tunnels to an upstream by room, so that the caller can make their
+    /// clients rejoin.
     pub fn rooms_at(&self, upstream: &UpstreamName) -> Vec<RoomTunnels> {
         self.inner.live.at(upstream)
     }
 
     /// Takes the connection changes at floating IPs since the last call.
     ///
-    /// A closed connection stays listed as open if its client may not have been notified, because the next
-    /// owner may have to notify it.
+    /// A closed connection stays listed as open if its client may not have been notified, because
+    /// the next owner may have to notify it.
     pub fn changed_connections(&self) -> Vec<ConnectionChanges> {
         self.inner.connections.take()
     }
@@ -244,7 +254,8 @@ impl Proxy {
         self.inner.clients.ages(ip)
     }
 
-    /// Returns the floating IPs that have received connections and are still held, with their tokens.
+    /// Returns the floating IPs that have received connections and are still held, with their
+    /// tokens.
     pub fn served(&self) -> Vec<(FloatingIpName, Token)> {
         let floating = self.floating();
         let held = floating.groups.iter().filter_map(|(ip, groups)| {

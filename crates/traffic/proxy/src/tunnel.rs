@@ -1,5 +1,5 @@
-//! Tunnels for WebSockets, other upgrades and TCP routes. A tunnel copies bytes in both directions until both sides
-//! have closed, both are idle, or this node must close it.
+//! Tunnels for WebSockets, other upgrades and TCP routes. A tunnel copies bytes in both directions
+//! until both sides have closed, both are idle, or this node must close it.
 
 mod copy;
 mod frames;
@@ -47,7 +47,8 @@ enum EndReason {
     Moved,
     /// The lease is lost.
     Lost,
-    /// The node is full, and this client has the most connections. Or the client holds too much memory.
+    /// The node is full, and this client has the most connections. Or the client holds too much
+    /// memory.
     Evicted,
     /// The upstream is given up.
     UpstreamLost,
@@ -120,6 +121,7 @@ impl Tunnel {
             .state
             .is_tunnel
             .store(true, Ordering::Relaxed);
+
         Self {
             _work: context.place.permit.share.begin(Work::Tunnel),
             is_websocket: false,
@@ -201,6 +203,7 @@ impl Tunnel {
             tracing::error!("upgrade on an unknown connection type");
             return None;
         };
+
         Some(Relay::new(
             self,
             io.into_inner().into_parts(read_buf),
@@ -227,17 +230,21 @@ impl Tunnel {
         if let Some(ended) = self.phase_now(&mut leave_at) {
             return ended;
         }
+
         if self.is_late {
-            leave_at = None; // this client has just been disconnected; it stays until the group closes
+            // this client has just been disconnected; it stays until the group closes
+            leave_at = None;
         }
         if *self.given_up.borrow_and_update() {
             return EndReason::UpstreamLost; // given up during the handshake
         }
+
         loop {
             let idle_at = Instant::now()
                 + self
                     .idle
                     .saturating_sub(coarse_now().saturating_sub(copy.active));
+
             let wake_at = leave_at.map_or(idle_at, |leave_at: Instant| leave_at.min(idle_at));
             let event = {
                 let event = pin!(async {
@@ -251,6 +258,7 @@ impl Tunnel {
                         () = sleep_until(wake_at) => Event::Look,
                     }
                 });
+
                 tokio::select! {
                     biased;
                     done = poll_fn(|cx| copy.poll(cx)) => {
@@ -259,6 +267,7 @@ impl Tunnel {
                     event = poll_on_wake(event) => event,
                 }
             };
+
             match event {
                 Event::Phase => {
                     if let Some(ended) = self.phase_now(&mut leave_at) {
@@ -282,8 +291,8 @@ impl Tunnel {
         }
     }
 
-    /// Applies the group's phase to this tunnel. During a drain, tunnels close at random times, because each
-    /// causes a handshake at another node.
+    /// Applies the group's phase to this tunnel. During a drain, tunnels close at random times,
+    /// because each causes a handshake at another node.
     fn phase_now(&mut self, leave_at: &mut Option<Instant>) -> Option<EndReason> {
         match *self.phases.borrow_and_update() {
             Phase::Open | Phase::Draining(None) | Phase::Kept => *leave_at = None,

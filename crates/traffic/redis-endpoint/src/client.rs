@@ -1,5 +1,5 @@
-//! Serves one client, usually a meeting server. A Redis failure never closes its connection. A Node process
-//! without an error listener on its Redis client would exit, and end all its meetings.
+//! Serves one client, usually a meeting server. A Redis failure never closes its connection. A Node
+//! process without an error listener on its Redis client would exit, and end all its meetings.
 
 use crate::commands::{CommandClass, classify};
 use crate::dispatch::Dispatcher;
@@ -74,6 +74,7 @@ impl Client {
             if self.outbox.poll_write(cx).is_err() {
                 return Poll::Ready(());
             }
+
             if let Some((message, class)) = self.held.take() {
                 self.take(message, class, Instant::now());
                 if self.held.is_none() {
@@ -81,6 +82,7 @@ impl Client {
                     continue;
                 }
             }
+
             self.outbox
                 .register_waker(cx.waker(), self.ended || !self.has_room());
             if self.ended {
@@ -91,12 +93,15 @@ impl Client {
                     Poll::Pending
                 };
             }
+
             if !self.has_room() {
                 return Poll::Pending;
             }
+
             if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
                 self.input.reserve(READ_BYTES);
             }
+
             match poll_read_buf(Pin::new(&mut self.from), cx, &mut self.input) {
                 Poll::Pending => return Poll::Pending,
                 // A blocked command would otherwise take an element for a client that has left.
@@ -112,13 +117,15 @@ impl Client {
         self.outbox.open() < OPEN_MAX && self.outbox.waiting() < UNTAKEN_MAX && self.held.is_none()
     }
 
-    /// Processes all buffered commands. One read may slightly exceed the limit of unanswered commands.
+    /// Processes all buffered commands. One read may slightly exceed the limit of unanswered
+    /// commands.
     fn take_all(&mut self) {
         let mut together = CommandBatch {
             came: Instant::now(),
             bytes: 0,
             commands: 0,
         };
+
         while !self.ended && self.held.is_none() {
             match self.take_next(&mut together) {
                 Ok(true) => {}
@@ -149,6 +156,7 @@ impl Client {
             self.take(message, way, together.came);
             return Ok(true);
         }
+
         let Some(length) = self.scanner.scan(rest)? else {
             if self.too_large || rest.len() > COMMAND_BYTES_MAX {
                 self.submit_batch(together);
@@ -163,6 +171,7 @@ impl Client {
             self.dispatcher.reject("twinsite: the command is too large");
             return Ok(true);
         }
+
         let way = classify(CommandArguments::of(&rest[..length]));
         if way == CommandClass::Repeatable && self.dispatcher.forwards() {
             together.bytes += length;
@@ -175,6 +184,7 @@ impl Client {
             let message = self.input.split_to(length).freeze();
             self.take(message, way, together.came);
         }
+
         Ok(true)
     }
 
@@ -202,25 +212,30 @@ impl Client {
             // Fails if the line is too long.
             return line(&self.input).map(|_| None);
         };
+
         let text = self.input.split_to(end + 1);
         if text.contains(&b'"') || text.contains(&b'\'') {
             return Err(RespError(
                 "quotes in inline commands are not supported; send an array",
             ));
         }
+
         let words: Vec<_> = text[..]
             .split(u8::is_ascii_whitespace)
             .filter(|word| !word.is_empty())
             .collect();
+
         // Reject cross-protocol requests from a browser, as Redis does.
         if words.first().is_some_and(|word| {
             word.eq_ignore_ascii_case(b"POST") || word.eq_ignore_ascii_case(b"Host:")
         }) {
             tracing::warn!(
-                "connection closed: it sent HTTP, possibly a cross-protocol attack through a browser"
+                "connection closed: it sent HTTP, possibly a cross-protocol attack through a \
+                 browser"
             );
             return Err(RespError("this is not HTTP"));
         }
+
         Ok(Some(command(words.into_iter()).into()))
     }
 

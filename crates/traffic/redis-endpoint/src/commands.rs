@@ -1,4 +1,5 @@
-//! Classifies commands. All clients share one connection, and a command may reach a server twice after a reconnect.
+//! Classifies commands. All clients share one connection, and a command may reach a server twice
+//! after a reconnect.
 
 use crate::frame::CommandArguments;
 use crate::subscriptions::ChannelKind;
@@ -19,7 +20,8 @@ pub(crate) enum CommandClass {
     DefinesScript { at: usize, once: bool },
     /// Calls a script by its digest: forwarded at most once.
     CallsScript,
-    /// Publishes a message: forwarded at most once, and never answered with an error of the endpoint.
+    /// Publishes a message: forwarded at most once, and never answered with an error of the
+    /// endpoint.
     Publish,
     /// Begins or ends a transaction or a watch.
     Transaction(TransactionCommand),
@@ -73,9 +75,11 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
     if name.len() > NAME_LENGTH_MAX {
         return CommandClass::Once;
     }
+
     let upper = &mut upper[..name.len()];
     upper.copy_from_slice(name);
     upper.make_ascii_uppercase();
+
     match &*upper {
         b"GET" | b"MGET" | b"EXISTS" | b"TTL" | b"PTTL" | b"EXPIRETIME" | b"PEXPIRETIME"
         | b"TYPE" | b"STRLEN" | b"GETRANGE" | b"SCAN" | b"KEYS" | b"DBSIZE" | b"RANDOMKEY"
@@ -161,7 +165,8 @@ fn is_next(arguments: &CommandArguments<'_>, word: &str) -> bool {
         .is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// Reads a timeout in units of `seconds`. Zero stands for no limit, and the server rejects an invalid one at once.
+/// Reads a timeout in units of `seconds`. Zero stands for no limit, and the server rejects an
+/// invalid one at once.
 fn blocking_time(timeout: Option<&[u8]>, seconds: f64) -> Duration {
     let number = timeout.and_then(|text| std::str::from_utf8(text).ok()?.parse::<f64>().ok());
     let time = number
@@ -189,6 +194,7 @@ fn classify_stream_read(arguments: CommandArguments<'_>, once: bool) -> CommandC
             options.nth(1);
         }
     }
+
     if once {
         CommandClass::Once
     } else {
@@ -196,7 +202,8 @@ fn classify_stream_read(arguments: CommandArguments<'_>, once: bool) -> CommandC
     }
 }
 
-/// Classifies `SET key value [OPTION]...`. An unknown option may be a condition, as `IFEQ` of newer servers is.
+/// Classifies `SET key value [OPTION]...`. An unknown option may be a condition, as `IFEQ` of newer
+/// servers is.
 fn classify_set(arguments: CommandArguments<'_>) -> CommandClass {
     let mut options = arguments.skip(2);
     while let Some(option) = options.next() {
@@ -244,6 +251,7 @@ mod tests {
         for line in ["INCR a", "SET a b NX", "SET a b EX 5 get", "EXPIRE a 5 GT"] {
             assert_eq!(of(line), CommandClass::Once, "{line}");
         }
+
         for line in [
             "SET a b IFEQ c",
             "SET a b EX 5 IFNE ex",
@@ -253,6 +261,7 @@ mod tests {
         ] {
             assert_eq!(of(line), CommandClass::Once, "{line}");
         }
+
         assert_eq!(of("SET a b xx PXAT 5 KEEPTTL"), CommandClass::Repeatable);
         // The key and the value are not options.
         assert_eq!(of("SET nx get"), CommandClass::Repeatable);
@@ -270,6 +279,7 @@ mod tests {
             of("XREAD COUNT 9 block 250 STREAMS a 0"),
             blocking(250, false)
         );
+
         assert_eq!(
             of("BRPOP a 0"),
             CommandClass::Blocking {
@@ -298,6 +308,7 @@ mod tests {
         ] {
             assert!(matches!(of(line), CommandClass::Refused(_)), "{line}");
         }
+
         assert_eq!(of("NOSUCH"), CommandClass::Once);
         assert_eq!(of("AVERYLONGNAMETHATNOCOMMANDHAS"), CommandClass::Once);
         assert_eq!(

@@ -1,5 +1,5 @@
-//! Commands that concern the client's own connection. That connection terminates at the endpoint, so the
-//! endpoint answers them.
+//! Commands that concern the client's own connection. That connection terminates at the endpoint,
+//! so the endpoint answers them.
 
 use crate::commands::LocalCommand;
 use crate::frame::{CommandArguments, Protocol, bulk};
@@ -37,10 +37,12 @@ impl ClientSession {
     ) -> Vec<u8> {
         arguments.next();
         let words: Vec<_> = arguments.collect();
+
         match (here, &words[..]) {
             (LocalCommand::Ping, []) => b"+PONG\r\n".to_vec(),
             (LocalCommand::Ping | LocalCommand::Echo, [text]) => bulk(text),
-            // The endpoint authenticates to the server itself. Its clients are on this machine, and are trusted.
+            // The endpoint authenticates to the server itself. Its clients are on this machine, and
+            // are trusted.
             (LocalCommand::Auth, [_] | [_, _]) => ok(),
             (LocalCommand::Select, [index]) => self.select(index),
             (LocalCommand::Hello, options) => self.hello(options),
@@ -73,6 +75,7 @@ impl ClientSession {
         let Some(index) = index else {
             return b"-ERR value is not an integer or out of range\r\n".to_vec();
         };
+
         match u8::try_from(index).ok().filter(|index| *index < DATABASES) {
             Some(index) => {
                 self.database = index;
@@ -88,11 +91,13 @@ impl ClientSession {
             if !version.iter().all(u8::is_ascii_digit) || version.is_empty() {
                 return b"-ERR Protocol version is not an integer or out of range\r\n".to_vec();
             }
+
             let protocol = match *version {
                 b"2" => Protocol::Resp2,
                 b"3" => Protocol::Resp3,
                 _ => return b"-NOPROTO unsupported protocol version\r\n".to_vec(),
             };
+
             let mut options = options.iter();
             while let Some(option) = options.next() {
                 match &*option.to_ascii_uppercase() {
@@ -105,14 +110,14 @@ impl ClientSession {
             }
             self.protocol = protocol;
         }
-        let (id, version) = (
-            self.id,
-            if self.protocol == Protocol::Resp2 {
-                2
-            } else {
-                3
-            },
-        );
+
+        let id = self.id;
+        let version = if self.protocol == Protocol::Resp2 {
+            2
+        } else {
+            3
+        };
+
         let mut answer = self.protocol.map(7).into_bytes();
         for word in ["server", "redis", "version", VERSION, "proto"] {
             answer.extend(bulk(word.as_bytes()));
@@ -139,7 +144,9 @@ impl ClientSession {
             (b"GETNAME", []) => bulk(&self.name),
             (b"SETINFO", [_, _]) | (b"NO-EVICT" | b"NO-TOUCH", [_]) => ok(),
             (b"ID", []) => format!(":{}\r\n", self.id).into_bytes(),
-            _ => b"-ERR twinsite: this CLIENT command is about a connection to the server, and this is none\r\n".to_vec(),
+            _ => b"-ERR twinsite: this CLIENT command is about a connection to the server, and \
+                 this is none\r\n"
+                .to_vec(),
         }
     }
 }
@@ -166,6 +173,7 @@ mod tests {
             execute(&mut guest, LocalCommand::Hello, "HELLO 4 SETNAME a"),
             "-NOPROTO unsupported protocol version\r\n"
         );
+
         let hello = execute(&mut guest, LocalCommand::Hello, "HELLO 3");
         assert!(
             hello.starts_with("%7\r\n") && hello.contains("proto\r\n:3\r\n"),
@@ -175,6 +183,7 @@ mod tests {
             execute(&mut guest, LocalCommand::Client, "CLIENT GETNAME"),
             "_\r\n"
         );
+
         let hello = execute(
             &mut guest,
             LocalCommand::Hello,

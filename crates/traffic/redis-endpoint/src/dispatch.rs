@@ -1,4 +1,5 @@
-//! Handles a client's commands according to the state of its connection: database, protocol, transaction and subscriptions.
+//! Handles a client's commands according to the state of its connection: database, protocol,
+//! transaction and subscriptions.
 
 use crate::commands::{CommandClass, LocalCommand, TransactionCommand};
 use crate::connection_commands::ClientSession;
@@ -44,7 +45,8 @@ enum Watch {
 
 impl Dispatcher {
     pub(crate) fn new(servers: Rc<ServerConnections>, outbox: Rc<Outbox>, id: u64) -> Self {
-        let (server, session) = (servers.of(0, Protocol::Resp2), ClientSession::new(id));
+        let server = servers.of(0, Protocol::Resp2);
+        let session = ClientSession::new(id);
         Self {
             servers,
             server,
@@ -72,8 +74,8 @@ impl Dispatcher {
             && self.session.protocol == Protocol::Resp2
     }
 
-    /// Whether a command must wait for all earlier replies. It may change the server connection, and later commands could
-    /// then overtake earlier ones.
+    /// Whether a command must wait for all earlier replies. It may change the server connection,
+    /// and later commands could then overtake earlier ones.
     pub(crate) fn must_wait(&self, class: CommandClass) -> bool {
         let changes_connection = match class {
             CommandClass::Here(LocalCommand::Hello | LocalCommand::Reset) => true,
@@ -106,30 +108,54 @@ impl Dispatcher {
             Blocking, CallsScript, DefinesScript, Here, Nothing, Once, Publish, Refused,
             Repeatable, Subscribe, Unsubscribe,
         };
+
         let name = || printable_name(CommandArguments::of(&message).next().unwrap_or_default());
         let is_subscribed = self.is_in_subscriber_mode();
+
         match (class, &mut self.transaction) {
             (Nothing, _) => {}
             (DefinesScript { at, once }, _) => {
-                if CommandArguments::of(&message).nth(at).is_some_and(|text| !self.servers.scripts.remember(text)) {
-                    self.forgot_script_at.get_or_insert(self.servers.scripts.losses());
+                if CommandArguments::of(&message)
+                    .nth(at)
+                    .is_some_and(|text| !self.servers.scripts.remember(text))
+                {
+                    self.forgot_script_at
+                        .get_or_insert(self.servers.scripts.losses());
                 }
                 self.take(message, if once { Once } else { Repeatable }, came);
             }
             // On a new connection, the client sends its scripts again.
-            (CallsScript, _) if self.forgot_script_at.is_some_and(|at| at != self.servers.scripts.losses()) => {
-                tracing::warn!("connection closed: the new server lacks one of its scripts, because clients have sent too many");
+            (CallsScript, _)
+                if self
+                    .forgot_script_at
+                    .is_some_and(|at| at != self.servers.scripts.losses()) =>
+            {
+                tracing::warn!(
+                    "connection closed: the new server lacks one of its scripts, because \
+                     clients have sent too many"
+                );
                 self.session.leaves = true;
             }
             (CallsScript, _) | (Blocking { .. }, Some(_)) => self.take(message, Once, came),
-            (Refused(why), _) => self.reject(&format!("twinsite: '{}' does not go through this endpoint: {why}", name())),
-            (Here(command @ (LocalCommand::Quit | LocalCommand::Reset)), _) => self.take_local(command, &message),
-            (Repeatable | Once | Publish | Here(LocalCommand::Ping | LocalCommand::Echo), Some(transaction)) => {
+            (Refused(why), _) => self.reject(&format!(
+                "twinsite: '{}' does not go through this endpoint: {why}",
+                name()
+            )),
+            (Here(command @ (LocalCommand::Quit | LocalCommand::Reset)), _) => {
+                self.take_local(command, &message)
+            }
+            (
+                Repeatable | Once | Publish | Here(LocalCommand::Ping | LocalCommand::Echo),
+                Some(transaction),
+            ) => {
                 let reply = transaction.queue(&message);
                 self.answer(reply);
             }
             (Here(_) | Subscribe(_) | Unsubscribe(_), Some(_)) => {
-                self.reject(&format!("twinsite: '{}' is not supported in a transaction; send it before MULTI", name()));
+                self.reject(&format!(
+                    "twinsite: '{}' is not supported in a transaction; send it before MULTI",
+                    name()
+                ));
             }
             (Subscribe(kind), None) => self.subscriber().subscribe(kind, &message),
             (Unsubscribe(kind), None) => self.subscriber().unsubscribe(kind, &message),
@@ -138,18 +164,27 @@ impl Dispatcher {
                 self.answer(&[&b"*2\r\n$4\r\npong\r\n"[..], &text].concat());
             }
             _ if is_subscribed => self.reject(&format!(
-                "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+                "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
+                 RESET are allowed in this context",
                 name().to_lowercase()
             )),
-            (CommandClass::Transaction(command), _) => self.take_transaction(command, message, came),
+            (CommandClass::Transaction(command), _) => {
+                self.take_transaction(command, message, came)
+            }
             (Here(command), None) => self.take_local(command, &message),
             (Blocking { time, once }, None) => {
                 self.dedicate();
                 self.has_blocked = true;
-                self.server.submit(Request::blocking(message, time, once, came, &self.outbox));
+                self.server
+                    .submit(Request::blocking(message, time, once, came, &self.outbox));
             }
-            (Publish, None) => self.server.submit(Request::publish(message, came, &self.outbox)),
-            (Repeatable | Once, None) => self.server.submit(Request::new(message, 1, class == Once, came, &self.outbox)),
+            (Publish, None) => self
+                .server
+                .submit(Request::publish(message, came, &self.outbox)),
+            (Repeatable | Once, None) => {
+                self.server
+                    .submit(Request::new(message, 1, class == Once, came, &self.outbox))
+            }
         }
     }
 
@@ -163,11 +198,13 @@ impl Dispatcher {
         let before = (self.session.database, self.session.protocol);
         let answer = self.session.answer(command, CommandArguments::of(message));
         self.answer(&answer);
-        let (database, protocol) = (self.session.database, self.session.protocol);
+        let database = self.session.database;
+        let protocol = self.session.protocol;
         let is_reset = answer == b"+RESET\r\n";
         if is_reset {
             (self.transaction, self.subscriber, self.watch) = (None, None, Watch::None);
         }
+
         if is_reset || (database, protocol) != before {
             (self.server, self.dedicated) = (self.servers.of(database, protocol), None);
             self.subscriber
@@ -232,6 +269,7 @@ impl Dispatcher {
                 came,
             );
         };
+
         let watch = match self.watch {
             Watch::None => None,
             Watch::Since(disconnects) if disconnects == self.server.disconnects() => Some(protocol),

@@ -1,8 +1,8 @@
 //! Finds message boundaries in versions 2 and 3 of the Redis protocol
 //! (<https://redis.io/docs/latest/develop/reference/protocol-spec/>).
 //!
-//! Messages are forwarded unchanged, so the endpoint and the server must agree on the boundaries. Numbers
-//! must be written as Redis writes them, and lines must end in CR LF.
+//! Messages are forwarded unchanged, so the endpoint and the server must agree on the boundaries.
+//! Numbers must be written as Redis writes them, and lines must end in CR LF.
 
 /// Maximum length of a number, status, error or inline command (as in Redis).
 const LINE_BYTES_MAX: usize = 64 * 1024;
@@ -104,7 +104,8 @@ impl Scanner {
         }
     }
 
-    /// Continues scanning. Once the message is complete, returns its length and resets for the next one.
+    /// Continues scanning. Once the message is complete, returns its length and resets for the next
+    /// one.
     pub(crate) fn scan(&mut self, bytes: &[u8]) -> Result<Option<usize>, RespError> {
         loop {
             let there = self.value.min((bytes.len() - self.at) as u64);
@@ -113,7 +114,9 @@ impl Scanner {
             if self.value > 0 {
                 return Ok(None);
             }
-            // The end of a value is still in the buffer, unless the message is being discarded piece by piece.
+
+            // The end of a value is still in the buffer, unless the message is being discarded
+            // piece by piece.
             if there > 0 && self.at >= 2 && !bytes[..self.at].ends_with(b"\r\n") {
                 return Err(RespError("a value does not end where it should"));
             }
@@ -122,10 +125,12 @@ impl Scanner {
                 (self.at, self.left) = (0, 1);
                 return Ok(Some(end));
             }
+
             let rest = &bytes[self.at..];
             let Some(kind) = rest.first() else {
                 return Ok(None);
             };
+
             let length = match kind {
                 b'$' if self.of == Sender::Server || !self.is_new() => self.value(rest)?,
                 b'*' if self.of == Sender::Server || self.is_new() => self.aggregate(rest, 1, 0)?,
@@ -163,8 +168,8 @@ impl Scanner {
         Ok(Some(length))
     }
 
-    /// Parses the header line of an array, set or map, and returns that line's length. Each entry has `per_entry` elements,
-    /// and `trailing` more follow them.
+    /// Parses the header line of an array, set or map, and returns that line's length. Each entry
+    /// has `per_entry` elements, and `trailing` more follow them.
     fn aggregate(
         &mut self,
         rest: &[u8],
@@ -204,15 +209,17 @@ pub(crate) fn line(bytes: &[u8]) -> Result<Option<&[u8]>, RespError> {
     }
 }
 
-/// Parses the number after a line's first byte (`None` for -1), and returns it with the line's length.
-/// Returns `None` if the line is incomplete.
+/// Parses the number after a line's first byte (`None` for -1), and returns it with the line's
+/// length. Returns `None` if the line is incomplete.
 fn number(
     line: &[u8],
     max: u64,
     problem: &'static str,
 ) -> Result<Option<(Option<u64>, usize)>, RespError> {
     const DIGITS_MAX: usize = 10;
-    let (mut number, mut end) = (0, 1);
+
+    let mut number = 0;
+    let mut end = 1;
     while let Some(digit @ b'0'..=b'9') = line.get(end) {
         // Redis writes no leading zeros.
         if end > DIGITS_MAX || (end == 2 && number == 0) {
@@ -221,6 +228,7 @@ fn number(
         number = 10 * number + u64::from(digit - b'0');
         end += 1;
     }
+
     match &line[end.min(line.len())..] {
         [b'\r', b'\n', ..] if end > 1 && number <= max => Ok(Some((Some(number), end + 2))),
         [] => Ok(None),
@@ -286,7 +294,8 @@ mod tests {
     }
 
     fn ends_of(new: Scanner, bytes: &[u8]) -> Result<Option<usize>, RespError> {
-        let (whole, mut scanner) = (new.clone().scan(bytes), new);
+        let whole = new.clone().scan(bytes);
+        let mut scanner = new;
         let pieces = (0..=bytes.len())
             .map(|end| scanner.scan(&bytes[..end]))
             .find(|found| *found != Ok(None));
@@ -320,6 +329,7 @@ mod tests {
             let and_more = [whole, b"+next"].concat();
             assert_eq!(ends(&and_more), Ok(Some(whole.len())));
         }
+
         for begun in [&b""[..], b"$3\r\nab", b"*1\r\n", b"+OK\r"] {
             assert_eq!(ends(begun), Ok(None));
         }
@@ -343,6 +353,7 @@ mod tests {
         ] {
             assert!(ends(bad).is_err(), "{}", bad.escape_ascii());
         }
+
         assert!(
             Scanner::of_answers()
                 .scan(&vec![b'+'; LINE_BYTES_MAX])
@@ -359,6 +370,7 @@ mod tests {
             Ok(Some(message.len()))
         );
         assert_eq!(CommandArguments::of(&message).collect::<Vec<_>>(), words);
+
         for bad in [
             &b"*1\r\n:1\r\n"[..],
             b"+OK\r\n",
@@ -373,6 +385,7 @@ mod tests {
                 bad.escape_ascii()
             );
         }
+
         for empty in [&b"*0\r\n"[..], b"*-1\r\n"] {
             assert_eq!(
                 ends_of(Scanner::of_commands(), empty),

@@ -1,12 +1,13 @@
-//! Fuzz tests: any input parses the same in pieces as whole. A forwarded command is encoded as Redis encodes
-//! it, so that a server reads the same command.
+//! Fuzz tests: any input parses the same in pieces as whole. A forwarded command is encoded as
+//! Redis encodes it, so that a server reads the same command.
 
 use crate::commands::classify;
 use crate::frame::{CommandArguments, RespError, Scanner, command};
 
 /// Returns the ends of all messages, revealing `step` more bytes for each scan.
 fn ends(mut scanner: Scanner, bytes: &[u8], step: usize) -> (Vec<usize>, Result<(), RespError>) {
-    let (mut ends, mut begin) = (Vec::new(), 0);
+    let mut ends = Vec::new();
+    let mut begin = 0;
     for seen in (0..bytes.len()).step_by(step).chain([bytes.len()]) {
         loop {
             match scanner.scan(&bytes[begin..seen]) {

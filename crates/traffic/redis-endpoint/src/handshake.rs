@@ -5,8 +5,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use twinsite_rooms::{RedisServer, RedisStream, StoreDownReason};
 
-/// Authenticates, selects the protocol and the database, and checks that the server responds. With `primary`, it also checks
-/// that the server is a primary. Then it loads the scripts.
+/// Authenticates, selects the protocol and the database, and checks that the server responds. With
+/// `primary`, it also checks that the server is a primary. Then it loads the scripts.
 pub(crate) async fn handshake(
     stream: &mut RedisStream,
     server: &RedisServer,
@@ -61,7 +61,8 @@ pub(crate) async fn handshake(
         .map_err(|_| StoreDownReason::Closed)?;
     stream.flush().await.map_err(|_| StoreDownReason::Closed)?;
 
-    let (mut input, mut scanner) = (BytesMut::new(), Scanner::of_answers());
+    let mut input = BytesMut::new();
+    let mut scanner = Scanner::of_answers();
     for words in &commands {
         let end = loop {
             if let Some(end) = scanner
@@ -100,6 +101,7 @@ fn check_reply(command_name: &[u8], answer: &[u8]) -> Result<(), StoreDownReason
             },
         );
     }
+
     let is_replica = command_name == b"ROLE" && !answer.starts_with(b"*3\r\n$6\r\nmaster\r\n");
     if is_replica {
         Err(StoreDownReason::ReadOnly)

@@ -40,7 +40,8 @@ use tokio::sync::watch;
 /// Maximum concurrent clients. Further ones get an error and are closed, as in Redis.
 const CLIENTS_MAX: u32 = 10_000;
 
-/// A single-threaded endpoint, which must live in a [`tokio::runtime::LocalRuntime`]. Clones share it.
+/// A single-threaded endpoint, which must live in a [`tokio::runtime::LocalRuntime`]. Clones share
+/// it.
 #[derive(Clone)]
 pub struct RedisEndpoint(Rc<ServerConnections>);
 
@@ -62,7 +63,8 @@ impl RedisEndpoint {
         Self(Rc::new(lanes))
     }
 
-    /// Changes [`RedisEndpointOptions::timeout`] and [`RedisEndpointOptions::serve_stale`]. No connection is closed.
+    /// Changes [`RedisEndpointOptions::timeout`] and [`RedisEndpointOptions::serve_stale`]. No
+    /// connection is closed.
     pub fn configure(&self, timeout: Duration, serve_stale: Option<Duration>) {
         let options = RedisEndpointOptions {
             timeout,
@@ -73,6 +75,7 @@ impl RedisEndpoint {
         for lane in self.0.all.borrow().iter().filter_map(Weak::upgrade) {
             lane.configure(options);
         }
+
         for cache in self.0.caches.borrow().values() {
             match (&mut *cache.borrow_mut(), serve_stale) {
                 (Some(cache), Some(lifetime)) => cache.set_lifetime(lifetime),
@@ -108,9 +111,11 @@ impl RedisEndpoint {
     async fn accept(&self, listener: RedisEndpointListener) {
         loop {
             let Ok(mut client) = listener.accept().await else {
-                tokio::time::sleep(Duration::from_millis(100)).await; // out of descriptors; clients stay queued
+                // out of descriptors; clients stay queued
+                tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             };
+
             let lanes = Rc::clone(&self.0);
             if lanes.clients.get() >= CLIENTS_MAX {
                 tokio::task::spawn_local(async move {
@@ -123,6 +128,7 @@ impl RedisEndpoint {
                 });
                 continue;
             }
+
             lanes.clients.set(lanes.clients.get() + 1);
             let id = lanes.next_id.replace(lanes.next_id.get() + 1);
             tokio::task::spawn_local(async move {

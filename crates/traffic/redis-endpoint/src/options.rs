@@ -12,7 +12,8 @@ pub struct RedisEndpointOptions {
     pub response_timeout: Duration,
     /// Maximum bytes of waiting commands per database.
     pub waiting_bytes_max: usize,
-    /// Maximum age of the cached `GET` replies that are served while no server is available. `None` disables the cache.
+    /// Maximum age of the cached `GET` replies that are served while no server is available. `None`
+    /// disables the cache.
     pub serve_stale: Option<Duration>,
     /// This machine's clock, against which permits expire.
     pub clock: fn() -> BootTime,

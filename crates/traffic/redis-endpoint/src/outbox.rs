@@ -16,7 +16,8 @@ const UNREAD_BYTES_MAX: usize = 2 * ANSWER_BYTES_MAX;
 /// Maximum size of a reply. A session has a few kilobytes.
 pub(crate) const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Delivers the replies to one client in the order of its commands, regardless of their order of arrival.
+/// Delivers the replies to one client in the order of its commands, regardless of their order of
+/// arrival.
 #[derive(Default)]
 pub(crate) struct Outbox(RefCell<Inner>);
 
@@ -83,20 +84,23 @@ impl Outbox {
         first
     }
 
-    /// Adds the replies to some commands. `more` means that further replies of the same batch follow and can
-    /// be written with them.
+    /// Adds the replies to some commands. `more` means that further replies of the same batch
+    /// follow and can be written with them.
     pub(crate) fn answer(&self, number: u64, answers: &[u8], commands: usize, more: bool) {
         let mut inner = self.0.borrow_mut();
         let inner = &mut *inner;
         if inner.has_left {
             return;
         }
+
         // The server connection is shared, so it cannot wait for this client.
         if inner.out.len() + inner.early_bytes + answers.len() > UNREAD_BYTES_MAX {
             tracing::warn!(
-                "connection closed: its unread replies exceed {} MiB; let it send fewer commands at a time",
+                "connection closed: its unread replies exceed {} MiB; let it send fewer \
+                 commands at a time",
                 UNREAD_BYTES_MAX >> 20
             );
+
             let task = std::mem::replace(
                 inner,
                 Inner {
@@ -108,6 +112,7 @@ impl Outbox {
             task.into_iter().for_each(Waker::wake);
             return;
         }
+
         if number != inner.oldest {
             inner.early_bytes += answers.len();
             inner.early.insert(number, (answers.into(), commands));
@@ -116,6 +121,7 @@ impl Outbox {
             }
             return;
         }
+
         inner.oldest += commands as u64;
         // Usually these are the only replies, so they can be written without a copy.
         let is_all = inner.out.is_empty() && inner.early.is_empty() && !more;
@@ -126,6 +132,7 @@ impl Outbox {
             inner.out.extend_from_slice(&early);
             inner.oldest += commands as u64;
         }
+
         if is_all {
             inner.wake();
         } else if !more || inner.out.len() >= PIECE {
@@ -149,7 +156,8 @@ impl Outbox {
         self.0.borrow().out.len()
     }
 
-    /// Writes the buffered bytes, and wakes the task when the client accepts more. Fails if the client is gone.
+    /// Writes the buffered bytes, and wakes the task when the client accepts more. Fails if the
+    /// client is gone.
     pub(crate) fn poll_write(&self, cx: &mut Context<'_>) -> Result<(), ()> {
         let mut inner = self.0.borrow_mut();
         let Inner {
@@ -158,6 +166,7 @@ impl Outbox {
         else {
             return Err(());
         };
+
         while !out.is_empty() {
             match Pin::new(&mut *to).poll_write(cx, out) {
                 Poll::Ready(Ok(written)) if written > 0 => out.advance(written),
@@ -165,13 +174,15 @@ impl Outbox {
                 Poll::Pending => break,
             }
         }
+
         if out.is_empty() && out.try_reclaim(16 * PIECE) {
             *out = BytesMut::new(); // an idle client keeps no large buffer
         }
         Ok(())
     }
 
-    /// Registers the client's task. It is woken when there is data to write and, if `is_full`, when the backlog shrinks.
+    /// Registers the client's task. It is woken when there is data to write and, if `is_full`, when
+    /// the backlog shrinks.
     pub(crate) fn register_waker(&self, task: &Waker, is_full: bool) {
         let mut inner = self.0.borrow_mut();
         inner.is_full = is_full;
@@ -205,6 +216,7 @@ mod tests {
         outbox.answer(numbers[2], b"c", 1, false);
         outbox.answer(numbers[1], b"b", 1, false);
         assert_eq!((taken().as_str(), outbox.open()), ("", 4));
+
         outbox.answer(numbers[0], b"a", 1, false);
         assert_eq!((taken().as_str(), outbox.open()), ("abc", 1));
         outbox.answer(numbers[3], b"d", 1, false);

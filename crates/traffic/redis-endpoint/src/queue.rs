@@ -24,7 +24,8 @@ pub(crate) struct Request {
     pub(crate) once: bool,
     kind: RequestKind,
     pub(crate) came: Instant,
-    /// The client's outbox and the sequence number of the next reply; `None` after the request has timed out.
+    /// The client's outbox and the sequence number of the next reply; `None` after the request has
+    /// timed out.
     asker: Option<(Rc<Outbox>, u64)>,
 }
 
@@ -32,8 +33,8 @@ pub(crate) struct Request {
 #[derive(Clone, Copy)]
 enum RequestKind {
     Plain,
-    /// A published message. If it cannot be delivered, the reply is that no subscriber received it. Socket.IO's adapter
-    /// ignores the reply, so an error would end its process.
+    /// A published message. If it cannot be delivered, the reply is that no subscriber received it.
+    /// Socket.IO's adapter ignores the reply, so an error would end its process.
     Publish,
     /// A command that may wait at the server for this long.
     Blocking(Duration),
@@ -138,7 +139,8 @@ impl Request {
         self.answer(reply);
     }
 
-    /// Delivers the replies to the next commands. `more` means that further replies of the same batch follow.
+    /// Delivers the replies to the next commands. `more` means that further replies of the same
+    /// batch follow.
     fn answer_some(&mut self, answers: &[u8], commands: usize, more: bool) {
         self.commands -= commands;
         self.answered += commands;
@@ -275,6 +277,7 @@ impl Queue {
             *skipped += 1;
             return;
         }
+
         request.answer_some(answers, commands, more);
         self.commands -= commands;
         if request.commands == 0 {
@@ -284,8 +287,8 @@ impl Queue {
         }
     }
 
-    /// Handles a lost connection. Requeues the sent requests, and returns those that must not be resent.
-    /// `refused` means that the oldest was certainly not executed.
+    /// Handles a lost connection. Requeues the sent requests, and returns those that must not be
+    /// resent. `refused` means that the oldest was certainly not executed.
     pub(crate) fn requeue_after_disconnect(&mut self, refused: bool) -> Vec<Request> {
         if let Some((outbox, _)) = self
             .requests
@@ -294,6 +297,7 @@ impl Queue {
         {
             outbox.flush(); // flush the replies that were held back for later ones
         }
+
         let in_flight = std::mem::take(&mut self.sent);
         let again: Vec<_> = self.requests.drain(..in_flight).collect();
         let mut lost = Vec::new();
@@ -301,6 +305,7 @@ impl Queue {
             if request.asker.is_none() {
                 continue; // already timed out
             }
+
             // After a refused `MULTI`, the server may have executed the commands one by one.
             let was_refused = refused
                 && index == 0
@@ -311,6 +316,7 @@ impl Queue {
                 self.requests.push_front(request.rest());
             }
         }
+
         for request in std::mem::take(&mut self.requests) {
             match request.kind {
                 RequestKind::Transaction {
@@ -322,6 +328,7 @@ impl Queue {
                 _ => self.requests.push_back(request),
             }
         }
+
         self.count();
         lost.reverse();
         lost
@@ -365,7 +372,8 @@ impl Queue {
         }
     }
 
-    /// Returns whether a blocking command is awaited. The time behind it then counts for no timeout.
+    /// Returns whether a blocking command is awaited. The time behind it then counts for no
+    /// timeout.
     pub(crate) fn restart_timeouts_if_blocked(&mut self) -> bool {
         let now = self.blocking_time().map(|_| Instant::now());
         now.map(|now| {
@@ -386,7 +394,8 @@ impl Queue {
 
     /// Sends `answer` to all commands that have waited for `timeout`. Returns their number.
     pub(crate) fn expire(&mut self, timeout: Duration, answer: &[u8]) -> usize {
-        let (mut expired, mut looked_at) = (0, 0);
+        let mut expired = 0;
+        let mut looked_at = 0;
         for request in self
             .requests
             .iter_mut()
@@ -403,7 +412,9 @@ impl Queue {
                 expired += request.commands;
             }
         }
-        // Sent requests stay queued, because their replies will still arrive. Unsent ones are removed.
+
+        // Sent requests stay queued, because their replies will still arrive. Unsent ones are
+        // removed.
         if looked_at > self.sent {
             self.requests.drain(self.sent..looked_at);
             self.count();
@@ -450,6 +461,7 @@ mod tests {
         assert_eq!(gathered(&mut queue), "abc");
         assert!(queue.push(request("d", true), 1_000).is_ok());
         assert_eq!(queue.awaited().unwrap().message, "a");
+
         queue.answered(b"+1", 1);
         assert_eq!(texts(&queue.requeue_after_disconnect(false)), [b"b"]);
         assert_eq!(
@@ -483,17 +495,20 @@ mod tests {
 
     #[test]
     fn a_batch_is_resent_from_its_first_unanswered_command() {
-        let (mut queue, outbox) = (Queue::default(), Rc::default());
+        let mut queue = Queue::default();
+        let outbox = Rc::default();
         let message = "*1\r\n$1\r\na\r\n*1\r\n$1\r\nb\r\n*1\r\n$1\r\nc\r\n";
         let request = Request::new(message.into(), 3, false, Instant::now(), &outbox);
         assert!(queue.push(request, 1_000).is_ok());
         assert_eq!(gathered(&mut queue), message);
+
         queue.answered(b"+1+2", 2);
         assert_eq!((queue.len(), queue.in_flight(), outbox.open()), (1, 1, 1));
         assert!(queue.requeue_after_disconnect(false).is_empty());
         assert_eq!(gathered(&mut queue), "*1\r\n$1\r\nc\r\n");
         assert_eq!(queue.bytes, 11);
         assert_eq!(queue.expire(Duration::ZERO, b"-late"), 1);
+
         queue.answered(b"+3", 1);
         assert_eq!(
             (queue.len(), queue.bytes, outbox.open(), outbox.waiting()),

@@ -22,9 +22,9 @@ pub enum Route {
     },
 }
 
-/// The right to use a server as the primary. A reply that arrives after the permit expires is discarded,
-/// because another server may be primary by then. The expiry is checked on the reply, not just on sending, so
-/// that a process that stalls in between stays safe.
+/// The right to use a server as the primary. A reply that arrives after the permit expires is
+/// discarded, because another server may be primary by then. The expiry is checked on the reply,
+/// not just on sending, so that a process that stalls in between stays safe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Permit {
     /// Token of the committed choice of primary.
@@ -34,7 +34,8 @@ pub struct Permit {
 }
 
 impl Route {
-    /// Whether both routes can share a connection, because they differ at most in the permit's expiry.
+    /// Whether both routes can share a connection, because they differ at most in the permit's
+    /// expiry.
     pub(crate) fn is_same_target(&self, other: &Self) -> bool {
         match (self, other) {
             (

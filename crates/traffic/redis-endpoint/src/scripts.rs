@@ -1,5 +1,5 @@
-//! The Lua scripts that clients have sent. A client expects them to last as long as its connection, and Redis does not
-//! replicate them. So each new server gets them before any other command.
+//! The Lua scripts that clients have sent. A client expects them to last as long as its connection,
+//! and Redis does not replicate them. So each new server gets them before any other command.
 
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};

@@ -1,5 +1,5 @@
-//! The connection to the server: one per database and protocol, shared by all clients. That costs the server less than one
-//! connection per client, and clients do not notice when it is lost.
+//! The connection to the server: one per database and protocol, shared by all clients. That costs
+//! the server less than one connection per client, and clients do not notice when it is lost.
 
 use crate::counts::{CommandCounters, RedisEndpointStats, add};
 use crate::frame::{Protocol, Scanner};
@@ -33,7 +33,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const READ_BYTES: usize = 64 * 1024;
 /// Time without a server before stale replies are served. A planned change of primary takes less.
 const STALE_AFTER: Duration = Duration::from_secs(2);
-/// Period for which the server's refusals are passed to clients, once one has lasted three quarters of the command timeout.
+/// Period for which the server's refusals are passed to clients, once one has lasted three quarters
+/// of the command timeout.
 const FRANK_FOR: Duration = Duration::from_secs(30);
 /// Error replies that mean: try again later, or on another server.
 const NOT_NOW: [&[u8]; 8] = [
@@ -125,6 +126,7 @@ impl ServerConnection {
             memory,
             disconnects: Cell::new(0),
         });
+
         let tasks = [
             tokio::task::spawn_local(Rc::clone(&lane).serve_stale_replies()),
             tokio::task::spawn_local(Rc::clone(&lane).run(route)),
@@ -207,6 +209,7 @@ impl ServerConnection {
             } else {
                 memory.forget_all(&request.message);
             }
+
             if self.should_serve_stale()
                 && request.is_single()
                 && let Some(answer) = memory.lookup(&request.message)
@@ -215,12 +218,14 @@ impl ServerConnection {
                 return request.answer(&answer);
             }
         }
+
         if let Some((since, why)) = &*self.away.borrow()
             && since.elapsed() >= self.options.get().timeout
         {
             // Fail fast, because earlier commands have already timed out in this outage.
             return self.no_answer(request, why);
         }
+
         let mut queue = self.queue.borrow_mut();
         // The queue may still hold expired commands, and the expiry task does not watch those.
         let is_first = queue.oldest().is_none();
@@ -241,12 +246,14 @@ impl ServerConnection {
                 self.begun.notified().await;
                 continue;
             };
+
             let left = self.options.get().timeout.saturating_sub(came.elapsed());
             if !left.is_zero() {
                 // The timeout may be reconfigured meanwhile.
                 sleep(left.min(LOOK_EVERY)).await;
                 continue;
             }
+
             let why = self.away.borrow().as_ref().map_or_else(
                 || StoreDownReason::ResponseTimeout.to_string(),
                 |(_, why)| why.clone(),
@@ -272,16 +279,15 @@ impl ServerConnection {
                 pause = PAUSE_MIN;
                 continue;
             }
+
             let lost = match self.connect(&to).await {
                 Ok(stream) => {
                     if let Some((since, _)) = self.away.take() {
                         let after = since.elapsed();
                         tracing::info!(database = self.database, %to, ?after, "Redis connected");
                     }
-                    let (begun, lost) = (
-                        Instant::now(),
-                        self.drive_connection(stream, &to, &mut route).await,
-                    );
+                    let begun = Instant::now();
+                    let lost = self.drive_connection(stream, &to, &mut route).await;
                     if begun.elapsed() > PAUSE_MAX {
                         pause = PAUSE_MIN;
                     }
@@ -293,6 +299,7 @@ impl ServerConnection {
             if matches!(lost, ServerDisconnect::Permit) {
                 pause = PAUSE_MIN;
             }
+
             let waited = sleep(pause.mul_f64(0.75 + fastrand::f64() / 2.0));
             tokio::select! {
                 biased;
@@ -306,6 +313,7 @@ impl ServerConnection {
         let Route::To { server, under } = to else {
             return Err(ServerDisconnect::Nowhere(to.unavailable_reason()));
         };
+
         let mut stream = server.connect().await.map_err(ServerDisconnect::Why)?;
         // A further connection to a server that has the scripts needs none.
         let has_scripts = self.scripts.are_loaded.get() && self.disconnects.get() == 0;
@@ -314,6 +322,7 @@ impl ServerConnection {
         } else {
             self.scripts.all()
         };
+
         let greeting = handshake(
             &mut stream,
             server,
@@ -322,6 +331,7 @@ impl ServerConnection {
             under.is_some() || server.must_be_primary,
             &scripts,
         );
+
         match timeout(self.options.get().response_timeout, greeting).await {
             Ok(Ok(())) => {
                 self.scripts.are_loaded.set(true);
@@ -351,6 +361,7 @@ impl ServerConnection {
             input: BytesMut::new(),
             scanner: Scanner::of_answers(),
         };
+
         tokio::select! {
             biased;
             lost = poll_fn(|cx| talk.poll(cx)) => lost,
@@ -382,14 +393,20 @@ impl ServerConnection {
         add(&self.disconnects, 1);
         self.scripts.record_loss();
         self.end_blocking();
+
         {
             let mut away = self.away.borrow_mut();
             if away.as_ref().is_none_or(|(_, why)| *why != text) {
-                tracing::warn!(database = self.database, why = %text, "Redis unavailable; commands wait");
+                tracing::warn!(
+                    database = self.database,
+                    why = %text,
+                    "Redis unavailable; commands wait"
+                );
             }
             let since = away.as_ref().map_or_else(Instant::now, |(since, _)| *since);
             *away = Some((since, text));
         }
+
         let in_flight = self.queue.borrow().in_flight();
         let unknown = self
             .queue
@@ -399,7 +416,8 @@ impl ServerConnection {
         add(&self.tally.repeated, in_flight - unknown.len());
         for request in unknown {
             request.fail(
-                b"-ERR twinsite: the connection to Redis was lost; it is unknown whether this was done\r\n",
+                b"-ERR twinsite: the connection to Redis was lost; it is unknown whether this \
+                 was done\r\n",
             );
         }
     }
@@ -411,11 +429,13 @@ impl ServerConnection {
         }
     }
 
-    /// Fails if the reply is a temporary refusal that should be retried instead of passed to the client.
+    /// Fails if the reply is a temporary refusal that should be retried instead of passed to the
+    /// client.
     fn check_refusal(&self, answer: &[u8]) -> Result<(), ServerDisconnect> {
         if answer[0] != b'-' || !is_temporary_refusal(answer) {
             return Ok(());
         }
+
         let now = Instant::now();
         let oldest = self.queue.borrow().oldest();
         let is_tired = oldest
@@ -423,9 +443,11 @@ impl ServerConnection {
         if is_tired {
             self.pass_errors.set(Some(now + FRANK_FOR));
         }
+
         if self.pass_errors.get().is_some_and(|until| now < until) {
             return Ok(());
         }
+
         let code = answer
             .split(|byte| *byte == b' ')
             .next()
@@ -458,6 +480,7 @@ impl ServerConnection {
             Some(memory) if answers != b"+QUEUED\r\n" => memory.forget_all(&request.message),
             Some(_) | None => {}
         }
+
         queue.answered(answers, commands);
         add(&self.tally.answered, commands);
         Ok(())
@@ -501,9 +524,11 @@ impl ActiveConnection<'_> {
         if let Err(lost) = self.write(cx) {
             return Poll::Ready(lost);
         }
+
         match ready!(self.read(cx)) {
             Ok(()) => {
-                // Yield, so that clients receive their replies and send more while the server is still writing.
+                // Yield, so that clients receive their replies and send more while the server is
+                // still writing.
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
@@ -523,10 +548,12 @@ impl ActiveConnection<'_> {
             if self.out.is_empty() && self.lane.queue.borrow().has_more() && !self.is_permitted() {
                 return Err(ServerDisconnect::Permit);
             }
+
             self.lane.queue.borrow_mut().gather(&mut self.out);
             if self.out.is_empty() {
                 break;
             }
+
             match Pin::new(&mut self.stream).poll_write(cx, &self.out) {
                 Poll::Ready(Ok(written)) if written > 0 => self.out.advance(written),
                 Poll::Ready(_) => return Err(ServerDisconnect::Why(StoreDownReason::Closed)),
@@ -534,6 +561,7 @@ impl ActiveConnection<'_> {
             }
             self.is_flushed = false;
         }
+
         // TLS buffers the last record until it is flushed.
         if !self.is_flushed {
             match Pin::new(&mut self.stream).poll_flush(cx) {
@@ -542,6 +570,7 @@ impl ActiveConnection<'_> {
                 Poll::Pending => {}
             }
         }
+
         Ok(())
     }
 
@@ -549,6 +578,7 @@ impl ActiveConnection<'_> {
         if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
             self.input.reserve(READ_BYTES);
         }
+
         match ready!(poll_read_buf(
             Pin::new(&mut self.stream),
             cx,
@@ -557,6 +587,7 @@ impl ActiveConnection<'_> {
             Ok(read) if read > 0 => {}
             _ => return Poll::Ready(Err(ServerDisconnect::Why(StoreDownReason::Closed))),
         }
+
         if !self.is_permitted() {
             return Poll::Ready(Err(ServerDisconnect::Permit)); // see `Permit`
         }
@@ -566,7 +597,8 @@ impl ActiveConnection<'_> {
 
     /// Delivers all buffered replies.
     fn answers(&mut self) -> Result<(), ServerDisconnect> {
-        let (mut end, mut commands) = (0, 0);
+        let mut end = 0;
+        let mut commands = 0;
         let all = loop {
             let length = match self.scanner.scan(&self.input[end..]) {
                 Ok(Some(length)) if length <= ANSWER_BYTES_MAX => length,
@@ -576,6 +608,7 @@ impl ActiveConnection<'_> {
             if let Err(lost) = self.lane.check_refusal(&self.input[end..end + length]) {
                 break Err(lost);
             }
+
             (end, commands) = (end + length, commands + 1);
             if commands >= self.lane.awaited() {
                 self.lane.answered(&self.input[..end], commands)?;
@@ -583,16 +616,19 @@ impl ActiveConnection<'_> {
                 (end, commands) = (0, 0);
             }
         };
+
         if commands > 0 {
             self.lane.answered(&self.input[..end], commands)?;
             self.input.advance(end);
         }
+
         if self.input.len() > ANSWER_BYTES_MAX {
             // Fail the command, because a retry would get an equally large reply.
             self.lane
                 .answered(b"-ERR twinsite: the answer is too large\r\n", 1)?;
             return Err(ServerDisconnect::Why(StoreDownReason::Protocol));
         }
+
         all
     }
 }

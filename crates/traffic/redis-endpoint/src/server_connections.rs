@@ -54,6 +54,7 @@ impl ServerConnections {
                 .entry(database)
                 .or_insert_with(new_cache),
         );
+
         let connection = ServerConnection::start(
             (database, protocol),
             cache,

@@ -1,5 +1,5 @@
-//! Cache of `GET` replies, served while no server is available so that users stay logged in. It is opt-in,
-//! because it misses changes made from other hosts.
+//! Cache of `GET` replies, served while no server is available so that users stay logged in. It is
+//! opt-in, because it misses changes made from other hosts.
 
 use crate::frame::{CommandArguments, Scanner, bulk};
 use bytes::Bytes;
@@ -40,7 +40,10 @@ fn cache_effect(message: &[u8]) -> CacheEffect<'_> {
     let is = |name: Option<&[u8]>, known: &str| {
         name.is_some_and(|name| name.eq_ignore_ascii_case(known.as_bytes()))
     };
-    let (name, key, value) = (arguments.next(), arguments.next(), arguments.next());
+    let name = arguments.next();
+    let key = arguments.next();
+
+    let value = arguments.next();
     match (key, value) {
         (Some(key), None) if is(name, "GET") => CacheEffect::Read(key),
         (Some(key), Some(value)) if is(name, "SET") => CacheEffect::Written(key, value),
@@ -84,8 +87,9 @@ impl StaleCache {
             .insert(Bytes::copy_from_slice(key), (Instant::now(), answer));
     }
 
-    /// Invalidates the keys of an outgoing command, so that a logout takes effect even if it never arrives. A
-    /// `SET` counts only once it is confirmed, because until then the server has the old value.
+    /// Invalidates the keys of an outgoing command, so that a logout takes effect even if it never
+    /// arrives. A `SET` counts only once it is confirmed, because until then the server has the old
+    /// value.
     pub(crate) fn sent(&mut self, message: &[u8]) {
         if let CacheEffect::Other(words) = cache_effect(message) {
             words.for_each(|word| self.forget(word));
@@ -127,6 +131,7 @@ impl StaleCache {
                 .filter(|(at, _)| at.elapsed() < self.lasts)
                 .map(|(_, answer)| answer.clone())
         };
+
         match cache_effect(message) {
             CacheEffect::Read(key) => known(key),
             // The expiry stays unchanged. The next request after the outage extends it.
@@ -174,6 +179,7 @@ mod tests {
             recalled(&memory, "EXPIRE a 3600").as_deref(),
             Some(":1\r\n")
         );
+
         for unknown in [
             "GET c",
             "GET d",
@@ -183,6 +189,7 @@ mod tests {
         ] {
             assert_eq!(recalled(&memory, unknown), None, "{unknown}");
         }
+
         let mut memory = memory;
         memory.sent(&encode("SET a new EX 3600")); // this write is never confirmed
         assert_eq!(recalled(&memory, "GET a").as_deref(), Some("$1\r\nx\r\n"));
@@ -197,6 +204,7 @@ mod tests {
         ]);
         memory.sent(&encode("DEL a"));
         memory.sent(&encode("RENAME b d"));
+
         // The `GET` was sent before the `DEL`.
         memory.answered(&encode("GET a"), b"$1\r\nx\r\n");
         memory.answered(&encode("DEL a"), b":1\r\n");
@@ -224,10 +232,8 @@ mod tests {
 
     #[test]
     fn the_cache_size_is_bounded() {
-        let (mut memory, value) = (
-            StaleCache::new(Duration::from_mins(1)),
-            "x".repeat(1024 * 1024),
-        );
+        let mut memory = StaleCache::new(Duration::from_mins(1));
+        let value = "x".repeat(1024 * 1024);
         for key in 0..200 {
             memory.answered(&encode(&format!("SET {key} {value}")), b"+OK\r\n");
         }

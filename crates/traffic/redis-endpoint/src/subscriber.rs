@@ -1,7 +1,8 @@
-//! The server connection of one subscribing client. It restores the subscriptions on every new server, and relays messages.
+//! The server connection of one subscribing client. It restores the subscriptions on every new
+//! server, and relays messages.
 //!
-//! The connection always uses protocol version 2, and needs no permit. A former primary that has become a replica still relays
-//! messages, so it stays in use until the next server is connected.
+//! The connection always uses protocol version 2, and needs no permit. A former primary that has
+//! become a replica still relays messages, so it stays in use until the next server is connected.
 
 use crate::frame::{CommandArguments, Protocol, Scanner, command};
 use crate::handshake::handshake;
@@ -25,7 +26,8 @@ use twinsite_rooms::{RedisStream, StoreDownReason};
 const TICK: Duration = Duration::from_millis(250);
 /// Silence after which the server is pinged.
 const PING_AFTER: Duration = Duration::from_secs(1);
-/// Unread bytes and undelivered messages at which the server's messages are left unread. Redis then applies its own limit.
+/// Unread bytes and undelivered messages at which the server's messages are left unread. Redis then
+/// applies its own limit.
 const BACKLOG_BYTES_MAX: usize = 8 * 1024 * 1024;
 const BACKLOG_MESSAGES_MAX: u64 = 20_000;
 const READ_BYTES: usize = 16 * 1024;
@@ -73,6 +75,7 @@ impl Subscriber {
             outgoing: RefCell::default(),
             has_outgoing: Notify::new(),
         });
+
         let running = Rc::clone(&state);
         let task = tokio::task::spawn_local(async move {
             tokio::join!(running.stay_connected(), running.confirm_overdue());
@@ -96,19 +99,19 @@ impl Subscriber {
         !self.state.pending.borrow().is_empty()
     }
 
-    /// Handles a subscribe command. It is confirmed once the server has it, so that no later message is missed.
+    /// Handles a subscribe command. It is confirmed once the server has it, so that no later
+    /// message is missed.
     pub(crate) fn subscribe(&self, kind: ChannelKind, message: &[u8]) {
-        let (state, names) = (
-            &self.state,
-            CommandArguments::of(message).skip(1).collect::<Vec<_>>(),
-        );
-        let (number, mut subscriptions) =
-            (state.outbox.number(1), state.subscriptions.borrow_mut());
+        let state = &self.state;
+        let names = CommandArguments::of(message).skip(1).collect::<Vec<_>>();
+        let number = state.outbox.number(1);
+        let mut subscriptions = state.subscriptions.borrow_mut();
         if names.is_empty() {
             return state
                 .outbox
                 .answer(number, b"-ERR wrong number of arguments\r\n", 1, false);
         }
+
         let added = names
             .iter()
             .filter(|name| !subscriptions.contains(kind, name))
@@ -122,6 +125,7 @@ impl Subscriber {
                 false,
             );
         };
+
         state.pending.borrow_mut().push_back(PendingConfirmation {
             number,
             reply,
@@ -135,10 +139,8 @@ impl Subscriber {
 
     /// Handles an unsubscribe command. It takes effect immediately.
     pub(crate) fn unsubscribe(&self, kind: ChannelKind, message: &[u8]) {
-        let (state, names) = (
-            &self.state,
-            CommandArguments::of(message).skip(1).collect::<Vec<_>>(),
-        );
+        let state = &self.state;
+        let names = CommandArguments::of(message).skip(1).collect::<Vec<_>>();
         let reply = state
             .subscriptions
             .borrow_mut()
@@ -173,7 +175,8 @@ impl SubscriberState {
         }
     }
 
-    /// Confirms subscriptions that no server has received in time. An error could end the client, and the next server gets them.
+    /// Confirms subscriptions that no server has received in time. An error could end the client,
+    /// and the next server gets them.
     async fn confirm_overdue(&self) {
         loop {
             sleep(TICK).await;
@@ -202,9 +205,11 @@ impl SubscriberState {
         }
     }
 
-    /// Connects as soon as the route names a server other than `current`. Returns the connection and the server's address.
+    /// Connects as soon as the route names a server other than `current`. Returns the connection
+    /// and the server's address.
     async fn connect(&self, current: Option<&str>) -> (RedisStream, String) {
-        let (mut route, mut pause) = (self.servers.route.clone(), PAUSE_MIN);
+        let mut route = self.servers.route.clone();
+        let mut pause = PAUSE_MIN;
         loop {
             let to = route.borrow_and_update().clone();
             let mut retry = Duration::MAX;
@@ -221,6 +226,7 @@ impl SubscriberState {
                 }
                 (retry, pause) = (pause, (2 * pause).min(PAUSE_MAX));
             }
+
             tokio::select! {
                 Ok(()) = route.changed() => {}
                 () = sleep(retry) => {}
@@ -238,8 +244,13 @@ impl SubscriberState {
         self.outgoing.replace(Some(
             [self.subscriptions.borrow().restore(), ping(restored)].concat(),
         ));
-        let (mut input, mut scanner) = (BytesMut::new(), Scanner::of_answers());
-        let (mut ticks, mut heard, mut is_restored) = (interval(TICK), Instant::now(), false);
+
+        let mut input = BytesMut::new();
+        let mut scanner = Scanner::of_answers();
+        let mut ticks = interval(TICK);
+        let mut heard = Instant::now();
+
+        let mut is_restored = false;
         loop {
             let response_timeout = self.servers.options.get().response_timeout;
             let commands = self.outgoing.replace(Some(Vec::new())).unwrap_or_default();
@@ -251,6 +262,7 @@ impl SubscriberState {
             {
                 return StoreDownReason::Closed;
             }
+
             let has_room = self.outbox.waiting() < BACKLOG_BYTES_MAX
                 && self.outbox.open() < BACKLOG_MESSAGES_MAX;
             input.reserve(READ_BYTES);
@@ -304,6 +316,7 @@ impl SubscriberState {
             }
             input.advance(length);
         }
+
         if input.len() > ANSWER_BYTES_MAX {
             Err(StoreDownReason::Protocol)
         } else {
@@ -311,7 +324,8 @@ impl SubscriberState {
         }
     }
 
-    /// Passes the server's rejection of a subscription to the client. During a restore, the rejected name is unknown.
+    /// Passes the server's rejection of a subscription to the client. During a restore, the
+    /// rejected name is unknown.
     fn reject(&self, error: &[u8], is_restored: bool) {
         let Some(rejected) = self.pending.borrow_mut().pop_front_if(|_| is_restored) else {
             return tracing::warn!(error = %error.escape_ascii(), "Redis rejected a subscription");
@@ -345,6 +359,7 @@ pub(crate) fn parse(reply: &[u8]) -> ServerReply<'_> {
                 .unwrap_or(0),
         )
     };
+
     match reply.first() {
         Some(b'-') => ServerReply::Error,
         // Without a subscription, `PING` returns only its argument.

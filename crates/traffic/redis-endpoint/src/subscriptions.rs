@@ -1,4 +1,5 @@
-//! The channels and patterns to which one client has subscribed. The endpoint keeps them, so that they outlive a server.
+//! The channels and patterns to which one client has subscribed. The endpoint keeps them, so that
+//! they outlive a server.
 
 use crate::frame::{Protocol, bulk, command};
 use std::collections::BTreeSet;
@@ -41,7 +42,8 @@ impl Subscriptions {
         self.names[kind as usize].contains(name)
     }
 
-    /// Adds subscriptions, and returns their confirmations. Returns `None` if they exceed the limit.
+    /// Adds subscriptions, and returns their confirmations. Returns `None` if they exceed the
+    /// limit.
     pub(crate) fn add(
         &mut self,
         kind: ChannelKind,
@@ -57,6 +59,7 @@ impl Subscriptions {
         {
             return None;
         }
+
         let mut reply = Vec::new();
         for name in names {
             if self.names[kind as usize].insert((*name).into()) {
@@ -64,6 +67,7 @@ impl Subscriptions {
             }
             reply.extend(self.confirmation(kind, "subscribe", &bulk(name), protocol));
         }
+
         Some(reply)
     }
 
@@ -86,6 +90,7 @@ impl Subscriptions {
             }
             reply.extend(self.confirmation(kind, "unsubscribe", &bulk(name), protocol));
         }
+
         if reply.is_empty() {
             self.confirmation(kind, "unsubscribe", protocol.null(), protocol)
         } else {
@@ -107,7 +112,9 @@ impl Subscriptions {
         } else {
             channels + patterns
         };
-        let (action, count) = (bulk(kind.word(action).as_bytes()), format!(":{count}\r\n"));
+
+        let action = bulk(kind.word(action).as_bytes());
+        let count = format!(":{count}\r\n");
         [
             &[protocol.push()][..],
             b"3\r\n",
@@ -118,8 +125,8 @@ impl Subscriptions {
         .concat()
     }
 
-    /// Returns the commands that restore all subscriptions on a new connection. Each name has its own, because Redis
-    /// rejects a whole command for one forbidden name.
+    /// Returns the commands that restore all subscriptions on a new connection. Each name has its
+    /// own, because Redis rejects a whole command for one forbidden name.
     pub(crate) fn restore(&self) -> Vec<u8> {
         let mut commands = Vec::new();
         for kind in ChannelKind::ALL {

@@ -1,5 +1,6 @@
-//! Transactions. The endpoint collects the commands after `MULTI`, and forwards them as one block at `EXEC`. So a transaction is
-//! atomic on a shared connection, and survives a change of server before its `EXEC`.
+//! Transactions. The endpoint collects the commands after `MULTI`, and forwards them as one block
+//! at `EXEC`. So a transaction is atomic on a shared connection, and survives a change of server
+//! before its `EXEC`.
 
 use bytes::{Bytes, BytesMut};
 
@@ -38,7 +39,8 @@ impl Transaction {
         self.is_aborted = true;
     }
 
-    /// Returns the block from `MULTI` to `EXEC`, and the number of replies before that of `EXEC`. `None` if it is aborted.
+    /// Returns the block from `MULTI` to `EXEC`, and the number of replies before that of `EXEC`.
+    /// `None` if it is aborted.
     pub(crate) fn finish(mut self) -> Option<(Bytes, u32)> {
         self.block.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
         (!self.is_aborted).then(|| (self.block.freeze(), self.commands))

@@ -1,4 +1,5 @@
-//! Background tasks: gossiping new pins, refreshing rooms in use, and refilling a store that lost data.
+//! Background tasks: gossiping new pins, refreshing rooms in use, and refilling a store that lost
+//! data.
 
 use crate::pin::{Gossip, PIN_BATCH_MAX, PinUpdate};
 use crate::runtime::{BoxFuture, IntervalTimer};
@@ -86,6 +87,7 @@ async fn sweep_and_gossip(inner: Arc<Inner>) {
 async fn refresh_store(inner: Arc<Inner>, mut incarnations: Option<watch::Receiver<u64>>) {
     let mut turns = IntervalTimer::new(&*inner.runtime, inner.options.keep_interval);
     let mut status = inner.store.status();
+
     loop {
         let mut due = false;
         tokio::select! {
@@ -95,9 +97,11 @@ async fn refresh_store(inner: Arc<Inner>, mut incarnations: Option<watch::Receiv
             () = turns.next(&*inner.runtime) => due = true,
             () = inner.keep_soon.notified() => inner.runtime.sleep(GATHER).await,
         }
+
         if !matches!(*status.borrow_and_update(), StoreStatus::Up { .. }) {
             continue;
         }
+
         let incarnation = incarnations
             .as_mut()
             .map(|incarnations| *incarnations.borrow_and_update());
@@ -107,10 +111,12 @@ async fn refresh_store(inner: Arc<Inner>, mut incarnations: Option<watch::Receiv
         if refill && !DisabledRules::for_thread().has(DisabledRule::StoreNotRefilled) {
             inner.table.mark_all_dirty();
         }
+
         let mut written = write_dirty(&inner).await;
         if written.is_ok() && (due || refill) {
             written = write_registry(&inner).await;
         }
+
         match (written, incarnation) {
             (Ok(()), Some(incarnation)) if refill => {
                 *inner.kept_since.lock() = inner.now();
@@ -141,9 +147,9 @@ async fn changed(incarnations: &mut Option<watch::Receiver<u64>>) {
     std::future::pending::<()>().await;
 }
 
-/// Loads the rooms from the store at start-up, page by page, because the store may hold far more than rooms.
-/// A failed page is retried without losing earlier pages. The scan can miss rooms if the store loses data or
-/// fails over; such a room is looked up on its next request.
+/// Loads the rooms from the store at start-up, page by page, because the store may hold far more
+/// than rooms. A failed page is retried without losing earlier pages. The scan can miss rooms if
+/// the store loses data or fails over; such a room is looked up on its next request.
 async fn load(inner: Arc<Inner>) {
     let mut status = inner.store.status();
     let mut from = LoadCursor::default();
@@ -151,17 +157,20 @@ async fn load(inner: Arc<Inner>) {
         if status.wait_for(StoreStatus::is_up).await.is_err() {
             return;
         }
+
         let loading = inner.store.load(from);
         let Some(Ok(loaded)) = inner.timeout(inner.options.write_timeout, loading).await else {
             inner.runtime.sleep(RETRY).await;
             continue;
         };
+
         for PinUpdate { room, pin } in loaded.pins {
             if inner.table.len() >= inner.options.pins_max {
                 return;
             }
             inner.table.adopt_from_peer(room, pin, false);
         }
+
         match loaded.next {
             Some(next) => from = next,
             None => return,
@@ -181,6 +190,7 @@ fn gossip_used_pins(inner: &Inner) {
         };
         inner.spread.broadcast(gossip);
     }
+
     if connections.is_some() {
         inner.spread.broadcast(Gossip {
             from: inner.options.node,
@@ -190,8 +200,8 @@ fn gossip_used_pins(inner: &Inner) {
     }
 }
 
-/// Writes the pins that were dirty when the call began. Later changes wait for the next pass, because a pass
-/// that drained the set would never end on a busy node.
+/// Writes the pins that were dirty when the call began. Later changes wait for the next pass,
+/// because a pass that drained the set would never end on a busy node.
 async fn write_dirty(inner: &Inner) -> Result<(), StoreError> {
     let dirty = inner.table.take_dirty();
     let options = &inner.options;
@@ -203,6 +213,7 @@ async fn write_dirty(inner: &Inner) -> Result<(), StoreError> {
         .unproven
         .chunks(PIN_BATCH_MAX)
         .map(|batch| (batch, options.unproven_ttl()));
+
     let mut written = Ok(());
     for (batch, ttl) in proven.chain(unproven) {
         if written.is_ok() {
@@ -226,7 +237,8 @@ async fn write_batch(inner: &Inner, batch: &[PinUpdate], ttl: Duration) -> Resul
 }
 
 async fn write_registry(inner: &Inner) -> Result<(), StoreError> {
-    let (token, ttl) = (inner.token(), inner.connections_ttl());
+    let token = inner.token();
+    let ttl = inner.connections_ttl();
     let counts = inner.own_connections.lock().clone();
     let drains = inner.drains.lock().clone();
     let writing = async {

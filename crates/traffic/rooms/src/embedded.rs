@@ -1,15 +1,16 @@
 //! The store in the replicated state, for demos and small setups without Redis.
 //!
-//! Writes are commands proposed to the leader; reads use this node's copy of the state. Acknowledged writes
-//! are never lost, so this store needs no refill.
+//! Writes are commands proposed to the leader; reads use this node's copy of the state.
+//! Acknowledged writes are never lost, so this store needs no refill.
 //!
-//! A pin's version is the revision that placed the room. A placement decided locally while the leader was
-//! slow therefore outranks the one that it replaced. It is written when the leader responds again. A
-//! placement committed since then outranks both. Pins from before [`twinsite_model::Format::PLACES`] have no
-//! placement revision and use the revision in which they are read.
+//! A pin's version is the revision that placed the room. A placement decided locally while the
+//! leader was slow therefore outranks the one that it replaced. It is written when the leader
+//! responds again. A placement committed since then outranks both. Pins from before
+//! [`twinsite_model::Format::PLACES`] have no placement revision and use the revision in which they
+//! are read.
 //!
-//! Connection counts are not written, because nodes gossip them. Drains are not written, because the state
-//! already holds them.
+//! Connection counts are not written, because nodes gossip them. Drains are not written, because
+//! the state already holds them.
 
 use crate::pin::{NodeConnections, PinUpdate, RoomPin};
 use crate::runtime::BoxFuture;
@@ -25,7 +26,8 @@ use twinsite_model::{
     ApplyResult, Command, Effect, Refusal, Revision, RoomKey, State, Token, UpstreamName, WallTime,
 };
 
-/// Maximum number of pins that one [`PinStore::keep`] writes, each as its own command. The rest follows at the next interval.
+/// Maximum number of pins that one [`PinStore::keep`] writes, each as its own command. The rest
+/// follows at the next interval.
 const PINS_WRITTEN_MAX: usize = 64;
 
 /// Why a proposal failed.
@@ -95,6 +97,7 @@ impl<P: Proposer> EmbeddedStore<P> {
                 token,
             })
             .await?;
+
         match applied.result {
             Ok(Effect::Placed(pin)) => {
                 let new = !applied.events.is_empty();
@@ -117,8 +120,8 @@ impl<P: Proposer> EmbeddedStore<P> {
         }
     }
 
-    /// Refreshes only rooms last refreshed more than a quarter of their TTL ago, so that the log does not
-    /// grow with every heartbeat. The leader expires unused rooms.
+    /// Refreshes only rooms last refreshed more than a quarter of their TTL ago, so that the log
+    /// does not grow with every heartbeat. The leader expires unused rooms.
     async fn touch(
         &self,
         state: &State,
@@ -173,6 +176,7 @@ impl<P: Proposer> PinStore for EmbeddedStore<P> {
             let state = self.proposer.state();
             let mut stored = Vec::with_capacity(pins.len());
             let mut agreed = Vec::new();
+
             let mut written = 0;
             for PinUpdate { room, pin } in pins {
                 let known = Self::known(&state, room);
@@ -190,6 +194,7 @@ impl<P: Proposer> PinStore for EmbeddedStore<P> {
                     stored.push(pin);
                     continue;
                 }
+
                 written += 1;
                 match self.pin(room, pin.upstream, replace, token).await? {
                     Placement::At { pin, .. } => stored.push(pin),
@@ -199,6 +204,7 @@ impl<P: Proposer> PinStore for EmbeddedStore<P> {
                     }
                 }
             }
+
             self.touch(&state, &agreed, token, ttl).await?;
             Ok(stored)
         })

@@ -19,12 +19,14 @@ const SHARDS: usize = 16;
 /// Number of entries sampled to pick an eviction victim in a full shard.
 const EVICTION_SAMPLE: usize = 16;
 
-/// Time for which an observed tunnel counts as open. The node reports its tunnels about once a second.
+/// Time for which an observed tunnel counts as open. The node reports its tunnels about once a
+/// second.
 const LIVE_LASTS: Duration = Duration::from_secs(30);
 
 struct Entry {
     pin: RoomPin,
-    /// When the store or a peer last confirmed the pin. If the upstream was lost after that, the room may have moved.
+    /// When the store or a peer last confirmed the pin. If the upstream was lost after that, the
+    /// room may have moved.
     vouched: RuntimeInstant,
     /// When it was last used, here or on a peer.
     touched: RuntimeInstant,
@@ -32,8 +34,8 @@ struct Entry {
     noted: RuntimeInstant,
     /// When a tunnel of this node was last seen in it.
     live: Option<RuntimeInstant>,
-    /// Whether the room ever had a tunnel of this node. Any client can name a room, so only a tunnel proves
-    /// that it is in use.
+    /// Whether the room ever had a tunnel of this node. Any client can name a room, so only a
+    /// tunnel proves that it is in use.
     proven: bool,
     /// The store has acknowledged it.
     confirmed: bool,
@@ -48,8 +50,8 @@ impl Entry {
 #[derive(Default)]
 struct Shard {
     rooms: HashMap<RoomKey, Entry>,
-    /// Rooms used or placed here since they were last sent to the store. A separate set, so that collecting
-    /// them does not scan the table while requests wait for the lock.
+    /// Rooms used or placed here since they were last sent to the store. A separate set, so that
+    /// collecting them does not scan the table while requests wait for the lock.
     dirty: BTreeSet<RoomKey>,
     /// Rooms used or placed here since they were last gossiped.
     unspread: BTreeSet<RoomKey>,
@@ -89,8 +91,9 @@ enum MergeOutcome {
     Yields { to: RoomPin, confirmed: bool },
     /// The known pin stays.
     Stands,
-    /// The known pin stays, and the source of the incoming one is out of date. The known pin must be sent to
-    /// the store and the peers even if the room is unused here, or they would never converge.
+    /// The known pin stays, and the source of the incoming one is out of date. The known pin must
+    /// be sent to the store and the peers even if the room is unused here, or they would never
+    /// converge.
     Insists,
 }
 
@@ -163,8 +166,8 @@ impl PinTable {
         now < entry.touched + ttl
     }
 
-    /// Whether the upstream was lost after the pin was last confirmed. Another node may then have moved the
-    /// room without this node knowing.
+    /// Whether the upstream was lost after the pin was last confirmed. Another node may then have
+    /// moved the room without this node knowing.
     fn suspect(&self, entry: &Entry) -> bool {
         let lost = self.lost.read();
         lost.get(&entry.pin.upstream)
@@ -179,6 +182,7 @@ impl PinTable {
         if !self.alive(entry, now) || Some(&entry.pin.upstream) == replace || self.suspect(entry) {
             return None;
         }
+
         entry.touched = now;
         let pin = entry.pin.clone();
         if self.should_report_use(entry, now) {
@@ -217,8 +221,8 @@ impl PinTable {
 
     /// Merges the store's response to a placement and returns the winning pin.
     ///
-    /// The pin in memory stays only if it is newer. A store that lost data may respond with a pin older than
-    /// the one being replaced; that pin is then adopted with a higher version.
+    /// The pin in memory stays only if it is newer. A store that lost data may respond with a pin
+    /// older than the one being replaced; that pin is then adopted with a higher version.
     pub(crate) fn adopt_placement(
         &self,
         room: RoomKey,
@@ -253,6 +257,7 @@ impl PinTable {
         if entry.pin != sent.pin && !answer.outranks(&entry.pin) {
             return;
         }
+
         let moved = entry.pin.upstream != answer.upstream;
         if moved {
             metrics::counter!("twinsite_sessions_contested_pins_total").increment(1);
@@ -261,13 +266,14 @@ impl PinTable {
                 upstream: answer.upstream.clone(),
             });
         }
+
         entry.pin = answer;
         entry.vouched = self.runtime.now();
         entry.confirmed = true;
     }
 
-    /// Adopts a peer's pin if it outranks the known one, and returns the winning pin. With `to_keep`, this
-    /// node also writes it to the store.
+    /// Adopts a peer's pin if it outranks the known one, and returns the winning pin. With
+    /// `to_keep`, this node also writes it to the store.
     pub(crate) fn adopt_from_peer(&self, room: RoomKey, heard: RoomPin, to_keep: bool) -> RoomPin {
         self.update(room, heard, !to_keep, |known, heard| {
             if *known == heard {
@@ -281,8 +287,8 @@ impl PinTable {
         })
     }
 
-    /// Places a room without the store: keeps a known pin, or else uses the proposal. Returns the winning pin
-    /// and whether it is new.
+    /// Places a room without the store: keeps a known pin, or else uses the proposal. Returns the
+    /// winning pin and whether it is new.
     pub(crate) fn decide(
         &self,
         room: RoomKey,
@@ -296,6 +302,7 @@ impl PinTable {
             version: VERSION_PROVISIONAL,
             token,
         };
+
         let pin = self.update(room, fresh, false, |known, fresh| {
             decided = Some(&known.upstream) == replace;
             let version = known.version.saturating_add(1);
@@ -311,8 +318,8 @@ impl PinTable {
         (pin, decided)
     }
 
-    /// Records a live tunnel of the room to this upstream. Returns whether the tunnel contradicts the pin;
-    /// the proxy is then notified of the room's upstream again.
+    /// Records a live tunnel of the room to this upstream. Returns whether the tunnel contradicts
+    /// the pin; the proxy is then notified of the room's upstream again.
     pub(crate) fn touch_live(&self, room: RoomKey, upstream: &UpstreamName, token: Token) -> bool {
         let (pin, _) = self.decide(room, upstream.clone(), None, token);
         let stray = pin.upstream != *upstream;
@@ -323,25 +330,29 @@ impl PinTable {
             });
             return stray;
         }
+
         let now = self.runtime.now();
         let mut shard = self.shard(room);
         if let Some(entry) = shard.rooms.get_mut(&room) {
             entry.touched = now;
             entry.live = Some(now);
             let first = !std::mem::replace(&mut entry.proven, true);
-            // Write the first proof immediately, because the room still has the short TTL in the store.
+            // Write the first proof immediately, because the room still has the short TTL in the
+            // store.
             if self.should_report_use(entry, now) || first {
                 shard.note_use(room);
             }
         }
+
         stray
     }
 
-    /// The only function that changes a room's entry. An unknown room gets the candidate; otherwise `against`
-    /// compares the candidate with the known pin. `confirmed` means that the store has the candidate.
+    /// The only function that changes a room's entry. An unknown room gets the candidate; otherwise
+    /// `against` compares the candidate with the known pin. `confirmed` means that the store has
+    /// the candidate.
     ///
-    /// Only a change of a known placement emits an event. An unknown room should have no tunnels elsewhere,
-    /// and [`PinTable::touch_live`] finds any that exist.
+    /// Only a change of a known placement emits an event. An unknown room should have no tunnels
+    /// elsewhere, and [`PinTable::touch_live`] finds any that exist.
     fn update(
         &self,
         room: RoomKey,
@@ -351,6 +362,7 @@ impl PinTable {
     ) -> RoomPin {
         let now = self.runtime.now();
         let mut shard = self.shard(room);
+
         if let Some(known) = shard.rooms.get_mut(&room) {
             if self.alive(known, now) {
                 known.touched = now;
@@ -363,12 +375,14 @@ impl PinTable {
                         return pin;
                     }
                 };
+
                 if known.pin.upstream != pin.upstream {
                     self.emit(PinEvent::Changed {
                         room,
                         upstream: pin.upstream.clone(),
                     });
                 }
+
                 (known.pin, known.vouched, known.confirmed) = (pin.clone(), now, confirmed);
                 if !confirmed {
                     shard.note_use(room);
@@ -379,6 +393,7 @@ impl PinTable {
         } else if shard.rooms.len() >= self.shard_max {
             self.evict(&mut shard, now);
         }
+
         let entry = Entry {
             pin: candidate.clone(),
             vouched: now,
@@ -395,9 +410,9 @@ impl PinTable {
         candidate
     }
 
-    /// Evicts one room from a sample. Prefers unproven rooms, then rooms that the store has (they only cost a
-    /// lookup), then the least recently used. Rooms with a live tunnel of this node are never evicted; the
-    /// number of tunnels bounds them.
+    /// Evicts one room from a sample. Prefers unproven rooms, then rooms that the store has (they
+    /// only cost a lookup), then the least recently used. Rooms with a live tunnel of this node are
+    /// never evicted; the number of tunnels bounds them.
     fn evict(&self, shard: &mut Shard, now: RuntimeInstant) {
         let idle = shard
             .rooms
@@ -412,7 +427,8 @@ impl PinTable {
         }
     }
 
-    /// Marks an upstream as lost. Pins that point to it must be confirmed again before their next use.
+    /// Marks an upstream as lost. Pins that point to it must be confirmed again before their next
+    /// use.
     pub(crate) fn upstream_lost(&self, upstream: &UpstreamName) {
         self.lost
             .write()
@@ -493,6 +509,7 @@ impl PinTable {
         self.lost
             .write()
             .retain(|_, at| now.since(*at) <= self.limits.ttl);
+
         for shard in &self.shards {
             let Shard {
                 rooms,
@@ -503,6 +520,7 @@ impl PinTable {
                 .iter()
                 .filter(|(_, entry)| !self.alive(entry, now))
                 .map(|(room, _)| *room);
+
             // Emit events in sorted order, because the hash order differs between processes.
             for room in over.collect::<BTreeSet<_>>() {
                 rooms.remove(&room);
@@ -528,6 +546,7 @@ impl PinTable {
                 pin: entry.pin.clone(),
             }));
         }
+
         // Sort, because the hash order differs between processes.
         all.sort_unstable_by_key(|update| update.room);
         all

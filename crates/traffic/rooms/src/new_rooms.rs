@@ -1,8 +1,8 @@
 //! Rate limit for the creation of rooms.
 //!
-//! Any client can name a room in a request. Each new room costs a store write (in the embedded store, an
-//! fsynced command of the whole cluster) and an entry in every node's memory. Each node therefore limits the
-//! rate of new rooms. Existing rooms are never delayed.
+//! Any client can name a room in a request. Each new room costs a store write (in the embedded
+//! store, an fsynced command of the whole cluster) and an entry in every node's memory. Each node
+//! therefore limits the rate of new rooms. Existing rooms are never delayed.
 
 use crate::runtime::RuntimeInstant;
 use parking_lot::Mutex;
@@ -10,7 +10,8 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// A client may use this multiple of the budget that is still free. The largest user thus stops first, and leaves a rest.
+/// A client may use this multiple of the budget that is still free. The largest user thus stops
+/// first, and leaves a rest.
 const SHARE_FACTOR: usize = 4;
 
 /// One node's rate limiter for new rooms: a burst, then a steady rate.
@@ -33,10 +34,8 @@ struct Usage {
 
 impl RoomRateLimiter {
     pub(crate) fn new(burst: u32, per_second: u32) -> Self {
-        let (each, burst) = (
-            Duration::from_secs(1) / per_second.max(1),
-            burst.max(1) as usize,
-        );
+        let each = Duration::from_secs(1) / per_second.max(1);
+        let burst = burst.max(1) as usize;
         Self {
             each,
             budget: burst + burst / SHARE_FACTOR,
@@ -57,6 +56,7 @@ impl RoomRateLimiter {
         if usage.clients.is_empty() {
             usage.next_refill = now + self.each;
         }
+
         let used = usage
             .clients
             .iter()
@@ -66,6 +66,7 @@ impl RoomRateLimiter {
             metrics::counter!("twinsite_sessions_new_rooms_refused_total").increment(1);
             return None;
         }
+
         usage.clients.push_back(client);
         Some(RoomPermit {
             counted_in: Some(self),
@@ -145,6 +146,7 @@ mod tests {
             (create(1, 2_000, 0), create(1, 400, 1), create(2, 100, 1)),
             (1_000, 50, 100)
         );
+
         for second in 2..60 {
             create(1, 400, second);
             assert_eq!(create(2, 10, second), 10);
@@ -160,6 +162,7 @@ mod tests {
                 .admit(None, BEGUN + Duration::from_millis(19))
                 .is_none()
         );
+
         rooms
             .admit(None, BEGUN + Duration::from_millis(20))
             .unwrap()

@@ -29,15 +29,15 @@ pub struct SessionsOptions {
     pub node: NodeId,
     /// TTL of an unused room's pin.
     pub room_ttl: Duration,
-    /// TTL of a room that never had a tunnel, counted from the last request. It is short because any client
-    /// can name a room.
+    /// TTL of a room that never had a tunnel, counted from the last request. It is short because
+    /// any client can name a room.
     pub unproven_ttl: Duration,
     /// Burst size of the rate limit for new rooms on this node. Existing rooms are not counted.
     pub new_rooms_burst: u32,
     /// Sustained rate of new rooms on this node.
     pub new_rooms_per_second: u32,
-    /// Timeout of the store request in a room's first placement. If the store does not respond, the peers are
-    /// asked, and the total may be three times as long.
+    /// Timeout of the store request in a room's first placement. If the store does not respond, the
+    /// peers are asked, and the total may be three times as long.
     pub store_timeout: Duration,
     /// Interval at which rooms in use are refreshed in the store and gossiped.
     pub keep_interval: Duration,
@@ -47,16 +47,18 @@ pub struct SessionsOptions {
     pub settle: Duration,
     /// Maximum number of rooms in memory.
     pub pins_max: usize,
-    /// Maximum number of concurrent placements. Beyond it, the node decides from memory and hash alone.
+    /// Maximum number of concurrent placements. Beyond it, the node decides from memory and hash
+    /// alone.
     pub placements_max: usize,
     /// Maximum number of events that a subscriber of `Sessions::subscribe` may lag behind.
     pub events_max: usize,
 }
 
 impl SessionsOptions {
-    /// Returns the defaults: a 50 ms store timeout, TTLs of an hour (unused) and two minutes (unproven), and
-    /// 200,000 rooms. The burst of a thousand new rooms covers a whole site's clients reconnecting. The rate
-    /// of fifty a second keeps invented room names to a small part of the memory until they expire.
+    /// Returns the defaults: a 50 ms store timeout, TTLs of an hour (unused) and two minutes
+    /// (unproven), and 200,000 rooms. The burst of a thousand new rooms covers a whole site's
+    /// clients reconnecting. The rate of fifty a second keeps invented room names to a small part
+    /// of the memory until they expire.
     pub fn new(node: NodeId) -> Self {
         Self {
             node,
@@ -84,7 +86,8 @@ impl SessionsOptions {
             pins_max: self.pins_max,
             ttl: self.room_ttl,
             unproven_ttl: self.unproven_ttl(),
-            // Half the interval, so that use between two refreshes is recorded in time for the second.
+            // Half the interval, so that use between two refreshes is recorded in time for the
+            // second.
             note_interval: self.keep_interval / 2,
             events_max: self.events_max,
         }

@@ -12,19 +12,20 @@ pub const PIN_BATCH_MAX: usize = 512;
 /// Maximum number of rooms in one node's connection counts. The busiest are kept.
 pub(crate) const CONNECTION_ROOMS_MAX: usize = 4_096;
 
-/// Version of a placement decided without the store. Every placement by a store has a higher version, so it
-/// outranks the guess of a partitioned node.
+/// Version of a placement decided without the store. Every placement by a store has a higher
+/// version, so it outranks the guess of a partitioned node.
 pub(crate) const VERSION_PROVISIONAL: u64 = 1;
 
 /// The recorded placement of a room.
 ///
-/// Pins of one room are ordered by `version`, then by `token`, then by upstream (the smaller name wins).
-/// Nodes that exchange pins therefore converge in any delivery order.
+/// Pins of one room are ordered by `version`, then by `token`, then by upstream (the smaller name
+/// wins). Nodes that exchange pins therefore converge in any delivery order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoomPin {
     pub upstream: UpstreamName,
-    /// Increases whenever the room moves. Redis uses its clock in milliseconds, and at least the previous
-    /// version plus one. The embedded store uses the state's revision. 1 means decided without a store.
+    /// Increases whenever the room moves. Redis uses its clock in milliseconds, and at least the
+    /// previous version plus one. The embedded store uses the state's revision. 1 means decided
+    /// without a store.
     pub version: u64,
     /// The session token under which it was written.
     pub token: Token,
@@ -68,7 +69,8 @@ impl FromStr for RoomPin {
     }
 }
 
-/// Formats a token so that text order equals token order. Scripts compare the text, because a Lua number would lose digits.
+/// Formats a token so that text order equals token order. Scripts compare the text, because a Lua
+/// number would lose digits.
 pub(crate) fn sortable(token: Token) -> String {
     format!("{:020}.{:020}", token.generation.0, token.epoch.0)
 }
@@ -103,8 +105,8 @@ pub struct Gossip {
 /// A pin change that the proxy must handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PinEvent {
-    /// The room is now on this upstream. Its tunnels to other upstreams must be closed, so that their clients
-    /// reconnect to this one.
+    /// The room is now on this upstream. Its tunnels to other upstreams must be closed, so that
+    /// their clients reconnect to this one.
     Changed {
         room: RoomKey,
         /// The room's upstream.

@@ -12,16 +12,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::{DisabledRule, DisabledRules, Token, UpstreamName};
 
-/// Total placement timeout, as a multiple of the store timeout. The extra time is for asking the peers when
-/// the store does not respond. Placing a room that they know elsewhere would split it until the nodes
-/// exchange gossip.
+/// Total placement timeout, as a multiple of the store timeout. The extra time is for asking the
+/// peers when the store does not respond. Placing a room that they know elsewhere would split it
+/// until the nodes exchange gossip.
 const WHOLE_TIMES: u32 = 3;
-/// Percentage of the total timeout available for the decision. The rest covers delivering it to the caller.
+/// Percentage of the total timeout available for the decision. The rest covers delivering it to the
+/// caller.
 const DECISION_SHARE: u32 = 90;
 /// Timeout for a peer query that precedes the store request.
 const ASK_FIRST_MAX: Duration = Duration::from_millis(20);
-/// Margin by which the peer timeout ends before the wait for it. Timers tick in milliseconds. One peer's
-/// answer must not be lost because another peer times out in the same tick as the wait.
+/// Margin by which the peer timeout ends before the wait for it. Timers tick in milliseconds. One
+/// peer's answer must not be lost because another peer times out in the same tick as the wait.
 const ASK_MARGIN: Duration = Duration::from_millis(4);
 
 /// The result of a peer query.
@@ -64,7 +65,8 @@ impl Inner {
         self.decide_alone(&query, proposal)
     }
 
-    /// Runs the full algorithm: the local replica, then the store, the peers and finally the proposal.
+    /// Runs the full algorithm: the local replica, then the store, the peers and finally the
+    /// proposal.
     pub(crate) async fn decide(
         &self,
         query: &PlacementQuery,
@@ -81,6 +83,7 @@ impl Inner {
                 return Ok(placed(pin, PlacementSource::Store));
             }
         }
+
         if self.knows_no_quorum() {
             return self
                 .find_existing(
@@ -91,6 +94,7 @@ impl Inner {
                 )
                 .await;
         }
+
         let mut peers_complete = None;
         if self.store_may_have_forgotten() {
             match self
@@ -101,6 +105,7 @@ impl Inner {
                 PeerLookup::Unknown { complete } => peers_complete = Some(complete),
             }
         }
+
         let Ok(admitted) = self.admit(query) else {
             return self
                 .find_existing(
@@ -111,6 +116,7 @@ impl Inner {
                 )
                 .await;
         };
+
         // Check the deadline, because after a process pause the peers' earlier answers are stale.
         while self.store_answers() && self.now() < store_deadline {
             let request = PlaceRequest {
@@ -128,6 +134,7 @@ impl Inner {
                 self.store_breaker.note_timeout(self.now());
                 break;
             };
+
             self.store_breaker.note_answer();
             match answer {
                 Ok(Placement::At { pin, new }) => {
@@ -164,17 +171,19 @@ impl Inner {
                         break;
                     }
                 }
-                // This includes a silent peer, which may know the room. A placement by the store would
-                // outrank that peer's pin; a provisional one does not.
+                // This includes a silent peer, which may know the room. A placement by the store
+                // would outrank that peer's pin; a provisional one does not.
                 Ok(Placement::AskPeersFirst) | Err(_) => break,
             }
         }
+
         // A peer that missed the short first query may respond in the remaining time.
         if peers_complete != Some(true)
             && let PeerLookup::Found(found) = self.ask_peers(query, deadline).await
         {
             return Ok(found);
         }
+
         self.decide_admitted(query, proposal, admitted)
     }
 
@@ -225,12 +234,14 @@ impl Inner {
                 return Ok(placed(pin, PlacementSource::Store));
             }
         }
+
         // A flood of new room names must not become a flood of queries to every node.
         if !(certainly_new && otherwise == PlacementError::TooManyNewRooms)
             && let PeerLookup::Found(found) = self.ask_peers(query, deadline).await
         {
             return Ok(found);
         }
+
         // An untrusted pin from memory is better than making the room unreachable.
         let known = self
             .table
@@ -246,6 +257,7 @@ impl Inner {
         if timeout.is_zero() {
             return PeerLookup::Unknown { complete: false };
         }
+
         let response = self
             .timeout_at(until, self.spread.ask_peers(query.room, timeout))
             .await;
@@ -253,7 +265,9 @@ impl Inner {
         let Some(heard) = pin else {
             return PeerLookup::Unknown { complete };
         };
-        // Adopt the pin even if it names the upstream being replaced, because the replacement must exceed its version.
+
+        // Adopt the pin even if it names the upstream being replaced, because the replacement must
+        // exceed its version.
         let pin = self.table.adopt_from_peer(query.room, heard, true);
         if query.is_met_by(&pin) {
             PeerLookup::Found(placed(pin, PlacementSource::Peer))
@@ -262,8 +276,8 @@ impl Inner {
         }
     }
 
-    /// Decides locally: uses the remembered pin, or else the proposal. All nodes use the same hash, so their
-    /// proposals agree.
+    /// Decides locally: uses the remembered pin, or else the proposal. All nodes use the same hash,
+    /// so their proposals agree.
     pub(crate) fn decide_alone(
         &self,
         query: &PlacementQuery,
@@ -288,12 +302,14 @@ impl Inner {
                 .map(|pin| placed(pin, PlacementSource::Memory))
                 .ok_or(PlacementError::QuorumUnknown);
         }
+
         let (pin, new) =
             self.table
                 .decide(query.room, proposal, query.replace.as_ref(), self.token());
         if !new {
             return Ok(placed(pin, PlacementSource::Memory));
         }
+
         admitted.spend();
         self.queue_gossip(PinUpdate {
             room: query.room,

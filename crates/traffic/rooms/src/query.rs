@@ -38,8 +38,8 @@ impl PlacementSource {
 /// Why a room was not placed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
-    /// The room is new or must move, and this node does not know whether a quorum exists. Placing rooms
-    /// requires a known quorum (see `docs/explanation/safety.md`).
+    /// The room is new or must move, and this node does not know whether a quorum exists. Placing
+    /// rooms requires a known quorum (see `docs/explanation/safety.md`).
     #[error("a new room cannot be placed while it is unknown whether a quorum exists")]
     QuorumUnknown,
     /// The room is new, and this node's rate limit is exceeded. Existing rooms are still found.
@@ -47,7 +47,8 @@ pub enum PlacementError {
     TooManyNewRooms,
 }
 
-/// A placement query. Concurrent callers whose queries differ only in the client share one decision.
+/// A placement query. Concurrent callers whose queries differ only in the client share one
+/// decision.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct PlacementQuery {
     pub room: RoomKey,

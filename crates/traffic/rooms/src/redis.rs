@@ -1,4 +1,5 @@
-//! The store in Redis. Keys begin with `twinsite:{CLUSTER}:`; the braces keep them on one node of a Redis Cluster.
+//! The store in Redis. Keys begin with `twinsite:{CLUSTER}:`; the braces keep them on one node of a
+//! Redis Cluster.
 #![allow(clippy::disallowed_methods, reason = "a real connection has real time")]
 
 mod admin;
@@ -75,8 +76,8 @@ pub struct RedisStore {
 }
 
 impl RedisStore {
-    /// Starts connecting in the background, on the current tokio runtime. The store is unavailable until
-    /// then, and reconnects whenever the connection is lost.
+    /// Starts connecting in the background, on the current tokio runtime. The store is unavailable
+    /// until then, and reconnects whenever the connection is lost.
     pub fn start(config: RedisConfig) -> Self {
         let link = Arc::new(ConnectionManager::new(config));
         let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&link).run()));
@@ -177,6 +178,7 @@ impl PinStore for RedisStore {
                 .arg(u8::from(request.peers_asked));
             call.arg(millis(self.link.config.settle))
                 .arg(request.room.to_string());
+
             let answer = self.run(&call).await?;
             let words: Vec<&str> = answer.iter().map(String::as_str).collect();
             match words.as_slice() {
@@ -227,16 +229,20 @@ impl PinStore for RedisStore {
                     .arg(sortable(pin.token))
                     .arg(pin.upstream.as_str());
             }
+
             let answer = self.write(&call).await?;
             let Some((blank, stored)) = answer.split_first() else {
                 return Err(StoreError::Away(StoreDownReason::Protocol));
             };
+
             if blank == "1" {
-                // Redis was emptied since the last heartbeat. This batch is stored; the node's other pins must follow.
+                // Redis was emptied since the last heartbeat. This batch is stored; the node's
+                // other pins must follow.
                 self.link
                     .incarnations
                     .send_modify(|incarnation| *incarnation += 1);
             }
+
             stored.iter().map(|pin| parse(pin)).collect()
         })
     }
@@ -251,11 +257,13 @@ impl PinStore for RedisStore {
                 .arg(format!("{prefix}*"))
                 .arg("COUNT")
                 .arg(SCAN_STEP);
+
             let (next, keys): (u64, Vec<String>) = self.ask(&scan).await?;
             let mut loaded = PinPage {
                 pins: Vec::new(),
                 next: (next != 0).then_some(LoadCursor(next)),
             };
+
             if !keys.is_empty() {
                 let pins: Vec<Value> = self.ask(redis::cmd("MGET").arg(&keys)).await?;
                 let pins = pins
@@ -271,6 +279,7 @@ impl PinStore for RedisStore {
                         })
                     }));
             }
+
             Ok(loaded)
         })
     }
@@ -294,6 +303,7 @@ impl PinStore for RedisStore {
                 .rooms
                 .iter()
                 .map(|(room, n)| (format!("room:{room}"), n.to_string()));
+
             let entries = upstreams.chain(rooms).collect();
             self.replace_hash(
                 &self.link.keys.connections,

@@ -1,4 +1,5 @@
-//! The runtime abstraction: clock, timers and tasks. Production uses tokio, and the simulation uses its own executor.
+//! The runtime abstraction: clock, timers and tasks. Production uses tokio, and the simulation uses
+//! its own executor.
 #![allow(clippy::disallowed_methods, reason = "this is where time comes in")]
 
 use std::future::Future;

@@ -23,7 +23,8 @@ use twinsite_model::{NodeId, RoomKey, Token, UpstreamName, WallTime};
 /// Maximum number of pins queued for gossip. The overflow is gossiped at the next refresh interval.
 const NEWS_MAX: usize = 8_192;
 
-/// Session placement on one node. Clones share all state; dropping the last clone stops the background tasks.
+/// Session placement on one node. Clones share all state; dropping the last clone stops the
+/// background tasks.
 #[derive(Clone)]
 pub struct Sessions {
     inner: Arc<Inner>,
@@ -77,29 +78,31 @@ impl Sessions {
             runtime,
             options,
         });
+
         let background = Arc::new(BackgroundTasks::start(
             &inner,
             news_queue,
             inner.incarnations.clone(),
         ));
+
         Self {
             inner,
             _background: background,
         }
     }
 
-    /// Returns the room's upstream from memory, without waiting. Counts as use of the room. On `None`, call
-    /// [`Sessions::place`].
+    /// Returns the room's upstream from memory, without waiting. Counts as use of the room. On
+    /// `None`, call [`Sessions::place`].
     pub fn remembered(&self, room: RoomKey) -> Option<UpstreamName> {
         self.inner.table.find(room, None).map(|pin| pin.upstream)
     }
 
-    /// Returns a room's upstream, placing the room if needed. An unplaced room gets `proposal`, which comes
-    /// from the room's hash and is the same on every node. `replace` names an unhealthy upstream that the
-    /// room may leave; a room that has already moved elsewhere stays there.
+    /// Returns a room's upstream, placing the room if needed. An unplaced room gets `proposal`,
+    /// which comes from the room's hash and is the same on every node. `replace` names an unhealthy
+    /// upstream that the room may leave; a room that has already moved elsewhere stays there.
     ///
-    /// Returns within three times [`SessionsOptions::store_timeout`], on any runtime. Concurrent calls for
-    /// one room share one decision.
+    /// Returns within three times [`SessionsOptions::store_timeout`], on any runtime. Concurrent
+    /// calls for one room share one decision.
     pub async fn place(
         &self,
         room: RoomKey,
@@ -128,9 +131,10 @@ impl Sessions {
         self.inner.decide_in_time(query, proposal).await
     }
 
-    /// Reports rooms with a live tunnel and the tunnel's upstream, which proves their placement. Call it for
-    /// every live tunnel about once a second; it is cheap and never waits. Returns the number of tunnels that
-    /// contradict their pin. The proxy is notified of those rooms' upstreams again.
+    /// Reports rooms with a live tunnel and the tunnel's upstream, which proves their placement.
+    /// Call it for every live tunnel about once a second; it is cheap and never waits. Returns the
+    /// number of tunnels that contradict their pin. The proxy is notified of those rooms' upstreams
+    /// again.
     pub fn observe_live(&self, rooms: impl IntoIterator<Item = (RoomKey, UpstreamName)>) -> usize {
         let token = self.inner.token();
         let strays = rooms
@@ -141,14 +145,15 @@ impl Sessions {
         strays
     }
 
-    /// Marks an upstream as unhealthy. Its rooms are looked up again before their next use, because other
-    /// nodes may move them without this node knowing.
+    /// Marks an upstream as unhealthy. Its rooms are looked up again before their next use, because
+    /// other nodes may move them without this node knowing.
     pub fn upstream_lost(&self, upstream: &UpstreamName) {
         self.inner.table.upstream_lost(upstream);
     }
 
-    /// Raises this node's write token and asserts it in the store as soon as the store is reachable. Never
-    /// waits. An increase of [`ClusterView::token`] has the same effect automatically.
+    /// Raises this node's write token and asserts it in the store as soon as the store is
+    /// reachable. Never waits. An increase of [`ClusterView::token`] has the same effect
+    /// automatically.
     pub fn assert_token(&self, token: Token) {
         {
             let mut asserted = self.inner.asserted.lock();

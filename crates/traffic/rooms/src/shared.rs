@@ -29,7 +29,8 @@ pub(crate) struct Inner {
     pub store_breaker: StoreBreaker,
     pub new_rooms: RoomRateLimiter,
     pub keep_soon: Notify,
-    /// The store incarnation in which all of this node's pins were last written, and the time of that write.
+    /// The store incarnation in which all of this node's pins were last written, and the time of
+    /// that write.
     pub kept_incarnation: AtomicU64,
     pub kept_since: Mutex<RuntimeInstant>,
     pub own_connections: Mutex<NodeConnections>,
@@ -85,9 +86,9 @@ impl Inner {
         }
     }
 
-    /// Joins the pending decision for an equal query, or starts one. The decision runs on the service's
-    /// runtime, so that a cancelled caller or a stopping core does not abort it for the others. Returns
-    /// `None` if too many are pending.
+    /// Joins the pending decision for an equal query, or starts one. The decision runs on the
+    /// service's runtime, so that a cancelled caller or a stopping core does not abort it for the
+    /// others. Returns `None` if too many are pending.
     pub(crate) fn join(
         self: &Arc<Self>,
         query: &PlacementQuery,
@@ -105,10 +106,13 @@ impl Inner {
             metrics::counter!("twinsite_sessions_placements_crowded_total").increment(1);
             return None;
         }
+
         let (sender, decision) = watch::channel(None);
         deciding.insert(key.clone(), decision.clone());
         drop(deciding);
-        let (inner, query, proposal) = (Arc::clone(self), query.clone(), proposal.clone());
+        let inner = Arc::clone(self);
+        let query = query.clone();
+        let proposal = proposal.clone();
         self.runtime.spawn(Box::pin(async move {
             let result = inner.decide(&query, proposal).await;
             inner.deciding.lock().remove(&key);
@@ -123,7 +127,8 @@ impl Inner {
     }
 }
 
-/// A circuit breaker that keeps requests from waiting for a store that hangs but is not yet marked as down.
+/// A circuit breaker that keeps requests from waiting for a store that hangs but is not yet marked
+/// as down.
 #[derive(Debug, Default)]
 pub(crate) struct StoreBreaker {
     state: Mutex<(u32, Option<RuntimeInstant>)>,

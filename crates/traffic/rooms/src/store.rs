@@ -19,8 +19,8 @@ pub struct PlaceRequest {
     pub token: Token,
     /// Minimum TTL of the pin from now. An existing longer TTL is never shortened.
     pub ttl: Duration,
-    /// Whether all peers were asked and none knew the room. A young (recently emptied) store places a room
-    /// only if this is set.
+    /// Whether all peers were asked and none knew the room. A young (recently emptied) store places
+    /// a room only if this is set.
     pub peers_asked: bool,
 }
 
@@ -69,7 +69,8 @@ pub enum StoreError {
         /// The newest token that the store has seen.
         seen: Token,
     },
-    /// The command arrived after its deadline because the store or the network stalled. The write was rejected.
+    /// The command arrived after its deadline because the store or the network stalled. The write
+    /// was rejected.
     #[error("the command reached the session store too late")]
     Late,
 }
@@ -101,7 +102,8 @@ pub enum StoreDownReason {
     Tls,
     /// User name or password are wrong, missing, or cannot be read.
     #[error(
-        "user name or password are missing, unreadable or wrong (their files must be UTF-8, and at most 4 KiB)"
+        "user name or password are missing, unreadable or wrong (their files must be UTF-8, and \
+         at most 4 KiB)"
     )]
     Authentication,
     /// Connected, but the server does not respond (hung or partitioned).
@@ -161,8 +163,8 @@ impl StoreStatus {
     }
 }
 
-/// Durable storage of pins. A write is rejected if its token is older than the newest that the store has
-/// seen. Otherwise the write raises the stored token.
+/// Durable storage of pins. A write is rejected if its token is older than the newest that the
+/// store has seen. Otherwise the write raises the stored token.
 pub trait PinStore: Send + Sync + 'static {
     /// Places a room if it is unplaced, or is on exactly the upstream being replaced.
     fn place(&self, request: PlaceRequest) -> BoxFuture<'_, Result<Placement, StoreError>>;
@@ -170,16 +172,19 @@ pub trait PinStore: Send + Sync + 'static {
     /// Returns the room's pin. Needs no token.
     fn get(&self, room: RoomKey) -> BoxFuture<'_, Result<Option<RoomPin>, StoreError>>;
 
-    /// Returns the room's pin from a local replica, without waiting. Stores without a replica return `None`.
+    /// Returns the room's pin from a local replica, without waiting. Stores without a replica
+    /// return `None`.
     fn replica(&self, _room: RoomKey) -> Option<RoomPin> {
         None
     }
 
-    /// Refreshes at most [`crate::PIN_BATCH_MAX`] pins in use, and returns the store's pin for each, in the same order.
+    /// Refreshes at most [`crate::PIN_BATCH_MAX`] pins in use, and returns the store's pin for
+    /// each, in the same order.
     ///
     /// * A missing pin is written.
     /// * A matching pin has its TTL extended to `ttl`, never shortened.
-    /// * If the store has another upstream, the higher version wins. On a tie the store's pin wins and gets a new version.
+    /// * If the store has another upstream, the higher version wins. On a tie the store's pin wins
+    ///   and gets a new version.
     fn keep(
         &self,
         pins: Vec<PinUpdate>,
@@ -212,8 +217,8 @@ pub trait PinStore: Send + Sync + 'static {
     /// Returns the store's availability.
     fn status(&self) -> watch::Receiver<StoreStatus>;
 
-    /// Returns the store's incarnation counter, which changes whenever data may have been lost: on a
-    /// reconnect, or when the store is found empty. All live pins are then rewritten. `None` means that the
-    /// store never loses acknowledged writes.
+    /// Returns the store's incarnation counter, which changes whenever data may have been lost: on
+    /// a reconnect, or when the store is found empty. All live pins are then rewritten. `None`
+    /// means that the store never loses acknowledged writes.
     fn incarnations(&self) -> Option<watch::Receiver<u64>>;
 }

@@ -51,6 +51,7 @@ fn fixture(options: SessionsOptions, script: Script) -> Fixture {
         Arc::clone(&peers) as _,
         view.subscribe(),
     );
+
     Fixture {
         store,
         peers,
@@ -86,7 +87,9 @@ async fn a_peers_answer_counts_although_another_times_out() {
         },
         true,
     );
-    // The silent peer's timeout and the wait for it end close together. The result must not depend on that race.
+
+    // The silent peer's timeout and the wait for it end close together. The result must not depend
+    // on that race.
     for number in 0..20 {
         let placed = bench.place(room(number), "one").await;
         assert_eq!(
@@ -156,7 +159,9 @@ async fn constant_use_does_not_starve_the_background_tasks() {
         },
     );
     bench.place(room(1), "one").await.unwrap();
-    let (store, sessions) = (Arc::clone(&bench.store), bench.sessions.clone());
+
+    let store = Arc::clone(&bench.store);
+    let sessions = bench.sessions.clone();
     let busy = tokio::spawn(async move {
         loop {
             assert!(sessions.remembered(room(1)).is_some());
@@ -167,6 +172,7 @@ async fn constant_use_does_not_starve_the_background_tasks() {
         store.registry_writes.load(Ordering::Relaxed) >= 5
     })
     .await;
+
     let gossip = bench.peers.broadcasts();
     until("the peers are informed", || {
         bench.peers.broadcasts() >= gossip + 5
@@ -193,6 +199,7 @@ async fn room_use_is_not_written_on_every_request() {
         )]));
         tokio::task::yield_now().await;
     }
+
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert_eq!(
         bench.store.kept().len(),
@@ -262,10 +269,12 @@ async fn a_room_expires_early_unless_a_tunnel_proves_it() {
     let mut options = options();
     options.unproven_ttl = Duration::from_millis(300);
     options.keep_interval = Duration::from_millis(50);
-    let (long, short) = (options.room_ttl, options.unproven_ttl);
+    let long = options.room_ttl;
+    let short = options.unproven_ttl;
     let bench = fixture(options, Script::default());
     bench.place(room(1), "one").await.unwrap();
     bench.place(room(2), "one").await.unwrap();
+
     assert!(
         bench
             .store
@@ -274,6 +283,7 @@ async fn a_room_expires_early_unless_a_tunnel_proves_it() {
             .all(|request| request.ttl == short)
     );
     assert_eq!(bench.sessions.observe_live([(room(1), name("one"))]), 0);
+
     until("the proof is in the store", || {
         bench
             .store
@@ -286,6 +296,7 @@ async fn a_room_expires_early_unless_a_tunnel_proves_it() {
         bench.sessions.answer(room(2)).is_none()
     })
     .await;
+
     assert!(
         bench.sessions.answer(room(1)).is_some(),
         "the room is empty now, but was in use"
@@ -311,6 +322,7 @@ async fn only_a_changed_placement_emits_an_event() {
         .place(room(3), name("two"), Some(name("one")))
         .await
         .unwrap();
+
     let first = tokio::time::timeout(Duration::from_secs(10), events.next())
         .await
         .unwrap();
@@ -321,6 +333,7 @@ async fn only_a_changed_placement_emits_an_event() {
             upstream: name("two")
         })
     );
+
     // A tunnel to the wrong upstream causes an event with the room's upstream.
     assert_eq!(bench.sessions.observe_live([(room(4), name("two"))]), 1);
     let next = tokio::time::timeout(Duration::from_secs(10), events.next())
@@ -340,13 +353,16 @@ async fn outdated_gossip_is_corrected_even_for_an_unused_room() {
     let mut options = options();
     options.keep_interval = Duration::from_millis(40);
     let bench = fixture(options, Script::default());
-    // A node decided this pin and lost power before writing it. The other nodes have the store's pin.
+
+    // A node decided this pin and lost power before writing it. The other nodes have the store's
+    // pin.
     let make_gossip = |pin| Gossip {
         from: NodeId(2),
         pins: vec![PinUpdate { room: room(1), pin }],
         connections: None,
     };
     bench.sessions.receive(make_gossip(pin("two", 9)));
+
     let broadcasts_before = bench.peers.broadcasts();
     until("two turns of the background task", || {
         bench.peers.broadcasts() >= broadcasts_before + 2
@@ -357,6 +373,7 @@ async fn outdated_gossip_is_corrected_even_for_an_unused_room() {
         0,
         "the deciding node writes the pin"
     );
+
     bench.sessions.receive(make_gossip(pin("one", 8)));
     until("the store gets it", || !bench.store.kept().is_empty()).await;
     let ours = PinUpdate {
@@ -364,6 +381,7 @@ async fn outdated_gossip_is_corrected_even_for_an_unused_room() {
         pin: pin("two", 9),
     };
     assert_eq!(bench.store.kept()[0].0, ours);
+
     until("the others hear of it", || {
         bench.peers.broadcast_pins().contains(&ours)
     })
@@ -387,6 +405,7 @@ async fn a_failed_scan_resumes_at_its_cursor() {
         Err(()),
         Ok(step(3)),
     ];
+
     let bench = fixture(
         options(),
         Script {
@@ -398,6 +417,7 @@ async fn a_failed_scan_resumes_at_its_cursor() {
         bench.sessions.answer(room(1)).is_some()
     })
     .await;
+
     until("all is there", || bench.sessions.len() == 3).await;
     assert_eq!(
         bench.store.cursors(),
@@ -422,6 +442,7 @@ async fn without_a_quorum_a_suspect_pin_is_still_used() {
         },
         false,
     );
+
     bench.place(room(1), "one").await.unwrap();
     bench.sessions.upstream_lost(&name("one"));
     assert_eq!(
@@ -429,6 +450,7 @@ async fn without_a_quorum_a_suspect_pin_is_still_used() {
         None,
         "it may have been moved"
     );
+
     bench.view.send_modify(|view| view.quorum = Quorum::Unknown);
     assert_eq!(
         bench.place(room(1), "two").await,
@@ -438,6 +460,7 @@ async fn without_a_quorum_a_suspect_pin_is_still_used() {
         bench.place(room(2), "two").await,
         Err(PlacementError::QuorumUnknown)
     );
+
     bench.peers.set_answer(
         PeersAnswer {
             pin: Some(pin("two", 9)),
@@ -457,10 +480,12 @@ async fn a_room_with_a_live_tunnel_is_never_evicted() {
     let mut options = options();
     options.pins_max = 16 * 4; // four in each shard
     let bench = fixture(options, Script::default());
+
     // All keys fall into one shard, because the first byte selects it.
     let key = |number: u8| RoomKey([0, number, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
     let live: Vec<_> = (0..3).map(|number| (key(number), name("one"))).collect();
     bench.sessions.observe_live(live.clone());
+
     let pins = (10..110)
         .map(|number| PinUpdate {
             room: key(number),
@@ -476,6 +501,7 @@ async fn a_room_with_a_live_tunnel_is_never_evicted() {
         assert_eq!(bench.sessions.remembered(*room).as_ref(), Some(at));
     }
     assert_eq!(bench.sessions.len(), 4, "bounded");
+
     // More live rooms than the table's limit: only their tunnels bound them.
     bench
         .sessions
@@ -574,6 +600,7 @@ async fn peer_answers_from_before_a_pause_are_discarded() {
         begun: Instant::now(),
         stood: Arc::clone(&stood),
     });
+
     let peers = Arc::new(PausingPeers(stood));
     let sessions = Sessions::start_on(
         runtime,
@@ -587,6 +614,7 @@ async fn peer_answers_from_before_a_pause_are_discarded() {
         (placed.upstream, placed.by),
         (name("one"), PlacementSource::Proposal)
     );
+
     let requests = store.requests();
     assert!(!requests.is_empty(), "it was asked before");
     assert!(

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use twinsite_lab::layout::PEER_PORT;
 use twinsite_tests::{in_namespace, time_limit};
 
-/// Prints the processor time, which includes the proxy. The limit on open files may allow fewer WebSockets.
+/// Prints the processor time, which includes the proxy. The limit on open files may allow fewer
+/// WebSockets.
 #[test]
 fn ten_thousand_websockets_outlast_a_move() {
     let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
@@ -17,11 +18,15 @@ fn ten_thousand_websockets_outlast_a_move() {
     let Some(fixture) = start(false, false, sockets) else {
         return;
     };
+
     let measure = |when| {
         let time = || ["gra-1", "sbg-1"].map(|node| processor_time(&fixture, node));
-        let (before, began) = (time(), Instant::now());
+        let before = time();
+        let began = Instant::now();
         std::thread::sleep(10 * SECOND);
-        let (after, took) = (time(), began.elapsed());
+
+        let after = time();
+        let took = began.elapsed();
         let cores = [0, 1].map(|node| {
             after[node]
                 .saturating_sub(before[node])
@@ -32,6 +37,7 @@ fn ten_thousand_websockets_outlast_a_move() {
     measure("direct");
     fixture.switch_to("sbg-1");
     measure("relayed");
+
     let mut closed = fixture.wait_for_data(SOON);
     closed.retain(|(_, record)| record.closes > 0);
     assert!(
@@ -47,6 +53,7 @@ fn a_relayed_message_takes_one_more_round_trip_between_the_sites() {
     let Some(fixture) = start(false, false, 200) else {
         return;
     };
+
     let round_trips = || {
         let records = fixture
             .wait_for_data(SOON)
@@ -59,12 +66,14 @@ fn a_relayed_message_takes_one_more_round_trip_between_the_sites() {
     let direct = round_trips();
     fixture.switch_to("sbg-1");
     fixture.wait_for_data(SOON);
+
     let mut added: Vec<_> = round_trips()
         .iter()
         .zip(direct)
         .map(|(relayed, direct)| relayed.saturating_sub(direct))
         .collect();
     added.sort_unstable();
+
     let peer = SocketAddr::new(fixture.private_address("gra-1"), PEER_PORT);
     let connect = move || {
         Some(Instant::now())
@@ -75,6 +84,7 @@ fn a_relayed_message_takes_one_more_round_trip_between_the_sites() {
         (0..21).filter_map(|_| connect()).collect()
     });
     link.sort_unstable();
+
     let link = link[10];
     println!(
         "the relay adds {:.1?} in the median; the link takes {link:.1?}",

@@ -1,4 +1,5 @@
-//! A kept connection bears what a direct one bears. Any other fault of the relay costs one reconnect.
+//! A kept connection bears what a direct one bears. Any other fault of the relay costs one
+//! reconnect.
 
 use super::fixture::{Fixture, SOON};
 use super::traffic::Kind;
@@ -38,6 +39,7 @@ fn failures_of_the_relay_cost_one_reconnect(faults: &[(&str, &str)]) {
     let Some(fixture) = start(true, false, 20) else {
         return;
     };
+
     let lab = &fixture.lab;
     let epoch = |status: &Value| {
         status["floating_ips"][0]["owner"]["token"]
@@ -46,9 +48,11 @@ fn failures_of_the_relay_cost_one_reconnect(faults: &[(&str, &str)]) {
             .parse::<usize>()
             .unwrap()
     };
+
     let flush = |host| {
         ["nft flush ruleset", "ip -6 rule flush priority 10"].map(|line| lab.run_on(host, line))
     };
+
     for (round, &(fault, host)) in faults.iter().enumerate() {
         // A restart ends the connections of the last round.
         fixture.switch_to("gra-1");
@@ -60,13 +64,13 @@ fn failures_of_the_relay_cost_one_reconnect(faults: &[(&str, &str)]) {
             lab.done("start", &[other]);
             fixture.settle();
         }
+
         fixture.wait_for_data(SOON);
         fixture.switch_to("sbg-1");
-        let (before, closes) = (
-            epoch(&carried(&fixture, "gra-1", 24)),
-            fixture.wait_for_data(SOON),
-        );
+        let before = epoch(&carried(&fixture, "gra-1", 24));
+        let closes = fixture.wait_for_data(SOON);
         fixture.take_senders();
+
         let began = Instant::now();
         match fault {
             "cut" => drop(lab.done("link", &["gra", host, "--cut"])),
@@ -74,6 +78,7 @@ fn failures_of_the_relay_cost_one_reconnect(faults: &[(&str, &str)]) {
             _ => drop(lab.done(fault, &[host])),
         }
         std::thread::sleep(SECOND / 5); // packets in transit prove nothing
+
         let after = fixture.wait_for_data(time_limit(LIVENESS));
         let took = began.elapsed();
         let reconnects = after
@@ -81,14 +86,14 @@ fn failures_of_the_relay_cost_one_reconnect(faults: &[(&str, &str)]) {
             .zip(closes)
             .map(|(after, before)| after.1.closes - before.1.closes)
             .max();
-        let (senders, status) = (
-            fixture.take_senders(),
-            lab.wait("an owner", |status| owner(status).is_some()),
-        );
+        let senders = fixture.take_senders();
+        let status = lab.wait("an owner", |status| owner(status).is_some());
         println!(
-            "{fault} {host}: all have data after {took:.1?}, with {reconnects:?} reconnects; sent by {senders:?}"
+            "{fault} {host}: all have data after {took:.1?}, with {reconnects:?} reconnects; \
+             sent by {senders:?}"
         );
         assert!(reconnects <= Some(1) && senders.len() <= 1 + epoch(&status) - before);
+
         lab.done("link", &["gra", "sbg", "--heal"]);
         lab.control("thaw", &[host]);
         lab.control("start", &[host]);
@@ -174,7 +179,8 @@ fn connections_outlast_strict_hosts_a_reset_link_and_a_short_cut() {
     fixture.wait_for_data(time_limit(LIVENESS));
 }
 
-/// Each rule lets the host's own connections pass. Only relayed replies lack the flag "don't fragment".
+/// Each rule lets the host's own connections pass. Only relayed replies lack the flag "don't
+/// fragment".
 const LOSSES: [(&str, &str, &str); 3] = [
     (
         "sbg-1",
@@ -269,6 +275,7 @@ fn requests_that_the_owner_begins_to_lose_cost_one_reconnect() {
     let Some(fixture) = start(false, false, 5) else {
         return;
     };
+
     fixture.switch_to("sbg-1");
     std::thread::sleep(6 * SECOND);
     fixture.add_rule(
@@ -276,6 +283,7 @@ fn requests_that_the_owner_begins_to_lose_cost_one_reconnect() {
         "filter hook postrouting priority 0",
         "oifname \"twrelay*\" drop",
     );
+
     wait_until(
         "every client has reconnected",
         time_limit(RECONNECT_MAX),
@@ -288,6 +296,7 @@ fn requests_that_the_owner_begins_to_lose_cost_one_reconnect() {
                 .all(|(_, record)| record.closes == 1)
         },
     );
+
     let alarms = relay_alarms(
         &fixture
             .lab
@@ -324,12 +333,14 @@ fn a_client_that_reads_nothing_or_sleeps_keeps_its_connection() {
     let Some(fixture) = start_without_clients(false, false) else {
         return;
     };
+
     let mut spec = from_toml(&fixture.lab.ask(&["spec", "show"]).assert_success().out).unwrap();
     spec.routes
         .iter_mut()
         .for_each(|route| route.body_idle_timeout = HumanDuration(2 * SOON));
     fixture.lab.apply(&spec);
     fixture.settle();
+
     let mut download = unread_download(&fixture);
     fixture.switch_to("sbg-1");
     std::thread::sleep(40 * SECOND);
@@ -338,6 +349,7 @@ fn a_client_that_reads_nothing_or_sleeps_keeps_its_connection() {
     std::thread::sleep(20 * SECOND);
     fixture.nft("clients", "flush table inet test");
     assert_eq!(relay_alarms(&carried(&fixture, "gra-1", 1)), [""; 0]);
+
     // That exceeds the client's own buffer.
     download.read_exact(&mut vec![0; 8 << 20]).unwrap();
 }
@@ -347,6 +359,7 @@ fn downloads_on_a_narrow_line_delay_no_message_and_no_lease() {
     let Some(fixture) = start(false, false, 10) else {
         return;
     };
+
     fixture.clients.add(Kind::Download, 10, Duration::ZERO);
     fixture.wait_for_data(SOON);
     for (from, to) in [("gra", "sbg"), ("sbg", "gra")] {
@@ -356,6 +369,7 @@ fn downloads_on_a_narrow_line_delay_no_message_and_no_lease() {
     }
     fixture.switch_to("sbg-1");
     std::thread::sleep(15 * SECOND);
+
     let records = fixture.wait_for_data(SOON);
     let mut echoes: Vec<_> = records
         .iter()

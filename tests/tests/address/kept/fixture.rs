@@ -1,4 +1,5 @@
-//! A lab with 10 ms between its sites, a router that filters source addresses, and a record of the hosts that send from the address.
+//! A lab with 10 ms between its sites, a router that filters source addresses, and a record of the
+//! hosts that send from the address.
 
 use super::traffic::{Clients, Kind, Record, Records, start_upstream};
 use crate::address::exec_provider::ExecProvider;
@@ -56,6 +57,7 @@ impl Fixture {
             },
         )
         .unwrap();
+
         let options = [
             "--https",
             "--instances-per-site",
@@ -64,6 +66,7 @@ impl Fixture {
             "site",
             "--ipv6",
         ];
+
         let lab = PersistentLab::up(
             "kept",
             &options[..5 + usize::from(is_ipv6)],
@@ -72,10 +75,9 @@ impl Fixture {
         for (from, to) in [("gra", "sbg"), ("sbg", "gra")] {
             lab.done("link", &[from, to, "--delay", "5ms"]);
         }
-        let (mut spec, records) = (
-            from_toml(&lab.ask(&["spec", "show"]).assert_success().out).unwrap(),
-            Records::default(),
-        );
+
+        let mut spec = from_toml(&lab.ask(&["spec", "show"]).assert_success().out).unwrap();
+        let records = Records::default();
         let upstreams = spec.upstreams.iter_mut().map(|upstream| {
             let address = SocketAddr::new(
                 address_of(&lab, upstream.name.as_str(), "eth1"),
@@ -88,6 +90,7 @@ impl Fixture {
                 records.clone(),
             )
         });
+
         let upstreams = upstreams.collect();
         let hardware = CANDIDATES.map(|host| {
             (
@@ -100,7 +103,9 @@ impl Fixture {
         let hardware = BTreeMap::from(hardware);
         let provider = is_routed.then(|| use_provider(&lab, &mut spec, hardware.clone()));
         lab.apply(&spec);
-        let (address, router) = (spec.floating_ips[0].address, lab.namespace("clients"));
+
+        let address = spec.floating_ips[0].address;
+        let router = lab.namespace("clients");
         let authority = lab.directory().join("ca.pem");
         let clients = Clients::new(
             &router,
@@ -108,6 +113,7 @@ impl Fixture {
             &authority,
             records,
         );
+
         let logs = LogsAfterPanic(lab.directory());
         let this = Self {
             _logs: logs,
@@ -132,7 +138,8 @@ impl Fixture {
         })
     }
 
-    /// Adds a usual stateful firewall with a strict reverse path filter. It has no rule for the relay.
+    /// Adds a usual stateful firewall with a strict reverse path filter. It has no rule for the
+    /// relay.
     pub(super) fn add_firewall(&self, host: &str) {
         let rules = format!(
             "table inet host {{
@@ -258,7 +265,8 @@ fn address_of(lab: &PersistentLab, host: &str, interface: &str) -> IpAddr {
     own.unwrap()["local"].as_str().unwrap().parse().unwrap()
 }
 
-/// Replaces the floating IP with a routed one. The router drops its packets from every host but the route's.
+/// Replaces the floating IP with a routed one. The router drops its packets from every host but the
+/// route's.
 fn use_provider(
     lab: &PersistentLab,
     spec: &mut ClusterSpec,
@@ -275,18 +283,24 @@ fn use_provider(
     for node in spec.nodes.iter_mut().filter(|node| node.kind.may_own()) {
         node.provider_server = Some(ServerName::new(node.name.as_str()).unwrap());
     }
-    let (router, hosts) = (
-        lab.namespace("clients"),
-        BTreeMap::from(CANDIDATES.map(|host| (host, address_of(lab, host, "eth0")))),
-    );
+
+    let router = lab.namespace("clients");
+    let hosts = BTreeMap::from(CANDIDATES.map(|host| (host, address_of(lab, host, "eth0"))));
+
     let provider = ExecProvider::start(&lab.directory(), Duration::from_millis(500), move |to| {
         let rule = format!(
             "iifname br0 {family} saddr {address} ether saddr != {} drop",
             hardware[to]
         );
         let table = format!(
-            "table inet sources {{\nchain rules {{\ntype filter hook prerouting priority 0\n{rule}\n}}\n}}"
+            "table inet sources {{\n\
+             chain rules {{\n\
+             type filter hook prerouting priority 0\n\
+             {rule}\n\
+             }}\n\
+             }}"
         );
+
         let filter = format!("nft 'add table inet sources; delete table inet sources; {table}'");
         let mut command = Command::new("ip");
         command.args([
@@ -299,6 +313,7 @@ fn use_provider(
         ]);
         run_command(command).assert_success();
     });
+
     provider.add_to(&lab.directory().join("wit-1/node.toml"));
     lab.done("kill", &["wit-1"]);
     lab.done("start", &["wit-1"]);
@@ -327,10 +342,12 @@ fn watch_senders(
         };
         frames
     });
+
     let (offset, source) = match address {
         IpAddr::V4(address) => (26, address.octets().to_vec()),
         IpAddr::V6(address) => (22, address.octets().to_vec()),
     };
+
     let hosts: Vec<_> = hardware
         .into_iter()
         .map(|(host, mac)| {
@@ -340,6 +357,7 @@ fn watch_senders(
             )
         })
         .collect();
+
     let senders = Arc::new(Mutex::new(Vec::new()));
     let wanted = Arc::downgrade(&senders);
     std::thread::spawn(move || {

@@ -64,21 +64,22 @@ fn connections_outlast_reloads_with_a_routed_address() {
     connections_outlast_reloads(true);
 }
 
-/// The provider is held, so a call would not end. Both signals go to one process, which stands in for its successors.
+/// The provider is held, so a call would not end. Both signals go to one process, which stands in
+/// for its successors.
 #[test]
 fn a_routed_address_stays_through_a_reload_and_refuses_no_client() {
     let Some(fixture) = start(false, true, 5) else {
         return;
     };
-    let (_held, server) = (
-        fixture.hold_route(),
-        SocketAddr::new(fixture.clients.server.ip(), HTTP_PORT),
-    );
+
+    let _held = fixture.hold_route();
+    let server = SocketAddr::new(fixture.clients.server.ip(), HTTP_PORT);
     let node = || {
         let control =
             UnixStream::connect(fixture.config("gra-1").with_file_name("data/node.sock")).ok()?;
         Some(rustix::net::sockopt::socket_peercred(&control).ok()?.pid)
     };
+
     let outcomes = visit_during(
         &fixture.lab.namespace("clients"),
         server,
@@ -111,6 +112,7 @@ fn a_reload_waits_for_no_missing_candidate() {
     let Some(fixture) = start(false, false, 5) else {
         return;
     };
+
     let mut spec = from_toml(&fixture.lab.ask(&["spec", "show"]).assert_success().out).unwrap();
     spec.timing.lease = Some(HumanDuration(20 * SECOND));
     spec.floating_ips[0].sites.truncate(1);
@@ -126,6 +128,7 @@ fn a_reload_waits_for_no_missing_candidate() {
         fixture.config("gra-1").to_str().unwrap(),
     ])
     .assert_success();
+
     assert_eq!(fixture.closes(), 0);
     assert!(
         fixture

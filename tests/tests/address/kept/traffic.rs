@@ -105,10 +105,8 @@ async fn serve(mut stream: BufReader<TcpStream>, records: Records) -> io::Result
     loop {
         let head = read_head(&mut stream).await?;
         let mut path = head.split([' ', '/', '?']).skip(2);
-        let (kind, client) = (
-            path.next().unwrap_or_default(),
-            path.next().and_then(|it| it.parse().ok()),
-        );
+        let kind = path.next().unwrap_or_default();
+        let client = path.next().and_then(|it| it.parse().ok());
         let response = match kind {
             "Talking" | "Listening" => UPGRADED,
             "Events" => &format!("200 OK\r\nContent-Type: text/event-stream\r\n{ENDLESS}"),
@@ -123,6 +121,7 @@ async fn serve(mut stream: BufReader<TcpStream>, records: Records) -> io::Result
         stream
             .write_all(format!("HTTP/1.1 {response}\r\n").as_bytes())
             .await?;
+
         match kind {
             "Talking" => loop {
                 let mut frame = [0; 10];
@@ -156,6 +155,7 @@ impl Clients {
         roots
             .add(CertificateDer::from_pem_file(authority).unwrap())
             .unwrap();
+
         let config = rustls::ClientConfig::builder_with_provider(Arc::new(
             twinsite_connector::crypto_provider(),
         ));
@@ -174,9 +174,12 @@ impl Clients {
     /// Adds clients, which begin at random times within `spread`.
     pub(super) fn add(&self, kind: Kind, count: usize, spread: Duration) {
         for _ in 0..count {
-            let (server, tls, records) = (self.server, self.tls.clone(), self.records.clone());
+            let server = self.server;
+            let tls = self.tls.clone();
+            let records = self.records.clone();
             let client = records.0.lock().len();
             records.0.lock().push((kind, Record::default()));
+
             self.runtime.spawn(async move {
                 sleep(spread.mul_f64(fastrand::f64())).await;
                 loop {
@@ -219,6 +222,7 @@ async fn open(
         tls.connect(ServerName::try_from("localhost").unwrap(), stream)
             .await?,
     );
+
     let (method, headers) = match kind {
         Kind::Talking | Kind::Listening => ("GET", UPGRADE),
         Kind::Events | Kind::Download => ("GET", ""),
@@ -230,6 +234,7 @@ async fn open(
     );
     stream.write_all(request.as_bytes()).await?;
     stream.flush().await?;
+
     if kind == Kind::Upload {
         // An accepted upload gets no response, so only the upstream's record shows it.
         let began = Instant::now();
@@ -262,6 +267,7 @@ async fn exchange(
         Kind::Listening | Kind::Events => return receive_frames(stream, 1, client, records).await,
         Kind::Talking => {}
     }
+
     for number in 0.. {
         let sent = Instant::now();
         stream.write_all(&frames(number, 1)).await?;
@@ -270,6 +276,7 @@ async fn exchange(
         records.heard(client, sent.elapsed());
         sleep(Duration::from_secs(1).saturating_sub(sent.elapsed())).await;
     }
+
     Ok(())
 }
 

@@ -29,7 +29,8 @@ pub(super) fn visit_during(
     delay: Delay,
     action: impl FnOnce(),
 ) -> BTreeMap<Result<(), io::ErrorKind>, usize> {
-    let (runtime, (stop, mut stopped)) = (runtime(namespace), oneshot::channel::<()>());
+    let runtime = runtime(namespace);
+    let (stop, mut stopped) = oneshot::channel::<()>();
     let visits = runtime.spawn(async move {
         let mut visits = JoinSet::new();
         while timeout(INTERVAL, &mut stopped).await.is_err() {
@@ -39,12 +40,14 @@ pub(super) fn visit_during(
     });
     action();
     drop(stop);
+
     let mut counts = BTreeMap::new();
     for outcome in runtime.block_on(visits).unwrap() {
         *counts
             .entry(outcome.map_err(|error| error.kind()))
             .or_default() += 1;
     }
+
     counts
 }
 
@@ -62,12 +65,14 @@ async fn visit(server: SocketAddr, delay: Delay) -> io::Result<()> {
         Delay::Handshake => rustix::net::sockopt::set_tcp_quickack(&socket, false)?,
         Delay::Response => socket.set_recv_buffer_size(1)?,
     }
+
     let mut stream = socket.connect(server).await?;
     pause(Delay::Handshake).await;
     stream
         .write_all(b"GET /page HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
         .await?;
     pause(Delay::Response).await;
+
     let mut response = Vec::new();
     stream.read_to_end(&mut response).await?;
     if response.ends_with(&[b'.'; PAGE_BYTES]) {

@@ -30,6 +30,7 @@ impl<'a> Case<'a> {
             "Connection: close".to_owned(),
             format!("{MARK}: 1"),
         ];
+
         for default in defaults {
             if !headers
                 .iter()
@@ -38,6 +39,7 @@ impl<'a> Case<'a> {
                 headers.push(default);
             }
         }
+
         let length = headers
             .iter()
             .find_map(|header| header.strip_prefix("Content-Length: ")?.parse().ok());
@@ -58,15 +60,19 @@ impl<'a> Case<'a> {
 
 fn read_response(mut reader: BufReader<TcpStream>) -> io::Result<Fields> {
     let (line, mut fields) = read_head(&mut reader)?;
-    let (status, mut body) = (&line[9..12], Vec::new());
+    let status = &line[9..12];
+    let mut body = Vec::new();
     if status != "101" {
-        // A server that has not read the request's body may reset the connection after its response.
+        // A server that has not read the request's body may reset the connection after its
+        // response.
         drop(reader.read_to_end(&mut body));
     }
+
     // The framing belongs to the connection, and the bytes of a compressed body to its encoder.
     if fields.remove("transfer-encoding").is_some() {
         body = dechunk(&body);
     }
+
     if body.starts_with(b"\x1f\x8b") {
         fields.remove("content-length");
         let compressed = std::mem::take(&mut body);

@@ -17,7 +17,9 @@ pub(super) type Fields = BTreeMap<String, String>;
 
 /// Writes the directory `site`, and a file beside it to which `out.txt` links.
 pub(super) fn write_site(folder: &Path) {
-    let (long, video) = ("A line of text.\n".repeat(200), "0123456789".repeat(20_000));
+    let long = "A line of text.\n".repeat(200);
+    let video = "0123456789".repeat(20_000);
+
     for (path, text) in [
         ("../outside.txt", "outside"),
         ("index.html", "<h1>Home</h1>"),
@@ -89,6 +91,7 @@ impl Upstreams {
                 .map_or(0, |length| length.parse().unwrap())
         ];
         reader.read_exact(&mut body)?;
+
         if headers.contains_key(MARK) {
             let mut seen = self.0.lock();
             seen.extend(
@@ -102,11 +105,16 @@ impl Upstreams {
                 String::from_utf8_lossy(&body).into_owned(),
             );
         }
+
         if headers.contains_key("upgrade") {
             return stream.write_all(
-                b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
+                b"HTTP/1.1 101 Switching Protocols\r\n\
+                 Connection: Upgrade\r\n\
+                 Upgrade: websocket\r\n\
+                 \r\n",
             );
         }
+
         let status = match &line {
             line if line.contains("redirect") => "302 Found\r\nLocation: http://internal/next?a=b",
             line if line.contains("fail") => "500 Internal Server Error",
@@ -114,10 +122,8 @@ impl Upstreams {
             _ => "200 OK",
         };
         let text = format!("{name}\n").repeat(if line.contains("long") { 500 } else { 1 });
-        let (length, text) = (
-            text.len(),
-            if line.starts_with("HEAD") { "" } else { &text },
-        );
+        let length = text.len();
+        let text = if line.starts_with("HEAD") { "" } else { &text };
         let headers = "Connection: close\r\nContent-Type: text/plain\r\nX-Powered-By: test";
         stream.write_all(
             format!("HTTP/1.1 {status}\r\n{headers}\r\nContent-Length: {length}\r\n\r\n{text}")
@@ -134,7 +140,8 @@ pub(super) fn read_head(reader: &mut impl BufRead) -> io::Result<(String, Fields
             .next()
             .unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
     };
-    let (first, mut headers) = (next()?, Fields::new());
+    let first = next()?;
+    let mut headers = Fields::new();
     while let Some((name, value)) = next()?.split_once(':') {
         let name = name.to_ascii_lowercase();
         // These headers hold tokens, which ignore case.

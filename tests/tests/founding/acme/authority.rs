@@ -1,5 +1,5 @@
-//! A certificate authority: Pebble, behind a front server that adds renewal information, rate limits, outages
-//! and breakpoints.
+//! A certificate authority: Pebble, behind a front server that adds renewal information, rate
+//! limits, outages and breakpoints.
 
 use super::super::hosts::{DESK, Hosts};
 use parking_lot::{Mutex, MutexGuard};
@@ -98,7 +98,9 @@ struct Message {
 
 impl Message {
     fn read(stream: impl Read) -> io::Result<Self> {
-        let (mut stream, mut head, mut length) = (BufReader::new(stream), String::new(), None);
+        let mut stream = BufReader::new(stream);
+        let mut head = String::new();
+        let mut length = None;
         loop {
             let mut line = String::new();
             if stream.read_line(&mut line)? == 0 {
@@ -110,6 +112,7 @@ impl Message {
                 None => head += &line,
             }
         }
+
         let mut body = Vec::new();
         stream
             .take(length.unwrap_or(if head.starts_with("HTTP/") {
@@ -172,7 +175,8 @@ pub(super) fn trusting(pem: &str) -> ClientConfig {
 }
 
 impl Authority {
-    /// Starts the authority and its DNS server on the operator's machine. Every name resolves to `address`.
+    /// Starts the authority and its DNS server on the operator's machine. Every name resolves to
+    /// `address`.
     pub(super) fn start(hosts: &Hosts, address: &str, lifetime: Duration) -> Self {
         let folder = hosts.folder.path();
         let own =
@@ -188,15 +192,19 @@ impl Authority {
             own.signing_key.serialize_pem(),
         )
         .unwrap();
+
         fs::write(folder.join("pebble.json"), config.to_string()).unwrap();
         hosts.run(
             DESK,
             &format!(
-                "setsid pebble-challtestsrv -defaultIPv4 {address} -defaultIPv6 '' -http01 '' -https01 '' -tlsalpn01 '' >dns.log 2>&1 &\n\
-                 PEBBLE_VA_NOSLEEP=1 PEBBLE_AUTHZREUSE=0 PEBBLE_WFE_NONCEREJECT=0 PEBBLE_WFE_ORDERS_PER_PAGE=100 \
-                 setsid pebble -config pebble.json -dnsserver 127.0.0.1:8053 >pebble.log 2>&1 &"
+                "setsid pebble-challtestsrv -defaultIPv4 {address} -defaultIPv6 '' -http01 '' \
+                 -https01 '' -tlsalpn01 '' >dns.log 2>&1 &\n\
+                 PEBBLE_VA_NOSLEEP=1 PEBBLE_AUTHZREUSE=0 PEBBLE_WFE_NONCEREJECT=0 \
+                 PEBBLE_WFE_ORDERS_PER_PAGE=100 setsid pebble -config pebble.json -dnsserver \
+                 127.0.0.1:8053 >pebble.log 2>&1 &"
             ),
         );
+
         let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
         let server =
             ServerConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()));
@@ -204,6 +212,7 @@ impl Authority {
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth();
+
         let server = Arc::new(
             server
                 .with_single_cert(vec![own.cert.der().clone()], key)
@@ -215,6 +224,7 @@ impl Authority {
             client: Arc::new(trusting(&own.cert.pem())),
             root: String::new(),
         };
+
         let front = this.clone();
         this.root = in_namespace(&hosts.namespace(DESK), move || {
             let request = Message {
@@ -264,6 +274,7 @@ impl Authority {
         {
             return Ok(());
         }
+
         self.front().is_stopped = true;
         let continues = retry("a verdict", TIMEOUT, || {
             self.front().verdict.take().ok_or("none")
@@ -307,6 +318,7 @@ impl Authority {
         if let Some(response) = self.own_response(host, &path)? {
             return Ok(response);
         }
+
         match path.split('/').nth(1).unwrap_or_default() {
             "order-plz" => self.pass(Step::BeforeOrder)?,
             "authZ" => self.pass(Step::Authorization)?,
@@ -314,28 +326,34 @@ impl Authority {
             "certZ" => self.pass(Step::Download)?,
             _ => {}
         }
+
         // HTTP/1.0 keeps Pebble from sending chunks.
         request.head =
             request
                 .head
                 .replacen(" HTTP/1.1", " HTTP/1.0", 1)
                 .replacen("/directory ", "/dir ", 1);
+
         let mut response = self.forward(&request, PEBBLE_PORT)?;
-        let (mut value, is_created) = (response.value(), response.head.contains(" 201 "));
+        let mut value = response.value();
+
+        let is_created = response.head.contains(" 201 ");
         if path == "/directory" && host == PRIMARY {
             value["renewalInfo"] = format!("https://{host}/renewal").into();
             response.body = value.to_string().into_bytes();
         } else if path == "/sign-me-up" && is_created {
             self.front().accounts += 1;
         } else if path == "/order-plz" && value["status"] == "ready" {
-            // Pebble reuses one authorization in a hundred, whatever its settings, and such an order skips the
-            // breakpoints of the validation. This error makes the client send its request again.
+            // Pebble reuses one authorization in a hundred, whatever its settings, and such an
+            // order skips the breakpoints of the validation. This error makes the client send its
+            // request again.
             let location = response
                 .head
                 .lines()
                 .find_map(|line| line.strip_prefix("Location: "))
                 .unwrap();
             self.front().hidden.push(location.to_owned());
+
             let nonce = response
                 .head
                 .lines()
@@ -361,16 +379,20 @@ impl Authority {
         } else if path.starts_with("/my-order/") && value["status"] == "ready" {
             self.pass(Step::AfterValidation)?;
         }
+
         Ok(response)
     }
 
-    /// Responds in place of Pebble during an outage, at the rate limit, and with renewal information.
+    /// Responds in place of Pebble during an outage, at the rate limit, and with renewal
+    /// information.
     fn own_response(&self, host: &str, path: &str) -> io::Result<Option<Message>> {
-        let (mut front, now) = (self.front(), Instant::now());
+        let mut front = self.front();
+        let now = Instant::now();
         if front.away.contains(&host) {
             front.refused.push(now);
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
+
         if let Some(until) = front
             .limited_until
             .filter(|until| now < *until && path == "/order-plz")
@@ -384,12 +406,15 @@ impl Authority {
                 &problem,
             )));
         }
+
         let Some(id) = path.strip_prefix("/renewal/") else {
             return Ok(None);
         };
+
         if std::mem::take(&mut front.urges_renewal) {
             front.urged = Some(id.to_owned());
         }
+
         // A window after the expiry leaves the default schedule in force.
         let year = if front.urged.as_deref() == Some(id) {
             2020

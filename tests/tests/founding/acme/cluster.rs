@@ -31,13 +31,15 @@ pub(super) fn host_of(node: &str) -> &'static str {
     NODES.iter().find(|(name, _)| *name == node).unwrap().1
 }
 
-/// Requests a page from the floating IP, trusting these PEM roots. Returns the server's certificate in hexadecimal.
+/// Requests a page from the floating IP, trusting these PEM roots. Returns the server's certificate
+/// in hexadecimal.
 pub(super) fn fetch(name: &str, root: &str) -> io::Result<String> {
     let stream = TcpStream::connect_timeout(
         &format!("{FLOATING}:443").parse().unwrap(),
         Duration::from_secs(1),
     )?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+
     let server = ServerName::try_from(name.to_owned()).unwrap();
     let mut tls = StreamOwned::new(
         ClientConnection::new(Arc::new(trusting(root)), server).unwrap(),
@@ -47,11 +49,13 @@ pub(super) fn fetch(name: &str, root: &str) -> io::Result<String> {
         tls,
         "GET /health HTTP/1.1\r\nHost: {name}\r\nConnection: close\r\n\r\n"
     )?;
+
     let mut status = [0; 12];
     tls.read_exact(&mut status)?;
     if &status != b"HTTP/1.1 200" {
         return Err(io::Error::other(String::from_utf8_lossy(&status)));
     }
+
     Ok(tls.conn.peer_certificates().unwrap()[0]
         .iter()
         .map(|byte| format!("{byte:02x}"))
@@ -69,8 +73,9 @@ impl AcmeCluster {
             DESK,
             &format!(
                 "twinsite init --site gra=10.1.0.1 --site sbg=10.2.0.1 --witness wit=10.3.0.1 \
-                 --instance gra=10.1.0.1:3443 --announce gra=192.0.2.10 --instance sbg=10.2.0.1:3443 --announce sbg=198.51.100.10 \
-                 --floating-ip {FLOATING} --interface eth0 --https {NAME}"
+                 --instance gra=10.1.0.1:3443 --announce gra=192.0.2.10 --instance \
+                 sbg=10.2.0.1:3443 --announce sbg=198.51.100.10 --floating-ip {FLOATING} \
+                 --interface eth0 --https {NAME}"
             ),
         );
         Some(Self { hosts, authority })
@@ -107,8 +112,15 @@ impl AcmeCluster {
                     "cp -r meet/hosts/{name}/. /etc/twinsite/ && mkdir /run/twinsite/announced"
                 ),
             );
+
             if name != "wit-1" {
-                self.hosts.run(host, &format!("setsid twinsite meeting-instance --listen {host}:3443 --name {name} --announced-file /run/twinsite/announced/{name} >/dev/null 2>&1 &"));
+                self.hosts.run(
+                    host,
+                    &format!(
+                        "setsid twinsite meeting-instance --listen {host}:3443 --name {name} \
+                         --announced-file /run/twinsite/announced/{name} >/dev/null 2>&1 &"
+                    ),
+                );
             }
             self.start_units(host, "twinsite-guardian twinsite-node");
         }
@@ -118,9 +130,11 @@ impl AcmeCluster {
         self.hosts.run(
             host,
             &format!(
-                "grep -q {PRIMARY} /etc/hosts || echo '{DESK} {PRIMARY} {FALLBACK}' >> /etc/hosts\n\
+                "grep -q {PRIMARY} /etc/hosts || echo '{DESK} {PRIMARY} {FALLBACK}' >> \
+                 /etc/hosts\n\
                  rm -f /etc/resolv.conf && echo 'nameserver 127.0.0.1' > /etc/resolv.conf\n\
-                 RUST_LOG=twinsite=info SSL_CERT_FILE=$PWD/authority.pem systemctl enable --now {units}"
+                 RUST_LOG=twinsite=info SSL_CERT_FILE=$PWD/authority.pem systemctl enable --now \
+                 {units}"
             ),
         );
     }
@@ -191,7 +205,8 @@ impl AcmeCluster {
         .unwrap()
     }
 
-    /// Waits until clients get a certificate from the authority with another serial number, and returns that.
+    /// Waits until clients get a certificate from the authority with another serial number, and
+    /// returns that.
     #[track_caller]
     pub(super) fn wait_for_new(&self, former: &str) -> String {
         let entry = self.wait_for_entry(NAME, "a new certificate", |it| {
@@ -217,7 +232,8 @@ impl AcmeCluster {
         .unwrap()
     }
 
-    /// Waits for a new owner. Its first response must already have a valid certificate, which is returned.
+    /// Waits for a new owner. Its first response must already have a valid certificate, which is
+    /// returned.
     #[track_caller]
     pub(super) fn wait_for_takeover(&self, former: &str) -> String {
         let first = retry("a response of the next owner", SOON, || {

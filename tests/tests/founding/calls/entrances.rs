@@ -11,19 +11,20 @@ use twinsite_tests::{is_strict, retry};
 
 fn add_entrance(spec: &mut ClusterSpec) {
     use_provider(spec);
-    // A browser would use an idle connection of its page. In a real meeting, the last one ends after 75 s.
+    // A browser would use an idle connection of its page. In a real meeting, the last one ends
+    // after 75 s.
     spec.proxy.keep_alive_timeout.0 = Duration::from_secs(1);
     spec.proxy.head_timeout.0 = Duration::from_secs(1);
-    let (chain, key) = (
-        "/etc/twinsite/meet.pem".into(),
-        "/etc/twinsite/meet.key".into(),
-    );
+
+    let chain = "/etc/twinsite/meet.pem".into();
+    let key = "/etc/twinsite/meet.key".into();
     spec.certificates.push(CertificateSpec {
         name: "meet".parse().unwrap(),
         chain,
         key,
     });
     (spec.floating_ips[0].ports, spec.floating_ips[0].tls_ports) = (vec![80, 443], vec![443]);
+
     let first = spec.floating_ips[0].clone();
     spec.floating_ips.push(FloatingIpSpec {
         name: "second".parse().unwrap(),
@@ -37,19 +38,26 @@ fn add_entrance(spec: &mut ClusterSpec) {
     });
 }
 
-/// Returns the time for which the sound stops in all, and the time until both participants are connected again.
+/// Returns the time for which the sound stops in all, and the time until both participants are
+/// connected again.
 #[allow(clippy::print_stdout, reason = "the manual has these times")]
 fn lose(browser: &str, settings: &str, event: fn(&TwoSites), path: &str) -> Option<[Duration; 2]> {
     let prepare = |sites: &TwoSites| {
         sites.add_ipv6();
         let own = format!("module.exports = {{ {settings} }};");
         std::fs::write(sites.0.folder.path().join("config.own.js"), own).unwrap();
-        sites.0.run(DESK, "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=meet.test -addext subjectAltName=DNS:meet.test -addext basicConstraints=CA:FALSE -keyout meet.key -out meet.pem");
+        sites.0.run(
+            DESK,
+            "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=meet.test -addext \
+             subjectAltName=DNS:meet.test -addext basicConstraints=CA:FALSE -keyout meet.key \
+             -out meet.pem",
+        );
         for host in [GRA, SBG] {
             sites.0.run(host, "cp meet.key meet.pem /etc/twinsite");
         }
         "https://meet.test"
     };
+
     let mut call = Call::start_with(browser, AnnounceMode::Site, false, add_entrance, prepare)?;
     call.hears("join", &[AT_GRA]);
     retry(
@@ -64,10 +72,12 @@ fn lose(browser: &str, settings: &str, event: fn(&TwoSites), path: &str) -> Opti
                 .ok_or(connections)
         },
     );
+
     let provider = call.sites.1.take().unwrap();
     let _slow = provider.hold();
     let began = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     event(&call.sites);
+
     let reports = call.reports("join", &[path]);
     let [silence, away] = [
         longest(&reports, "silences"),
@@ -92,7 +102,8 @@ fn outlasts_its_entrance(browser: &str) {
     assert!(times.is_none_or(|[silence, away]| silence.as_secs() < 3 && away.as_secs() < 13));
 }
 
-/// The media flows until a participant's heartbeat ends. The other's ends up to one interval of 25 s later.
+/// The media flows until a participant's heartbeat ends. The other's ends up to one interval of
+/// 25 s later.
 fn outlasts_its_entrance_with_the_long_heartbeat(browser: &str) {
     let times = lose(browser, "shortHeartbeat: false", lose_the_standby, AT_GRA);
     assert!(times.is_none_or(|[silence, _]| silence.as_secs() < 25 + 3));

@@ -27,15 +27,19 @@ fn start_databases(sites: &TwoSites, folder: &Path) {
             data.display()
         ),
     );
+
     let versions = fs::read_dir("/usr/lib/postgresql")
         .unwrap()
         .map(|version| version.unwrap().path());
     let programs = versions.max().unwrap().join("bin");
+
     for (name, host) in [("gra", GRA), ("sbg", SBG)] {
-        let (api, listen) = (format!("{host}:8008"), format!("{host}:5432"));
+        let api = format!("{host}:8008");
+        let listen = format!("{host}:5432");
         let sockets = folder.join(format!("{name}-sockets"));
         fs::create_dir(&sockets).unwrap();
         fs::set_permissions(&sockets, fs::Permissions::from_mode(0o777)).unwrap();
+
         let config = json!({
             "scope": "test", "name": name, "etcd3": { "host": format!("{WITNESS}:2379") },
             "restapi": { "listen": api, "connect_address": api },
@@ -47,6 +51,7 @@ fn start_databases(sites: &TwoSites, folder: &Path) {
                 "authentication": { "superuser": { "username": "postgres" }, "replication": { "username": "replicator" } },
             },
         });
+
         let file = folder.join(format!("{name}.yml"));
         fs::write(&file, config.to_string()).unwrap();
         sites.launch(
@@ -57,6 +62,7 @@ fn start_databases(sites: &TwoSites, folder: &Path) {
                 file.display()
             ),
         );
+
         let page = if host == GRA { "primary" } else { "replica" };
         let ask = format!(
             "curl -s -o /dev/null -w '%{{http_code}}' --noproxy '*' http://{api}/{page} || true"
@@ -90,10 +96,11 @@ fn query(session: &mut Child, statement: &str) -> io::Result<String> {
         .unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()))
 }
 
-/// Writes increasing numbers over one connection, and opens a new one after a failure. Records the server of each
-/// connection, and whether it was a replica.
+/// Writes increasing numbers over one connection, and opens a new one after a failure. Records the
+/// server of each connection, and whether it was a replica.
 fn writer(sites: &TwoSites, servers: Arc<Mutex<Vec<String>>>) -> Client {
-    let (mut session, mut number) = (None, 0);
+    let mut session = None;
+    let mut number = 0;
     sites.client(move || {
         let mut open = if let Some(open) = session.take() {
             open
@@ -107,6 +114,7 @@ fn writer(sites: &TwoSites, servers: Arc<Mutex<Vec<String>>>) -> Client {
             )?;
             new
         };
+
         number += 1;
         query(
             &mut open,
@@ -137,15 +145,24 @@ fn writes_resume_after_a_new_primary_a_planned_move_and_a_lost_owner() {
     {
         return;
     }
+
     let folder = tempfile::tempdir().unwrap();
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
     let sites = TwoSites::new(|spec| {
-        let mut sections =
-            "[[tcp_route]]\nname = 'db'\nport = 5432\nupstreams = ['gra', 'sbg']\nprimary_only = true\n"
-                .to_owned();
+        let mut sections = "[[tcp_route]]\n\
+             name = 'db'\n\
+             port = 5432\n\
+             upstreams = ['gra', 'sbg']\n\
+             primary_only = true\n"
+            .to_owned();
+
         for (site, host) in [("gra", GRA), ("sbg", SBG)] {
             sections += &format!(
-                "[[upstream]]\nname = '{site}'\nsite = '{site}'\naddress = '{host}:5432'\nprotocol = 'tcp'\n"
+                "[[upstream]]\n\
+                 name = '{site}'\n\
+                 site = '{site}'\n\
+                 address = '{host}:5432'\n\
+                 protocol = 'tcp'\n"
             );
             sections += "health = { port = 8008, path = '/primary' }\n";
         }
@@ -153,6 +170,7 @@ fn writes_resume_after_a_new_primary_a_planned_move_and_a_lost_owner() {
         append(spec, &sections);
     });
     start_databases(&sites, folder.path());
+
     let sites = sites.serving();
     let servers = Arc::new(Mutex::new(Vec::new()));
     let client = writer(&sites, Arc::clone(&servers));
@@ -164,6 +182,7 @@ fn writes_resume_after_a_new_primary_a_planned_move_and_a_lost_owner() {
         client.longest_gap(began)
     };
     gap(&|| drop(sites.wait("the primary", |status| is_primary(status, "gra"))));
+
     let new_primary = gap(&|| {
         let order = r#"{"leader":"gra","candidate":"sbg"}"#;
         sites.sh(
@@ -175,6 +194,7 @@ fn writes_resume_after_a_new_primary_a_planned_move_and_a_lost_owner() {
     let before = servers.lock().len();
     let planned = gap(&|| sites.switch_to("sbg"));
     assert_eq!(servers.lock().len(), before, "the connection is kept");
+
     sites.switch_to("gra");
     sites.wait("the readiness", |status| is_primary(status, "sbg"));
     let lost = gap(&|| {
@@ -182,9 +202,12 @@ fn writes_resume_after_a_new_primary_a_planned_move_and_a_lost_owner() {
         wait_until("a new connection", SOON, || servers.lock().len() > before);
     });
     println!(
-        "longest gaps: new primary {new_primary:.1?}, planned move {planned:.1?}, lost owner {lost:.1?}"
+        "longest gaps: new primary {new_primary:.1?}, planned move {planned:.1?}, lost owner \
+         {lost:.1?}"
     );
-    // The former primary may restart as a replica before its probes have failed. It gets no connection after that verdict.
+
+    // The former primary may restart as a replica before its probes have failed. It gets no
+    // connection after that verdict.
     let servers = servers.lock();
     assert!(
         servers[before - 1..]

@@ -31,11 +31,13 @@ impl Client {
                 "turn.test",
                 "-connect",
             ]);
+
             command
                 .arg(format!("{}:443", FLOATING.ip()))
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 .stderr(Stdio::null());
+
             let mut client = Self(command.spawn().unwrap());
             match client.call(ALLOCATE, &REQUESTED_TRANSPORT) {
                 Ok(true) => Ok(client),
@@ -61,7 +63,9 @@ impl Client {
             .as_mut()
             .unwrap()
             .write_all(&[&head[..], &[method; 12], attributes].concat())?;
-        let (output, mut response) = (self.0.stdout.as_mut().unwrap(), [0; 20]);
+
+        let output = self.0.stdout.as_mut().unwrap();
+        let mut response = [0; 20];
         output.read_exact(&mut response)?;
         output.read_exact(&mut vec![
             0;
@@ -100,10 +104,20 @@ fn an_allocation_outlasts_a_switchover_and_is_made_again_after_a_failover() {
             format!("[[certificate]]\nname = 'both'\nchain = '{path}/chain'\nkey = '{path}/key'\n");
         for (site, host) in [("gra", GRA), ("sbg", SBG)] {
             sections += &format!(
-                "[[upstream]]\nname = '{site}'\nsite = '{site}'\naddress = '{host}:3478'\nprotocol = 'tcp'\n"
+                "[[upstream]]\n\
+                 name = '{site}'\n\
+                 site = '{site}'\n\
+                 address = '{host}:3478'\n\
+                 protocol = 'tcp'\n"
             );
         }
-        sections += "[[tcp_route]]\nname = 'turn'\nport = 443\nserver_names = ['turn.test']\ntls = 'terminate'\nupstreams = ['gra', 'sbg']";
+
+        sections += "[[tcp_route]]\n\
+             name = 'turn'\n\
+             port = 443\n\
+             server_names = ['turn.test']\n\
+             tls = 'terminate'\n\
+             upstreams = ['gra', 'sbg']";
         (spec.floating_ips[0].ports, spec.floating_ips[0].tls_ports) = (vec![80, 443], vec![443]);
         append(spec, &sections);
     });
@@ -119,7 +133,8 @@ fn an_allocation_outlasts_a_switchover_and_is_made_again_after_a_failover() {
     }
     let sites = sites.serving();
     let curl = format!(
-        "curl -sf -m 20 --noproxy '*' --cacert {path}/chain --resolve meet.test:443:{} https://meet.test/",
+        "curl -sf -m 20 --noproxy '*' --cacert {path}/chain --resolve meet.test:443:{} \
+         https://meet.test/",
         FLOATING.ip()
     );
     let mut client = Client::allocate(&sites);

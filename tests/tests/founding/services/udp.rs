@@ -15,10 +15,12 @@ const PORT: u16 = 5_060;
 const CLIENT: (&str, u16) = ("198.51.100.9", PORT);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// The hosts that the client has heard in turn, and the last one that responded to a request, as a capital letter.
+/// The hosts that the client has heard in turn, and the last one that responded to a request, as a
+/// capital letter.
 type Heard = Arc<Mutex<(Vec<u8>, u8)>>;
 
-/// Each server responds, and also sends unasked. A second host that the network lets through is thus heard at once.
+/// Each server responds, and also sends unasked. A second host that the network lets through is
+/// thus heard at once.
 fn start_servers_and_client(sites: &TwoSites) -> Heard {
     let heard = Heard::default();
     for (host, letter) in [(GRA, b'g'), (SBG, b's')] {
@@ -27,6 +29,7 @@ fn start_servers_and_client(sites: &TwoSites) -> Heard {
             UdpSocket::bind((FLOATING.ip(), PORT)).unwrap()
         });
         socket.set_read_timeout(Some(PAUSE)).unwrap();
+
         let wanted = Arc::downgrade(&heard);
         spawn(move || {
             while wanted.strong_count() > 0 {
@@ -44,10 +47,12 @@ fn start_servers_and_client(sites: &TwoSites) -> Heard {
             }
         });
     }
+
     let socket = in_namespace(&sites.0.namespace(DESK), || {
         UdpSocket::bind(CLIENT).unwrap()
     });
     socket.set_read_timeout(Some(PAUSE)).unwrap();
+
     let wanted = Arc::downgrade(&heard);
     spawn(move || {
         let mut letter = [0];
@@ -76,9 +81,13 @@ fn one_host_serves_after_a_kill_a_freeze_a_cut_and_a_failing_check() {
     let folder = sites.0.folder.path().to_owned();
     let file = |name: &str, host: &str| folder.join(format!("{name}-{host}"));
     for host in [GRA, SBG] {
-        let (broken, roles) = (file("broken", host), file("roles", host));
+        let broken = file("broken", host);
+        let roles = file("roles", host);
         let section = format!(
-            "[program]\ncheck = 'test ! -e {}'\non_change = \"sh -c 'echo $TWINSITE_ADDRESS $TWINSITE_ROLE $TWINSITE_TOKEN >> {}'\"\n",
+            "[program]\n\
+             check = 'test ! -e {}'\n\
+             on_change = \"sh -c 'echo $TWINSITE_ADDRESS $TWINSITE_ROLE $TWINSITE_TOKEN >> \
+             {}'\"\n",
             broken.display(),
             roles.display()
         );

@@ -1,4 +1,5 @@
-//! Debian hosts with systemd on one switch, and an operator's machine with a web service, an authority and a webhook.
+//! Debian hosts with systemd on one switch, and an operator's machine with a web service, an
+//! authority and a webhook.
 
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
@@ -18,7 +19,8 @@ use twinsite_tests::{CommandOutput, DebianContainer, in_namespace, program, run_
 pub(super) const DESK: &str = "10.0.0.9";
 pub(super) const FLOATING: &str = "203.0.113.10";
 
-/// Stands in for scp, because the hosts run no SSH server. It is called as `scp -r FOLDER root@ADDRESS:PATH`.
+/// Stands in for scp, because the hosts run no SSH server. It is called as
+/// `scp -r FOLDER root@ADDRESS:PATH`.
 const SCP: &str = r#"#!/bin/sh
 target=${3#root@}
 tar -C "$2" -c . | nsenter --target "$(cat "$(dirname "$0")/${target%%:*}")" --all -- tar -C "${target#*:}" -x --no-same-owner --no-overwrite-dir
@@ -42,7 +44,8 @@ pub(super) struct Field {
 
 impl Field {
     pub(super) fn new(root: PathBuf) -> Self {
-        let (desk, shared) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let desk = tempfile::tempdir().unwrap();
+        let shared = tempfile::tempdir().unwrap();
         fs::rename(
             super::super::package::pack(shared.path()),
             shared.path().join("twinsite.deb"),
@@ -50,6 +53,7 @@ impl Field {
         .unwrap();
         fs::write(shared.path().join("scp"), SCP).unwrap();
         fs::set_permissions(shared.path().join("scp"), fs::Permissions::from_mode(0o755)).unwrap();
+
         let switch = format!("twlife{}", std::process::id());
         assert!(
             Command::new("ip")
@@ -58,6 +62,7 @@ impl Field {
                 .unwrap()
                 .success()
         );
+
         let (hosts, servers, messages) = Default::default();
         let mut this = Self {
             hosts,
@@ -69,9 +74,11 @@ impl Field {
             desk,
             shared,
         };
+
         this.type_in(&format!(
-            "ip link set lo up && ip link add switch address 02:00:00:00:00:09 type bridge && ip link set switch up && \
-             ip address add {DESK}/8 dev switch && ip route add {FLOATING} dev switch"
+            "ip link set lo up && ip link add switch address 02:00:00:00:00:09 type bridge && \
+             ip link set switch up && ip address add {DESK}/8 dev switch && ip route add \
+             {FLOATING} dev switch"
         ));
         this.start_authority();
         this.start_webhook();
@@ -85,6 +92,7 @@ impl Field {
             "certificate": "pebble.pem", "privateKey": "pebble.key", "httpPort": 80, "tlsPort": 443,
         }});
         fs::write(self.shared.path().join("pebble.pem"), own.cert.pem()).unwrap();
+
         let files = [
             ("pem", own.cert.pem()),
             ("key", own.signing_key.serialize_pem()),
@@ -97,13 +105,22 @@ impl Field {
             )
             .unwrap();
         }
-        self.start("dns", &format!("pebble-challtestsrv -defaultIPv4 {FLOATING} -defaultIPv6 '' -http01 '' -https01 '' -tlsalpn01 ''"));
-        self.start("pebble", "env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -config pebble.json -dnsserver 127.0.0.1:8053");
+
+        self.start("dns", &format!(
+            "pebble-challtestsrv -defaultIPv4 {FLOATING} -defaultIPv6 '' -http01 '' -https01 '' \
+             -tlsalpn01 ''"
+        ));
+        self.start(
+            "pebble",
+            "env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -config pebble.json \
+             -dnsserver 127.0.0.1:8053",
+        );
     }
 
     fn start_webhook(&self) {
         let listener = in_namespace(&self.switch, || TcpListener::bind((DESK, 9_000)).unwrap());
         let messages = Arc::clone(&self.messages);
+
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let mut stream = BufReader::new(stream);
@@ -113,6 +130,7 @@ impl Field {
                     .map_while(Result::ok)
                     .take_while(|line| !line.is_empty())
                     .collect();
+
                 let length = head.iter().find_map(|line| {
                     line.to_lowercase()
                         .strip_prefix("content-length: ")?
@@ -194,9 +212,10 @@ impl Field {
         let host = DebianContainer::boot(&name, &self.root, self.shared.path());
         let init = host.init();
         self.type_in(&format!(
-            "ip link add {name} type veth peer name eth0 netns {init} && ip link set {name} master switch up && \
-             ip neighbour flush all"
+            "ip link add {name} type veth peer name eth0 netns {init} && ip link set {name} \
+             master switch up && ip neighbour flush all"
         ));
+
         host.network(&["ip", "link", "set", "eth0", "up"]);
         host.network(&[
             "ip",
@@ -206,11 +225,13 @@ impl Field {
             "dev",
             "eth0",
         ]);
+
         host.network(&["ip", "route", "add", FLOATING, "dev", "eth0"]);
         host.network(&["ip", "route", "add", "default", "via", DESK]);
         fs::write(self.shared.path().join(address), init.to_string()).unwrap();
         host.must(
-            "cat /mnt/pebble.pem >> /etc/ssl/certs/ca-certificates.crt && dpkg --install /mnt/twinsite.deb",
+            "cat /mnt/pebble.pem >> /etc/ssl/certs/ca-certificates.crt && dpkg --install \
+             /mnt/twinsite.deb",
         );
         self.hosts.insert(address.to_owned(), host);
     }

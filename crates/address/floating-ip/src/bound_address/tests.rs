@@ -39,7 +39,8 @@ fn host(address: &str) -> Host {
     let ip: IpAddr = address.parse().unwrap();
     let port = if ip.is_loopback() { free_port(ip) } else { 80 };
     let admission = Arc::new(AtomicUsize::new(0));
-    let (says, mut serving) = (Arc::clone(&admission), None);
+    let says = Arc::clone(&admission);
+    let mut serving = None;
     let provider = RoutedAddress::start(
         &"public".parse().unwrap(),
         ip,
@@ -54,6 +55,7 @@ fn host(address: &str) -> Host {
                 [says.load(Ordering::Relaxed)]
         },
     );
+
     Host {
         address: SocketAddr::new(ip, port),
         provider,
@@ -87,7 +89,8 @@ async fn serves_without_a_lease_but_attaches_only_with_one() {
     assert_eq!(host.answers().unwrap(), "0.0", "before it was ever held");
     assert_eq!(host.provider.observe(), Observation::default());
 
-    let (first, second) = (Token::new(1, 1), Token::new(1, 2));
+    let first = Token::new(1, 1);
+    let second = Token::new(1, 2);
     host.provider.hold(first, boot_now() + SOON).await.unwrap();
     assert_eq!(
         (host.provider.observe().attached, host.answers().unwrap()),
@@ -124,6 +127,7 @@ async fn admission_controls_which_clients_are_served() {
     if passed_in_own_process() {
         return;
     }
+
     let host = host("127.0.0.1");
     until("it listens", || {
         host.answers().is_some() && host.provider.observe().error.is_none()
@@ -134,6 +138,7 @@ async fn admission_controls_which_clients_are_served() {
         host.answers().is_none() && host.provider.observe().error.is_some()
     })
     .await;
+
     assert!(host.serving.holds(), "connected clients may stay");
     assert!(
         host.provider
@@ -141,11 +146,13 @@ async fn admission_controls_which_clients_are_served() {
             .await
             .is_err()
     );
+
     host.admission.store(2, Ordering::Relaxed);
     until("no client gets a response", || !host.serving.holds()).await;
     host.admission.store(0, Ordering::Relaxed);
     until("it listens again", || host.answers().is_some()).await;
     assert!(host.serving.holds());
+
     let Host {
         address,
         provider,
@@ -164,6 +171,7 @@ async fn a_missing_address_is_reported_with_its_remedy() {
     if passed_in_own_process() {
         return;
     }
+
     let host = host("203.0.113.251");
     until("it was looked for", || {
         host.provider
@@ -172,6 +180,7 @@ async fn a_missing_address_is_reported_with_its_remedy() {
             .is_some_and(|why| why.contains("ip address add 203.0.113.251 dev lo"))
     })
     .await;
+
     let refused = host
         .provider
         .hold(Token::new(1, 1), boot_now() + SOON)

@@ -42,7 +42,8 @@ pub(super) fn is_taken(address: TcpAddress) -> bool {
     matches!(bind(address), Err(error) if error.kind() == io::ErrorKind::AddrInUse)
 }
 
-/// Whether the address is free: its lock can be acquired (and is released immediately), and the kernel shows no listener.
+/// Whether the address is free: its lock can be acquired (and is released immediately), and the
+/// kernel shows no listener.
 ///
 /// An error means that the state is unknown, which is not the same as free.
 pub fn address_is_free(address: TcpAddress) -> io::Result<bool> {

@@ -1,15 +1,16 @@
-//! Checks for a listener at a cost that is independent of the number of connections. With tens of thousands
-//! of connections, reading `/proc/net/tcp` takes longer than a lease.
+//! Checks for a listener at a cost that is independent of the number of connections. With tens of
+//! thousands of connections, reading `/proc/net/tcp` takes longer than a lease.
 
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::SocketAddr;
 
-/// Whether any socket in this network namespace listens on this address. `SO_REUSEADDR` allows binding an
-/// address that connections use, but not one with a listener (`inet_csk_get_port` in the kernel).
+/// Whether any socket in this network namespace listens on this address. `SO_REUSEADDR` allows
+/// binding an address that connections use, but not one with a listener (`inet_csk_get_port` in the
+/// kernel).
 ///
-/// An error means that the state is unknown: a port below 1024 needs `CAP_NET_BIND_SERVICE`, and descriptors
-/// or memory may have run out.
+/// An error means that the state is unknown: a port below 1024 needs `CAP_NET_BIND_SERVICE`, and
+/// descriptors or memory may have run out.
 pub(super) fn any_listener(address: SocketAddr) -> io::Result<bool> {
     match bind(address) {
         Ok(()) => Ok(false),
@@ -44,16 +45,19 @@ mod tests {
         if passed_in_own_process() {
             return;
         }
+
         assert!(!any_listener("192.0.2.1:80".parse().unwrap()).unwrap());
         for host in ["127.44.3.1:0", "[::1]:0"] {
             let Ok(listener) = TcpListener::bind(host) else {
                 return skip("this machine has no IPv6");
             };
+
             let address = listener.local_addr().unwrap();
             assert!(any_listener(address).unwrap());
             let client = TcpStream::connect(address).unwrap();
             let (served, _) = listener.accept().unwrap();
             assert!(any_listener(address).unwrap());
+
             drop(listener);
             assert!(
                 !any_listener(address).unwrap(),

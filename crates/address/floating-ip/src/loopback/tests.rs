@@ -64,13 +64,14 @@ fn run_client(address: SocketAddr, stop: &std::sync::atomic::AtomicBool) -> Clie
     seen
 }
 
-/// A connection could complete between the last `accept` and the close, which would reset it. New ones must
-/// be refused first.
+/// A connection could complete between the last `accept` and the close, which would reset it. New
+/// ones must be refused first.
 #[tokio::test]
 async fn a_client_during_close_is_served_or_refused() {
     if passed_in_own_process() {
         return;
     }
+
     let address: SocketAddr = "127.44.8.10:8080".parse().unwrap();
     let holder = holder(address);
     let stop = Arc::new(std::sync::atomic::AtomicBool::new(false));
@@ -86,6 +87,7 @@ async fn a_client_during_close_is_served_or_refused() {
         holder.release().await.unwrap();
     }
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
+
     let seen: Vec<_> = crowds
         .into_iter()
         .map(|crowd| crowd.join().unwrap())
@@ -103,6 +105,7 @@ async fn a_client_queued_before_close_is_served() {
     if passed_in_own_process() {
         return;
     }
+
     let address: SocketAddr = "127.44.8.9:8080".parse().unwrap();
     let holder = holder(address);
     holder.hold(Token::new(1, 7), soon()).await.unwrap();
@@ -124,7 +127,8 @@ async fn a_second_node_cannot_listen_until_the_first_releases() {
         return;
     }
     let address: SocketAddr = "127.44.8.1:8080".parse().unwrap();
-    let (first, second) = (holder(address), holder(address));
+    let first = holder(address);
+    let second = holder(address);
     first.hold(Token::new(1, 1), soon()).await.unwrap();
     assert_eq!(answer(address).await, Some(1));
     let refused = second.hold(Token::new(1, 2), soon()).await;
@@ -170,6 +174,7 @@ async fn holding_again_extends_the_lease_and_repairs_the_listener() {
     if passed_in_own_process() {
         return;
     }
+
     let address: SocketAddr = "127.44.8.2:8080".parse().unwrap();
     let holder = holder(address);
     let token = Token::new(1, 3);
@@ -183,9 +188,11 @@ async fn holding_again_extends_the_lease_and_repairs_the_listener() {
         "an expired lease attaches no address"
     );
     assert_eq!(answer(address).await, None);
+
     holder.hold(token, soon()).await.unwrap();
     assert_eq!(holder.observe().attached, Some(token));
     assert_eq!(answer(address).await, Some(3));
+
     holder.close().await;
     assert_eq!(holder.observe().attached, None);
     holder.hold(token, soon()).await.unwrap();

@@ -67,18 +67,21 @@ impl AddressHandle {
         })
     }
 
-    /// Adds or refreshes the address on the interface with this index. The kernel removes it after the lifetime, in
-    /// seconds. `None` means an infinite lifetime.
+    /// Adds or refreshes the address on the interface with this index. The kernel removes it after
+    /// the lifetime, in seconds. `None` means an infinite lifetime.
     pub(super) fn put(&mut self, index: u32, seconds: Option<u32>) -> io::Result<()> {
         let mut message = self.message(index);
-        // A host address: it adds no route, and is not chosen as the source of outgoing connections.
+        // A host address: it adds no route, and is not chosen as the source of outgoing
+        // connections.
         let mut flags = AddressFlags::Noprefixroute;
         if self.ip.is_ipv6() {
-            // Duplicate address detection takes a second, and a conflict would disable the address permanently.
+            // Duplicate address detection takes a second, and a conflict would disable the address
+            // permanently.
             flags |= AddressFlags::Nodad;
         }
         message.header.scope = AddressScope::Universe;
         message.attributes.push(AddressAttribute::Flags(flags));
+
         let mut lifetime = CacheInfo::default();
         lifetime.ifa_valid = seconds.unwrap_or(FOR_EVER);
         lifetime.ifa_preferred = 0;
@@ -118,10 +121,11 @@ impl AddressHandle {
 
     /// Returns the remedy if this host's network configuration has assigned the address.
     ///
-    /// This program assigns it only with a host prefix. Any other assignment is foreign, and remains after
-    /// this program removes its own.
+    /// This program assigns it only with a host prefix. Any other assignment is foreign, and
+    /// remains after this program removes its own.
     pub(super) fn foreign(&mut self) -> io::Result<Option<String>> {
-        let (whole, own) = (self.host_prefix(), self.interface.clone());
+        let whole = self.host_prefix();
+        let own = self.interface.clone();
         let foreign = |assigned: &Assignment| assigned.prefix != whole || assigned.interface != own;
         Ok(self
             .assignments()?
@@ -138,7 +142,8 @@ impl AddressHandle {
         };
         let ip = self.ip;
         format!(
-            "{place}: remove it there (`ip address del {ip}/{prefix} dev {interface}`), and delete it from the network configuration"
+            "{place}: remove it there (`ip address del {ip}/{prefix} dev {interface}`), and \
+             delete it from the network configuration"
         )
     }
 
@@ -151,7 +156,8 @@ impl AddressHandle {
         Ok(!self.found()?.is_empty())
     }
 
-    /// Whether an interface has the address as a holder assigns it: with a host prefix and a lifetime.
+    /// Whether an interface has the address as a holder assigns it: with a host prefix and a
+    /// lifetime.
     pub(super) fn is_leased(&mut self) -> io::Result<bool> {
         let mut headers = self.found()?.into_iter().map(|found| found.header);
         Ok(headers.any(|it| {
@@ -183,6 +189,7 @@ impl AddressHandle {
             }
             _ => false,
         };
+
         let found = answers.into_iter().filter_map(|answer| match answer {
             RouteMessage::NewAddress(address) => Some(address),
             _ => None,
@@ -198,8 +205,8 @@ impl AddressHandle {
             .ok_or_else(|| Errno::NODEV.into())
     }
 
-    /// Whether packets to the address are delivered locally. An IPv6 address exists briefly before that,
-    /// because the kernel adds its route later. It does so even without duplicate detection
+    /// Whether packets to the address are delivered locally. An IPv6 address exists briefly before
+    /// that, because the kernel adds its route later. It does so even without duplicate detection
     /// (`addrconf_dad_work` in `net/ipv6/addrconf.c`).
     pub(super) fn is_delivered_here(&mut self) -> io::Result<bool> {
         let header = RouteHeader {
@@ -273,6 +280,7 @@ pub(super) fn list_addresses(
         let RouteMessage::NewAddress(message) = response else {
             return None;
         };
+
         // On a point-to-point link, only the attribute `Local` has this host's address.
         let addresses = message
             .attributes
@@ -289,6 +297,7 @@ pub(super) fn list_addresses(
             interface: message.header.index,
         })
     };
+
     Ok(socket
         .list(RouteMessage::GetAddress(request))?
         .into_iter()

@@ -1,7 +1,7 @@
 //! Tells this host's connection tracking of connections that began at another host.
 //!
-//! Without an entry, a relayed reply or a tickle ACK looks like a new outgoing connection. A masquerade rule then changes
-//! its source, and a strict firewall drops it.
+//! Without an entry, a relayed reply or a tickle ACK looks like a new outgoing connection. A
+//! masquerade rule then changes its source, and a strict firewall drops it.
 
 use super::kernel::socket::{NetlinkSocket, is_errno};
 use crate::connection::Flow;
@@ -18,7 +18,8 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 const COUNT_FILE: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
-/// Interval at which an entry in use is restored. It is below the kernel's timeouts for open connections.
+/// Interval at which an entry in use is restored. It is below the kernel's timeouts for open
+/// connections.
 const RESTORE_INTERVAL: Duration = Duration::from_secs(10);
 /// Lifetime of an entry until its first packet, after which the host's own timeouts apply.
 const TIMEOUT_SECONDS: u32 = 30;
@@ -39,7 +40,8 @@ pub(crate) struct ConnectionTracker {
 }
 
 impl ConnectionTracker {
-    /// Makes the next packet to a client count as a reply on an established connection. An existing entry stays unchanged.
+    /// Makes the next packet to a client count as a reply on an established connection. An existing
+    /// entry stays unchanged.
     pub(crate) fn track(&mut self, flow: Flow) {
         if self
             .checked_at
@@ -60,17 +62,24 @@ impl ConnectionTracker {
                 checked_at: Some(Instant::now()),
             };
         }
+
         if let Some(socket) = self.socket.as_mut().filter(|_| self.added.insert(flow))
             && let Err(error) = socket.change(entry(flow), NLM_F_CREATE | NLM_F_EXCL)
             && !is_errno(&error, Errno::EXIST)
         {
-            tracing::debug!(client = %flow.tuple.client, %error, "adding a tracked connection failed");
+            tracing::debug!(
+                client = %flow.tuple.client,
+                %error,
+                "adding a tracked connection failed"
+            );
         }
     }
 }
 
 fn entry(Flow { address, tuple }: Flow) -> NetfilterMessage {
-    let (client, server) = ((tuple.client, tuple.client_port), (address, tuple.port));
+    let client = (tuple.client, tuple.client_port);
+    let server = (address, tuple.port);
+
     // The tracker sees only one direction, so it must not check the windows.
     let liberal =
         |kind| ProtoInfoTCP::Other(DefaultNla::new(kind, vec![IP_CT_TCP_FLAG_BE_LIBERAL; 2]));
@@ -86,6 +95,7 @@ fn entry(Flow { address, tuple }: Flow) -> NetfilterMessage {
         ConntrackAttribute::CtaStatus(Status::Confirmed | Status::SeenReply),
         ConntrackAttribute::CtaProtoInfo(vec![ProtoInfo::TCP(tcp)]),
     ];
+
     let family = if address.is_ipv4() {
         NetfilterProtoFamily::IPv4
     } else {

@@ -1,4 +1,5 @@
-//! Forwards media from a floating IP to the instance that owns the port, in a separate nftables table.
+//! Forwards media from a floating IP to the instance that owns the port, in a separate nftables
+//! table.
 
 use super::forwarding_rules::{
     CHAINS, Chain, ChainHook, Rule, ice_checks, of_address, relayed, to_instance,
@@ -38,7 +39,8 @@ pub enum ForwardingError {
     NotAllowed,
     /// The kernel rejected the request.
     #[error(
-        "media forwarding failed in the kernel's packet filter: {0}; it needs the modules nf_tables, nft_nat, nft_masq, nft_ct and nft_fib_inet"
+        "media forwarding failed in the kernel's packet filter: {0}; it needs the modules \
+         nf_tables, nft_nat, nft_masq, nft_ct and nft_fib_inet"
     )]
     Refused(#[from] io::Error),
 }
@@ -50,21 +52,26 @@ impl ForwardingError {
     }
 }
 
-/// Reconciles this host's forwarding rules, and removes them if there are no routes. The rules are read each
-/// time, so that outside changes are repaired. Returns whether any change was needed.
+/// Reconciles this host's forwarding rules, and removes them if there are no routes. The rules are
+/// read each time, so that outside changes are repaired. Returns whether any change was needed.
 pub fn forward_media(wanted: &[ForwardedAddress]) -> Result<bool, ForwardingError> {
     // Forwarding works without `nft_log`.
     static CAN_LOG: AtomicBool = AtomicBool::new(true);
+
     let mut result = reconcile(&rules(wanted, CAN_LOG.load(Ordering::Relaxed)));
     if result
         .as_ref()
         .is_err_and(|error| is_errno(error, Errno::NOENT))
     {
         result = reconcile(&rules(wanted, false)).inspect(|_| {
-            tracing::warn!("planned moves will interrupt forwarded calls; load the modules nft_log and nfnetlink_log, and reload the node");
+            tracing::warn!(
+                "planned moves will interrupt forwarded calls; load the modules nft_log and \
+                 nfnetlink_log, and reload the node"
+            );
             CAN_LOG.store(false, Ordering::Relaxed);
         });
     }
+
     match result {
         Err(error) if is_errno(&error, Errno::PERM) || is_errno(&error, Errno::ACCESS) => {
             Err(ForwardingError::NotAllowed)
@@ -76,6 +83,7 @@ pub fn forward_media(wanted: &[ForwardedAddress]) -> Result<bool, ForwardingErro
 fn reconcile(wanted: &[Rule]) -> io::Result<bool> {
     let mut line = NetlinkSocket::open(NETLINK_NETFILTER)?;
     let found = nftables::labels(&mut line, FAMILY, TABLE)?;
+
     // An empty table does not appear in a list of rules.
     let is_there =
         |line: &mut NetlinkSocket| is_dormant(line, FAMILY, TABLE).map(|dormant| !dormant);
@@ -88,6 +96,7 @@ fn reconcile(wanted: &[Rule]) -> io::Result<bool> {
             removed => removed.map(|()| true),
         };
     }
+
     if is_same(
         found
             .into_iter()
@@ -112,6 +121,7 @@ fn rules(wanted: &[ForwardedAddress], can_log: bool) -> Vec<Rule> {
         .flat_map(|forwarded| &forwarded.routes)
         .copied()
         .collect();
+
     let of_addresses = wanted
         .iter()
         .flat_map(|forwarded| of_address(forwarded.address));
@@ -151,6 +161,7 @@ fn replacement(rules: &[Rule]) -> Vec<Change> {
             .iter()
             .map(|chain| (FAMILY, new_chain(chain), NLM_F_CREATE)),
     );
+
     batch.extend(
         rules
             .iter()
@@ -168,6 +179,7 @@ fn new_chain(chain: &Chain) -> NfTablesMessage {
         ChainAttribute::Table(TABLE.to_owned()),
         ChainAttribute::Name(chain.name.to_owned()),
     ];
+
     if let Some(ChainHook {
         kind,
         hook,
@@ -202,7 +214,8 @@ fn new_rule(rule: &Rule) -> NfTablesMessage {
     NfTablesMessage::NewRule(RuleMessage { attributes })
 }
 
-/// Returns the name of the forwarding sysctl if it is off. Media then reaches only instances on this host.
+/// Returns the name of the forwarding sysctl if it is off. Media then reaches only instances on
+/// this host.
 pub fn packets_are_not_forwarded(floating: IpAddr) -> Option<&'static str> {
     let (path, key) = match floating {
         IpAddr::V4(_) => ("/proc/sys/net/ipv4/ip_forward", "net.ipv4.ip_forward"),

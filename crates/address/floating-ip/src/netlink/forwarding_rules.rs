@@ -1,8 +1,8 @@
 //! The rules that forward media from a floating IP to its instance, as data.
 //!
-//! Every possible owner has them permanently, so that a failover does not wait for them. They pass packets to
-//! and from the address only while it is on an interface of this host. That keeps other nodes silent, because
-//! the kernel expires the address's lifetime.
+//! Every possible owner has them permanently, so that a failover does not wait for them. They pass
+//! packets to and from the address only while it is on an interface of this host. That keeps other
+//! nodes silent, because the kernel expires the address's lifetime.
 
 use super::fence::rules::{
     DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP,
@@ -19,7 +19,8 @@ use twinsite_model::spec::media::MediaRoute;
 
 const IPPROTO_TCP: u8 = 6;
 const IPPROTO_UDP: u8 = 17;
-/// `enum nft_fib_attributes`, `nft_fib_result` and `nft_fib_flags`. The library lacks these and the constants below.
+/// `enum nft_fib_attributes`, `nft_fib_result` and `nft_fib_flags`. The library lacks these and the
+/// constants below.
 const NFTA_FIB_DREG: u16 = 1;
 const NFTA_FIB_RESULT: u16 = 2;
 const NFTA_FIB_FLAGS: u16 = 3;
@@ -41,7 +42,8 @@ const NFT_CT_STATUS: u32 = 2;
 const NFT_CT_DST_IP: u32 = 20;
 const NFT_CT_DST_IP6: u32 = 22;
 const IP_CT_DIR_ORIGINAL: u8 = 0;
-/// Status bit: the destination was translated (`include/uapi/linux/netfilter/nf_conntrack_common.h`).
+/// Status bit: the destination was translated
+/// (`include/uapi/linux/netfilter/nf_conntrack_common.h`).
 const IPS_DST_NAT: u32 = 1 << 5;
 const IPS_SEEN_REPLY: u32 = 1 << 1;
 /// `enum nft_log_attributes`.
@@ -89,8 +91,8 @@ const fn base(
     }
 }
 
-/// The chains, each after its jump targets. The priorities are `nft`'s `raw`, `mangle`, `dstnat` and `srcnat`; `leave`
-/// runs after the reverse translation.
+/// The chains, each after its jump targets. The priorities are `nft`'s `raw`, `mangle`, `dstnat`
+/// and `srcnat`; `leave` runs after the reverse translation.
 pub(super) const CHAINS: [Chain; 8] = [
     Chain {
         name: "instances4",
@@ -169,6 +171,7 @@ pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
             equals(&bytes(address)),
         ]
     };
+
     let elsewhere = |flag: u32| {
         [
             lookup(flag),
@@ -183,6 +186,7 @@ pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
         ]
         .concat()
     };
+
     // The response must return through this host, regardless of the instance's route to the client.
     let answer_through_here = vec![
         tracked(NFT_CT_STATUS, None),
@@ -195,11 +199,13 @@ pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
             attributes: Vec::new(),
         },
     ];
+
     let rule = |chain, what: &str, expressions| Rule {
         chain,
         name: format!("{what} {address}"),
         expressions,
     };
+
     vec![
         rule(
             "arrive",
@@ -217,7 +223,8 @@ pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
     ]
 }
 
-/// Copies the connectivity checks to a floating IP for this process, and forwards those that it repeats.
+/// Copies the connectivity checks to a floating IP for this process, and forwards those that it
+/// repeats.
 pub(super) fn ice_checks(address: IpAddr) -> [Rule; 2] {
     let Family {
         version,
@@ -233,7 +240,9 @@ pub(super) fn ice_checks(address: IpAddr) -> [Rule; 2] {
         [load(destination), equals(&bytes(address))],
     ]
     .concat();
-    // Only flows that an instance has answered count. A repeated check would otherwise bypass the host's firewall.
+
+    // Only flows that an instance has answered count. A repeated check would otherwise bypass the
+    // host's firewall.
     let answered = IPS_DST_NAT | IPS_SEEN_REPLY;
     let group = DefaultNla::new(NFTA_LOG_GROUP, LOG_GROUP.to_be_bytes().to_vec());
     let copy = vec![
@@ -245,6 +254,7 @@ pub(super) fn ice_checks(address: IpAddr) -> [Rule; 2] {
             attributes: vec![group],
         },
     ];
+
     let is_repeated = compare(Operator::NotEqual, RTN_LOCAL.to_ne_bytes().to_vec());
     let forward = vec![lookup(NFTA_FIB_F_SADDR), is_repeated, jump(instances)];
     [("checks", copy), ("repeat", forward)].map(|(chain, action)| Rule {
@@ -264,6 +274,7 @@ pub(super) fn to_instance(MediaRoute { ports, to }: MediaRoute) -> Rule {
         Immediate::DestinationRegister(REGISTER),
         Immediate::Data(DataAttribute::Value(bytes(to))),
     ]);
+
     let translate = Expressions::Other {
         expression_type: "nat".to_owned(),
         attributes: vec![
@@ -279,6 +290,7 @@ pub(super) fn to_instance(MediaRoute { ports, to }: MediaRoute) -> Rule {
         address,
         translate,
     ];
+
     Rule {
         chain: instances,
         name: format!("ports {ports} to {to}"),

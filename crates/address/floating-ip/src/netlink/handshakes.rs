@@ -1,7 +1,7 @@
 //! Lets TCP handshakes finish before their address leaves.
 //!
-//! A client with a SYN-ACK believes that it is connected, and the next owner would reset it. New clients get no answer
-//! during the wait, but they retry by themselves.
+//! A client with a SYN-ACK believes that it is connected, and the next owner would reset it. New
+//! clients get no answer during the wait, but they retry by themselves.
 
 use super::inspect::open_connections::handshake_ages;
 use std::net::IpAddr;
@@ -9,11 +9,13 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
-/// The longest round trip that is awaited. An older handshake may be a port scan, which never finishes.
+/// The longest round trip that is awaited. An older handshake may be a port scan, which never
+/// finishes.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Waits until an address has no recent handshake, for at most `limit`. It reads the kernel's list on `runtime`.
+/// Waits until an address has no recent handshake, for at most `limit`. It reads the kernel's list
+/// on `runtime`.
 pub(super) async fn finish_handshakes(address: IpAddr, limit: Duration, runtime: &Handle) {
     let finished = async {
         while let Ok(Ok(ages)) = runtime
@@ -41,6 +43,7 @@ mod tests {
         if !rustix::process::geteuid().is_root() {
             return twinsite_test_support::skip("some kernels let only root filter a TCP socket");
         }
+
         let delay = async |address, limit| {
             let began = Instant::now();
             finish_handshakes(address, limit, &Handle::current()).await;
@@ -48,6 +51,7 @@ mod tests {
         };
         let listener = TcpListener::bind("127.44.6.4:0").unwrap();
         let server = listener.local_addr().unwrap();
+
         // A stall of the machine may age a handshake before it is read.
         let mut delays = Vec::new();
         for _ in 0..10 {
@@ -58,6 +62,7 @@ mod tests {
             scanner.connect(&server.into()).unwrap_err();
             delays.push(delay(server.ip(), 2 * POLL_INTERVAL).await);
         }
+
         assert_eq!(delays.iter().max(), Some(&(2 * POLL_INTERVAL)));
         assert_eq!(
             delay([127, 44, 6, 5].into(), ROUND_TRIP_MAX).await,

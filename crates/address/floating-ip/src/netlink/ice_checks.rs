@@ -1,7 +1,8 @@
 //! Reads the connectivity checks of forwarded calls (RFC 8445), and repeats them at the next owner.
 //!
-//! After a move, forwarded media reaches its instance from the new owner's address. The instance ignores it until a check
-//! has come the same way, and a browser sends one only every few seconds. A check is signed, but its source address is not.
+//! After a move, forwarded media reaches its instance from the new owner's address. The instance
+//! ignores it until a check has come the same way, and a browser sends one only every few seconds.
+//! A check is signed, but its source address is not.
 
 use super::kernel::socket::NetlinkSocket;
 use crate::connection::Flow;
@@ -62,6 +63,7 @@ impl IceCheck {
                 rest,
             )
         };
+
         let (udp, request) = datagram.split_first_chunk::<8>()?;
         let port = |at: usize| u16::from_be_bytes([udp[at], udp[at + 1]]);
         let flow = Flow::new((client, port(0)).into(), (server, port(2)).into());
@@ -71,7 +73,8 @@ impl IceCheck {
         })
     }
 
-    /// Whether this is one whole binding request within the size limit, between addresses of one family.
+    /// Whether this is one whole binding request within the size limit, between addresses of one
+    /// family.
     pub fn is_valid(&self) -> bool {
         let Some((header, attributes)) = self.request.split_first_chunk::<HEADER_BYTES>() else {
             return false;
@@ -82,12 +85,14 @@ impl IceCheck {
             && self.flow.address.is_ipv4() == self.flow.tuple.client.is_ipv4()
     }
 
-    /// Whether the check makes the instance send its media to the check's source. Chromium's checks do, and Firefox's do not.
+    /// Whether the check makes the instance send its media to the check's source. Chromium's checks
+    /// do, and Firefox's do not.
     pub fn nominates(&self) -> bool {
         self.attribute(USE_CANDIDATE).is_some()
     }
 
-    /// Returns the name that the checks of one transport share, whichever of the client's addresses they come from.
+    /// Returns the name that the checks of one transport share, whichever of the client's addresses
+    /// they come from.
     pub fn username(&self) -> &[u8] {
         self.attribute(USERNAME).unwrap_or_default()
     }
@@ -104,7 +109,8 @@ impl IceCheck {
         }
     }
 
-    /// Sends the check through this host's forwarding rules, with the client's address. The client ignores the response.
+    /// Sends the check through this host's forwarding rules, with the client's address. The client
+    /// ignores the response.
     pub fn repeat(&self) -> io::Result<()> {
         let Flow { address, tuple } = self.flow;
         let client = SocketAddr::new(tuple.client, tuple.client_port);

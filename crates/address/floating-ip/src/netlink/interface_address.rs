@@ -75,7 +75,8 @@ impl InterfaceAddress {
         self.refresh().map(drop)
     }
 
-    /// Refreshes the address's lifetime. Returns false if the lease has expired; the kernel then removes the address.
+    /// Refreshes the address's lifetime. Returns false if the lease has expired; the kernel then
+    /// removes the address.
     pub(super) fn refresh(&mut self) -> io::Result<bool> {
         let Some(lease) = self.lease.clone() else {
             return Ok(false);
@@ -83,16 +84,20 @@ impl InterfaceAddress {
         let Some(guarded) = self.guarded else {
             return Ok(lease.holds());
         };
+
         let interface = self.address.interface()?;
         if interface.index != guarded || !interface.is_up {
-            // The interface is down or was recreated, and its egress rules vanished with the old one.
+            // The interface is down or was recreated, and its egress rules vanished with the old
+            // one.
             self.unguard()?;
             return Ok(lease.holds());
         }
+
         let rest = remaining(&lease);
         if rest.is_zero() {
             return Ok(false);
         }
+
         self.address
             .put(interface.index, self.layers.lifetime(rest))?;
         if !lease.holds() {
@@ -108,14 +113,17 @@ impl InterfaceAddress {
         self.link.clone()
     }
 
-    /// Waits until packets to the address are delivered locally, so that it is not announced before it can
-    /// answer. Custom routing rules may hide the route, so a timeout only warns. The external probe then
-    /// shows whether the address works.
+    /// Waits until packets to the address are delivered locally, so that it is not announced before
+    /// it can answer. Custom routing rules may hide the route, so a timeout only warns. The
+    /// external probe then shows whether the address works.
     pub(super) fn wait_delivered(&mut self) -> io::Result<()> {
         let until = Instant::now() + DELIVERED_TIMEOUT;
         while !self.address.is_delivered_here()? {
             if Instant::now() >= until {
-                tracing::warn!(ip = %self.address.ip(), "the kernel does not route the address to this host");
+                tracing::warn!(
+                    ip = %self.address.ip(),
+                    "the kernel does not route the address to this host"
+                );
                 break;
             }
             thread::sleep(LOOK_EVERY);

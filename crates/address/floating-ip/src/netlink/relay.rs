@@ -2,11 +2,14 @@
 //!
 //! Each process has one TUN device. It has two uses:
 //!
-//! * The socket of a kept connection is bound to it. The socket then exchanges packets only with the process. It cannot
-//!   reach the network, even without firewall and routing rules, or after the process has died.
-//! * A rule diverts the clients' packets for kept connections to it, so that this host's TCP does not reset them.
+//! * The socket of a kept connection is bound to it. The socket then exchanges packets only with
+//!   the process. It cannot reach the network, even without firewall and routing rules, or after
+//!   the process has died.
+//! * A rule diverts the clients' packets for kept connections to it, so that this host's TCP does
+//!   not reset them.
 //!
-//! The owner sends the replies through a raw socket. They pass its fence like all other packets from the address.
+//! The owner sends the replies through a raw socket. They pass its fence like all other packets
+//! from the address.
 
 mod diversion;
 mod handshake_hold;
@@ -42,7 +45,8 @@ const SEND_BUFFER_BYTES: usize = 4 << 20;
 /// The first Linux version whose tables can belong to a process.
 const KERNEL_MIN: (u32, u32) = (5, 13);
 
-/// A process's TUN device, with its routes and rules. They exist only between `prepare` and `release`.
+/// A process's TUN device, with its routes and rules. They exist only between `prepare` and
+/// `release`.
 pub struct RelayDevice {
     tun: Tun,
     index: u32,
@@ -59,6 +63,7 @@ impl RelayDevice {
         if let Some(obstacle) = relay_obstacle() {
             return Err(io::Error::other(obstacle));
         }
+
         let queues = Tun::builder()
             .name(&format!("{RELAY_PREFIX}%d"))
             .build()
@@ -67,6 +72,7 @@ impl RelayDevice {
                     "no TUN device can be created ({error}); give this program CAP_NET_ADMIN"
                 ))
             })?;
+
         let tun = queues
             .into_iter()
             .next()
@@ -81,7 +87,8 @@ impl RelayDevice {
         })
     }
 
-    /// Adds what the family of this address needs. A repeated call restores routing rules that another program has removed.
+    /// Adds what the family of this address needs. A repeated call restores routing rules that
+    /// another program has removed.
     pub fn prepare(&self, address: IpAddr) -> io::Result<()> {
         let mut families = self.families.lock();
         let added = routes::add(self.tun.name(), self.index, address.is_ipv6()).and_then(|()| {
@@ -97,6 +104,7 @@ impl RelayDevice {
         if added.is_err() && !families.contains_key(&address.is_ipv6()) {
             routes::remove(self.tun.name(), address.is_ipv6());
         }
+
         added.map_err(|error| {
             let is_missing = is_errno(&error, Errno::NOENT) || is_errno(&error, Errno::OPNOTSUPP);
             let remedy = if is_missing {
@@ -155,7 +163,8 @@ impl RelayDevice {
         drop(self.tun.try_send(packet));
     }
 
-    /// Returns the number of diverted packets since the rules were added, whether or not they have reached this process.
+    /// Returns the number of diverted packets since the rules were added, whether or not they have
+    /// reached this process.
     pub fn diverted_packets(&self) -> u64 {
         self.families
             .lock()
@@ -164,7 +173,8 @@ impl RelayDevice {
             .sum()
     }
 
-    /// Sends a reply to its client, and returns false if a firewall rule forbids it. TCP repeats a packet that fails.
+    /// Sends a reply to its client, and returns false if a firewall rule forbids it. TCP repeats a
+    /// packet that fails.
     pub fn transmit(&self, flow: Flow, packet: &[u8]) -> bool {
         let mut sockets = self.raw_sockets.lock();
         let socket = match sockets.entry(flow.address) {
@@ -179,6 +189,7 @@ impl RelayDevice {
             }
         };
         self.tracker.lock().track(flow);
+
         let sent = socket.send_to(
             packet,
             &SockAddr::from(SocketAddr::new(flow.tuple.client, 0)),
@@ -187,15 +198,18 @@ impl RelayDevice {
     }
 }
 
-/// Makes the kernel send a window probe now, which the client's kernel must acknowledge. Returns false if it sends none,
-/// as on a half-closed connection. No other thread may use the socket meanwhile.
+/// Makes the kernel send a window probe now, which the client's kernel must acknowledge. Returns
+/// false if it sends none, as on a half-closed connection. No other thread may use the socket
+/// meanwhile.
 pub fn probe_client(socket: BorrowedFd<'_>) -> bool {
     let is_established = poll(
         &mut [PollFd::new(&socket, PollFlags::RDHUP)],
         Some(&Timespec::default()),
     ) == Ok(0)
         && rustix::net::send(socket, &[], SendFlags::NOSIGNAL | SendFlags::DONTWAIT).is_ok();
-    // Leaving the repair mode sends the probe. It also clears the option that lets the next listener bind the port.
+
+    // Leaving the repair mode sends the probe. It also clears the option that lets the next
+    // listener bind the port.
     is_established
         && [1, 0]
             .iter()
@@ -213,13 +227,15 @@ pub fn relay_obstacle() -> Option<String> {
             release.trim()
         ));
     }
+
     let error = File::options()
         .read(true)
         .write(true)
         .open(TUN_FILE)
         .err()?;
     Some(format!(
-        "{TUN_FILE}: {error}; load the module `tun`, and let the node's user, unit and container open it"
+        "{TUN_FILE}: {error}; load the module `tun`, and let the node's user, unit and \
+         container open it"
     ))
 }
 

@@ -1,7 +1,7 @@
 //! Routes the packets from a floating IP through its own network, if that is not the host's.
 //!
-//! A rule selects a routing table by the source address. The host's other traffic is not affected. Strict reverse path
-//! filtering looks up the same table, so it accepts the clients' packets.
+//! A rule selects a routing table by the source address. The host's other traffic is not affected.
+//! Strict reverse path filtering looks up the same table, so it accepts the clients' packets.
 
 use super::address::{list_addresses, read_link};
 use super::inspect::client_path::DISTANT_CLIENTS;
@@ -23,7 +23,8 @@ use std::net::IpAddr;
 use twinsite_model::InterfaceName;
 use twinsite_model::spec::Cidr;
 
-/// Priority of the rules: ahead of the main table. A rule that is added later without a priority comes first.
+/// Priority of the rules: ahead of the main table. A rule that is added later without a priority
+/// comes first.
 const RULE_PRIORITY: u32 = 30_000;
 /// The numbers of the tables, far above those that people choose.
 const FIRST_TABLE: u32 = 1 << 30;
@@ -41,7 +42,8 @@ pub struct ReplyRoute {
 }
 
 impl ReplyRoute {
-    /// The number follows from the routes, so addresses of one network share a table, and every process finds it.
+    /// The number follows from the routes, so addresses of one network share a table, and every
+    /// process finds it.
     fn table(&self) -> u32 {
         let prefix = self
             .prefix
@@ -53,8 +55,9 @@ impl ReplyRoute {
     }
 }
 
-/// Adds the missing rules and routes of `wanted`, and removes all others of the addresses in `managed`. The kernel's
-/// state is read each time, so outside changes are repaired. After an error, the other tables are still written.
+/// Adds the missing rules and routes of `wanted`, and removes all others of the addresses in
+/// `managed`. The kernel's state is read each time, so outside changes are repaired. After an
+/// error, the other tables are still written.
 pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::Result<()> {
     let mut socket = NetlinkSocket::open_strict()?;
     let mut found = BTreeSet::new();
@@ -63,6 +66,7 @@ pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::R
         let own = rules.filter(|rule| rule.priority == RULE_PRIORITY && rule.table >= FIRST_TABLE);
         found.extend(own.filter_map(|rule| Some((rule.source.base?, rule.table))));
     }
+
     let rules: Vec<_> = wanted
         .iter()
         .map(|route| (route.address, route.table()))
@@ -81,10 +85,12 @@ pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::R
         });
         result = result.and(filled);
     }
+
     for &(address, table) in rules.iter().filter(|rule| !found.contains(rule)) {
         socket.change(rule(RTM_NEWRULE, address, table), NLM_F_CREATE | NLM_F_EXCL)?;
         tracing::info!(ip = %address, table, "routing rule of a floating IP added");
     }
+
     for (address, table) in found.clone() {
         if !managed.contains(&address) || rules.contains(&(address, table)) {
             continue;
@@ -97,6 +103,7 @@ pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::R
         socket.change(rule(RTM_DELRULE, address, table), 0)?;
         tracing::info!(ip = %address, table, "routing rule of a floating IP removed");
     }
+
     result
 }
 
@@ -115,6 +122,7 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
             None,
         )
     });
+
     for (destination, gateway) in direct
         .into_iter()
         .chain([(Selector::default(), Some(wanted.gateway))])
@@ -124,12 +132,15 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
         }) {
             continue;
         }
+
         // The host need not have an address in the gateway's network.
         let (scope, flags) = match gateway {
             Some(_) => (RouteScope::Universe, RouteFlags::Onlink),
             None => (RouteScope::Link, RouteFlags::empty()),
         };
-        let (protocol, kind) = (RouteProtocol::Static, RouteType::Unicast);
+
+        let protocol = RouteProtocol::Static;
+        let kind = RouteType::Unicast;
         let header = RouteHeader {
             address_family,
             protocol,
@@ -138,6 +149,7 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
             flags,
             ..RouteHeader::default()
         };
+
         let request =
             route(RTM_NEWROUTE, header, table, destination).with_number(RTA_OIF, interface);
         let request = gateway.into_iter().fold(request, |request, gateway| {
@@ -145,14 +157,17 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
         });
         socket.change(request, NLM_F_CREATE | NLM_F_REPLACE)?;
     }
+
     // A route of the type `throw` leaves its destinations to the main table.
-    let (protocol, kind) = (RouteProtocol::Static, RouteType::Throw);
+    let protocol = RouteProtocol::Static;
+    let kind = RouteType::Throw;
     let header = RouteHeader {
         address_family,
         protocol,
         kind,
         ..RouteHeader::default()
     };
+
     let thrown: Vec<_> = found
         .iter()
         .filter(|route| route.kind == kind)
@@ -165,14 +180,16 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
             NLM_F_CREATE | NLM_F_REPLACE,
         )?;
     }
+
     for network in thrown.iter().filter(|network| !inner.contains(network)) {
         socket.change(route(RTM_DELROUTE, header.clone(), table, *network), 0)?;
     }
     Ok(())
 }
 
-/// Returns the private networks behind this host, such as those of containers and VPNs. The network of the host's
-/// default route is none of them, because its other hosts reach the floating IP through the gateway.
+/// Returns the private networks behind this host, such as those of containers and VPNs. The network
+/// of the host's default route is none of them, because its other hosts reach the floating IP
+/// through the gateway.
 fn inner_networks(
     socket: &mut NetlinkSocket,
     wanted: &ReplyRoute,
@@ -189,6 +206,7 @@ fn inner_networks(
         .map(|hop| hop.interface)
         .chain([interface])
         .collect();
+
     let mut own = list_addresses(socket, family(wanted.address))?;
     own.retain(|own| {
         let is_private = match own.address {
@@ -240,7 +258,8 @@ pub(super) fn route(
 }
 
 fn rule(kind: u16, source: IpAddr, table: u32) -> RawMessage {
-    let (src_len, action) = (host_prefix(source), RuleAction::ToTable);
+    let src_len = host_prefix(source);
+    let action = RuleAction::ToTable;
     RawMessage::own_rule(
         kind,
         &RuleHeader {

@@ -50,6 +50,7 @@ pub(crate) fn add_second_interface(hosts: &Hosts) {
             hosts.namespace("client")
         ),
     );
+
     for (host, interface, last) in [("a", "eth1", 2), ("client", "far1", 1)] {
         hosts.at(host, &format!("ip link set {interface} up"));
         hosts.at(
@@ -69,8 +70,8 @@ fn a_lost_route_or_carrier_is_named() {
         "a_lost_route_or_carrier_is_named",
         &[V4, V6],
         |hosts, address| {
-            let ((ip, gateway), on_eth0) =
-                (family(address), || settled(hosts, address, Some("eth0")));
+            let (ip, gateway) = family(address);
+            let on_eth0 = || settled(hosts, address, Some("eth0"));
             assert!(
                 matches!(on_eth0(), ClientPath::NoRoute(text) if text.contains("add a default route"))
             );
@@ -114,6 +115,7 @@ fn a_standby_follows_routing_rules_like_an_owner() {
             if is_owner {
                 hosts.at("a", &format!("ip address add {address} dev eth0"));
             }
+
             let steps = [
                 (format!("route add default via {gateway} table 1000"), false),
                 (
@@ -149,6 +151,7 @@ fn a_standby_follows_routing_rules_like_an_owner() {
                 ),
                 ("route replace throw default table 1000".to_owned(), true),
             ];
+
             for (command, has_route) in steps {
                 hosts.at("a", &format!("{ip} {command}"));
                 let state = settled(hosts, address, Some("eth0"));
@@ -213,7 +216,8 @@ fn an_idle_host_notices_a_silent_gateway() {
         "an_idle_host_notices_a_silent_gateway",
         &[V4, V6],
         |hosts, address| {
-            let ((ip, gateway), state) = (family(address), || path(hosts, address, Some("eth0")));
+            let (ip, gateway) = family(address);
+            let state = || path(hosts, address, Some("eth0"));
             let wait_for = |wanted: &dyn Fn(&ClientPath) -> bool| {
                 let deadline = Instant::now() + GATEWAY_TIMEOUT;
                 while !wanted(&state()) {
@@ -223,12 +227,14 @@ fn an_idle_host_notices_a_silent_gateway() {
             };
             hosts.at("a", &format!("{ip} route add default via {gateway}"));
             assert_eq!(settled(hosts, address, Some("eth0")), ClientPath::Good);
-            hosts.at("client", "sysctl -qw net.ipv4.conf.all.arp_ignore=1"); // or the detached port would answer
+            // or the detached port would answer
+            hosts.at("client", "sysctl -qw net.ipv4.conf.all.arp_ignore=1");
             hosts.set_cut("a", true);
             wait_for(
                 &|state| matches!(state, ClientPath::GatewaySilent(text) if text.contains(gateway)),
             );
-            let (silent, since) = (state(), Instant::now());
+            let silent = state();
+            let since = Instant::now();
             // The kernel's entry goes through both of its unresolved states in this time.
             while since.elapsed() < Duration::from_millis(3_500) {
                 assert_eq!(state(), silent);
@@ -253,7 +259,8 @@ fn an_idle_host_notices_a_silent_gateway() {
     );
 }
 
-/// The host's address is outside the gateway's network. Only a lenient router answers such a sender.
+/// The host's address is outside the gateway's network. Only a lenient router answers such a
+/// sender.
 #[test]
 fn a_gateway_is_silent_only_to_a_sender_that_it_has_answered() {
     let test = "a_gateway_is_silent_only_to_a_sender_that_it_has_answered";
@@ -274,6 +281,7 @@ fn a_gateway_is_silent_only_to_a_sender_that_it_has_answered() {
                 hosts.at("a", "ip address add 203.0.113.10/32 dev eth0");
             }
             assert!(case == "standby" || !shows_silence(5));
+
             hosts.at("client", "sysctl -qw net.ipv4.conf.all.arp_ignore=2");
             if case == "former owner" {
                 hosts.at("a", "ip address delete 203.0.113.10/32 dev eth0");
@@ -322,6 +330,7 @@ fn the_owner_announces_again_when_its_link_returns() {
     if holder::run_if_child() {
         return;
     }
+
     run_concurrently(
         "the_owner_announces_again_when_its_link_returns",
         &[V4, V6],

@@ -1,4 +1,5 @@
-//! A holder in a separate process that can be frozen and killed: this test program, run again on a host.
+//! A holder in a separate process that can be frozen and killed: this test program, run again on a
+//! host.
 
 use crate::hosts::{Hosts, PORT};
 use crate::{SHARED, eth0, name};
@@ -54,6 +55,7 @@ impl HolderProcess {
         command
             .arg(std::env::current_exe().unwrap())
             .args(["--exact", &test, "--nocapture"]);
+
         let layers = layers
             .iter()
             .map(|layer| format!("{layer:?}"))
@@ -63,6 +65,7 @@ impl HolderProcess {
             .env(ROLE, format!("{host} {address} {layers}"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
+
         let mut child = command.spawn().unwrap();
         let orders = child.stdin.take();
         let answers = BufReader::new(child.stdout.take().unwrap());
@@ -195,6 +198,7 @@ pub(crate) fn run_if_child() -> bool {
     let [host, address, layers] = role.split(' ').collect::<Vec<_>>()[..] else {
         panic!("{role}")
     };
+
     let layers = layers
         .split(',')
         .map(|layer| *ALL.iter().find(|one| format!("{one:?}") == layer).unwrap());
@@ -214,6 +218,7 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
         .enable_all()
         .build()
         .unwrap();
+
     let guard = runtime.enter();
     let open = IdleConnections::default();
     let accepted = {
@@ -226,11 +231,13 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
             }) as Arc<dyn ConnectionAcceptor>
         }
     };
+
     let orphans = StaleConnections::default();
     let earlier = {
         let orphans = Arc::clone(&orphans);
         move |_| orphans.lock().clone()
     };
+
     if SHARED.contains(&address) {
         for number in 0..10 {
             let other = format!("other-{number}").parse().unwrap();
@@ -243,6 +250,7 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
             .unwrap();
         }
     }
+
     let netlink = Netlink::new(&name(), address, &eth0(), &[PORT], accepted, earlier);
     #[allow(clippy::disallowed_methods, reason = "this is the test that it is for")]
     let netlink = Arc::new(if *layers == ALL {
@@ -251,14 +259,17 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
         netlink.with_layers_only(layers)
     });
     drop(guard);
+
     let mut renewing: Option<JoinHandle<()>> = None;
     println!("{WORD}ready");
+
     for order in std::io::stdin().lines() {
         let order = order.unwrap();
         let words: Vec<_> = order.split(' ').collect();
         if let Some(renewing) = renewing.take() {
             renewing.abort();
         }
+
         match words[..] {
             ["hold", epoch, millis] => {
                 let lease = Duration::from_millis(millis.parse().unwrap());
@@ -316,6 +327,7 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
         }
         println!("{WORD}done");
     }
+
     runtime.block_on(netlink.release()).unwrap();
     drop(netlink);
     thread::sleep(Duration::from_millis(100)); // lets its thread clean up
@@ -351,8 +363,8 @@ async fn renew(netlink: Arc<Netlink>, token: Token, lease: Duration) {
 type StaleConnections = Arc<Mutex<Vec<ConnectionTuple>>>;
 type IdleConnections = Arc<Mutex<Vec<TcpStream>>>;
 
-/// Test service. On request it returns the host's name, streams data, or stays idle. Like the proxy, it
-/// checks the lease before each write to a stream.
+/// Test service. On request it returns the host's name, streams data, or stays idle. Like the
+/// proxy, it checks the lease before each write to a stream.
 struct Service {
     host: String,
     open: IdleConnections,
@@ -361,21 +373,22 @@ struct Service {
 
 impl ConnectionAcceptor for Service {
     fn accept(&self, mut stream: TcpStream, _: SocketAddr, _: SocketAddr) {
-        let (host, open, lease) = (
-            self.host.clone(),
-            Arc::clone(&self.open),
-            self.lease.clone(),
-        );
+        let host = self.host.clone();
+        let open = Arc::clone(&self.open);
+
+        let lease = self.lease.clone();
         thread::spawn(move || {
             stream.set_nonblocking(false).ok();
             let mut request = [0];
             if stream.read_exact(&mut request).is_err() {
                 return;
             }
+
             match request {
                 [b'w'] => drop(stream.write_all(host.as_bytes())),
                 [b's'] => {
-                    let mut open = open.lock(); // a client that has read the response is already in the list
+                    // a client that has read the response is already in the list
+                    let mut open = open.lock();
                     stream.write_all(b".").ok();
                     open.push(stream);
                 }

@@ -38,11 +38,13 @@ impl Hosts {
         if !rustix::process::geteuid().is_root() {
             return Err("making network namespaces needs root".to_owned());
         }
+
         for tool in ["ip", "nft"] {
             if Command::new(tool).arg("-V").output().is_err() {
                 return Err(format!("`{tool}` is not installed"));
             }
         }
+
         // Interface and namespace names are short, and parallel runs must not collide.
         let digest = crc32c::crc32c(format!("{test} {}", std::process::id()).as_bytes());
         let hosts = Self {
@@ -63,6 +65,7 @@ impl Hosts {
             &client,
             "ip link add br0 address 02:00:00:00:77:01 type bridge forward_delay 0",
         )?;
+
         inside(&client, "ip link set br0 up")?;
         inside(&client, "ip address add 10.77.0.1/24 dev br0")?;
         inside(&client, "ip address add fd77::1/64 dev br0 nodad")?;
@@ -77,13 +80,15 @@ impl Hosts {
 
     /// Creates a host's interface, with a new hardware address.
     pub(crate) fn connect_host(&self, host: &str) -> Result<(), String> {
-        let (namespace, client) = (self.namespace(host), self.namespace("client"));
+        let namespace = self.namespace(host);
+        let client = self.namespace("client");
         let inside = |host: &str, command: &str| run(&format!("ip netns exec {host} {command}"));
         let last = if host == "a" { 2 } else { 3 };
         inside(
             &namespace,
             &format!("ip link add eth0 type veth peer name port-{host} netns {client}"),
         )?;
+
         inside(&client, &format!("ip link set port-{host} master br0 up"))?;
         inside(&namespace, "ip link set eth0 up")?;
         inside(
@@ -122,10 +127,11 @@ impl Hosts {
         self.at("client", &format!("ip link set port-{host} {bridge}"));
     }
 
-    /// Adds the namespace `home`: a client behind a NAT router that drops invalid packets. Returns the reason
-    /// if that is impossible here.
+    /// Adds the namespace `home`: a client behind a NAT router that drops invalid packets. Returns
+    /// the reason if that is impossible here.
     pub(crate) fn add_home(&self) -> Result<(), String> {
-        let (home, router) = (self.namespace("home"), self.namespace("client"));
+        let home = self.namespace("home");
+        let router = self.namespace("client");
         run(&format!("ip netns add {home}"))?;
         let at_home = |command: &str| run(&format!("ip netns exec {home} {command}"));
         let at_router = |command: &str| run(&format!("ip netns exec {router} {command}"));
@@ -134,6 +140,7 @@ impl Hosts {
         ))?;
         at_home("ip link set eth0 up")?;
         at_home("ip address add 192.168.77.2/24 dev eth0")?;
+
         at_router("ip link set home up")?;
         at_router("ip address add 192.168.77.1/24 dev home")?;
         at_home("ip route add default via 192.168.77.1")?;
@@ -208,6 +215,7 @@ impl Hosts {
             socket.set_reuse_address(true).unwrap();
             socket.bind(&SocketAddr::new(here, port).into()).unwrap();
             socket.connect_timeout(&to.into(), SOON).unwrap();
+
             let mut stream = TcpStream::from(socket);
             stream.write_all(&[what]).unwrap();
             stream.read_exact(&mut [0]).unwrap();

@@ -1,4 +1,5 @@
-//! Tests the dead-man switch of a frozen holder: all layers together, each alone, and each left out.
+//! Tests the dead-man switch of a frozen holder: all layers together, each alone, and each left
+//! out.
 
 use crate::holder::{self, ALL, HolderProcess, LEASE};
 use crate::hosts::Hosts;
@@ -14,8 +15,8 @@ use twinsite_model::{Profile, Timing};
 use twinsite_test_support::{is_strict, skip};
 
 const WAN: Timing = Timing::of(Profile::Wan);
-/// Longest time that an address may outlive a freeze without the packet filter. With `wan`, the leader's wait ends
-/// no sooner, because it began with the last renewal.
+/// Longest time that an address may outlive a freeze without the packet filter. With `wan`, the
+/// leader's wait ends no sooner, because it began with the last renewal.
 const ADDRESS_OUTLIVES: Duration = WAN
     .lease
     .saturating_add(WAN.slack)
@@ -23,7 +24,8 @@ const ADDRESS_OUTLIVES: Duration = WAN
 /// Time within which the holder's open sockets would resolve their peer or retransmit.
 const AFTERWARDS: Duration = Duration::from_millis(500);
 
-/// Runs `work` concurrently for all variants, such as address families. Each has its own hosts, and mostly waits.
+/// Runs `work` concurrently for all variants, such as address families. Each has its own hosts, and
+/// mostly waits.
 pub(crate) fn run_concurrently<T: Copy + Debug + Sync>(
     test: &str,
     kinds: &[T],
@@ -46,7 +48,8 @@ pub(crate) fn run_concurrently<T: Copy + Debug + Sync>(
     });
 }
 
-/// A just-frozen holder with a streaming client. Its kernel would resolve the peer and retransmit unacknowledged data.
+/// A just-frozen holder with a streaming client. Its kernel would resolve the peer and retransmit
+/// unacknowledged data.
 struct FrozenHolder {
     holder: HolderProcess,
     _client: TcpStream,
@@ -71,9 +74,11 @@ impl FrozenHolder {
         watch.wait("it answers", hosts, |watch| {
             watch.seen_after(FrameKind::Answer, unblocked_at) > 0
         });
+
         let client = hosts.connect(address);
         let signalled = Instant::now();
         holder.freeze();
+
         // On a busy machine, the holder may still renew before the signal takes effect.
         let at = if is_strict() {
             signalled
@@ -87,7 +92,8 @@ impl FrozenHolder {
         }
     }
 
-    /// Returns how long the host kept sending from the address. Observes for `limit` and a little longer.
+    /// Returns how long the host kept sending from the address. Observes for `limit` and a little
+    /// longer.
     fn kept_sending_for(&self, watch: &Watch, limit: Duration) -> Duration {
         sleep((limit + AFTERWARDS).saturating_sub(self.at.elapsed()));
         watch
@@ -117,6 +123,7 @@ fn the_kernel_blocks_a_frozen_holder() {
     if holder::run_if_child() {
         return;
     }
+
     run_concurrently(
         "the_kernel_blocks_a_frozen_holder",
         &ALL_KINDS,
@@ -139,12 +146,14 @@ fn the_kernel_blocks_a_frozen_holder() {
     );
 }
 
-/// The packet filter is flushed while the holder is frozen, so the address's lifetime must end it before the wait.
+/// The packet filter is flushed while the holder is frozen, so the address's lifetime must end it
+/// before the wait.
 #[test]
 fn a_frozen_holder_is_fenced_even_without_its_rules() {
     if holder::run_if_child() {
         return;
     }
+
     run_concurrently(
         "a_frozen_holder_is_fenced_even_without_its_rules",
         &[V4, V6],
@@ -172,11 +181,13 @@ fn each_layer_alone_ends_a_frozen_holder() {
     if holder::run_if_child() {
         return;
     }
+
     let limits = [
         UNBLOCK_WINDOW_MAX + GRANULARITY,
         LEASE + GRANULARITY,
         ADDRESS_OUTLIVES,
     ];
+
     let layers = ALL.into_iter().zip(limits);
     let kinds: Vec<_> = layers
         .flat_map(|layer| ALL_KINDS.map(|address| (address, layer)))
@@ -192,7 +203,8 @@ fn each_layer_alone_ends_a_frozen_holder() {
                 let holder = HolderProcess::with_layers(hosts, "a", address, &[layer]);
                 let frozen = FrozenHolder::new(hosts, &watch, holder, address, epoch);
                 times.note(frozen.kept_sending_for(&watch, limit));
-                // Only the deadline covers a freeze between the check of the lease and the write to the kernel.
+                // Only the deadline covers a freeze between the check of the lease and the write to
+                // the kernel.
                 if layer == Layer::Deadline {
                     frozen.thaw(&watch).release();
                 }
@@ -201,12 +213,14 @@ fn each_layer_alone_ends_a_frozen_holder() {
     );
 }
 
-/// Without the element's timeout, the address answers until the lease expires. The other layers are no faster.
+/// Without the element's timeout, the address answers until the lease expires. The other layers are
+/// no faster.
 #[test]
 fn without_its_element_a_frozen_holder_answers_until_its_lease_ends() {
     if holder::run_if_child() {
         return;
     }
+
     let test = "without_its_element_a_frozen_holder_answers_until_its_lease_ends";
     run_concurrently(test, &[V4, V6], |hosts, address| {
         let watch = Watch::start(hosts, address);
@@ -227,6 +241,7 @@ fn without_the_lifetime_a_flush_leaves_a_frozen_holder_answering() {
     if holder::run_if_child() {
         return;
     }
+
     let test = "without_the_lifetime_a_flush_leaves_a_frozen_holder_answering";
     run_concurrently(test, &[V4, V6], |hosts, address| {
         let watch = Watch::start(hosts, address);

@@ -1,7 +1,8 @@
 //! Lists a host's packet filter while a holder refreshes it.
 //!
-//! `nft` starts a listing again after each transaction, and a holder makes one every 40 ms. With a dozen addresses,
-//! `nft list ruleset` and `nft list tables` can thus take minutes. The listing of one table is short enough.
+//! `nft` starts a listing again after each transaction, and a holder makes one every 40 ms. With a
+//! dozen addresses, `nft list ruleset` and `nft list tables` can thus take minutes. The listing of
+//! one table is short enough.
 
 use crate::hosts::Hosts;
 use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
@@ -22,7 +23,8 @@ impl Hosts {
     /// Returns the family and name of each table, sorted.
     pub(crate) fn tables(&self, host: &str) -> Vec<String> {
         self.inside(host, || {
-            let (socket, mut tables) = (Socket::new(NETLINK_NETFILTER).unwrap(), Vec::new());
+            let socket = Socket::new(NETLINK_NETFILTER).unwrap();
+            let mut tables = Vec::new();
             for (word, family) in FAMILIES {
                 tables.extend(
                     table_names(&socket, family)
@@ -57,14 +59,19 @@ fn table_names(socket: &Socket, family: NetfilterProtoFamily) -> Vec<String> {
     ));
     request.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
     request.finalize();
+
     let mut bytes = vec![0; request.buffer_len()];
     request.serialize(&mut bytes);
     socket.send(&bytes, 0).unwrap();
-    let (mut names, mut unread) = (Vec::new(), Vec::new());
+
+    let mut names = Vec::new();
+    let mut unread = Vec::new();
+
     loop {
         if unread.is_empty() {
             unread = socket.recv_from_full().unwrap().0;
         }
+
         let response = NetlinkMessage::<NetfilterMessage>::deserialize(&unread).unwrap();
         unread.drain(..response.header.length as usize);
         let table = match response.payload {
@@ -75,6 +82,7 @@ fn table_names(socket: &Socket, family: NetfilterProtoFamily) -> Vec<String> {
             NetlinkPayload::Done(_) => return names,
             other => panic!("{other:?}"),
         };
+
         names.extend(
             table
                 .attributes

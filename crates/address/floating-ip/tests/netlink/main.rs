@@ -1,5 +1,5 @@
-//! Floating IPs in a real kernel: hosts are network namespaces, joined by a bridge in the clients' namespace.
-//! Needs root, `ip` (iproute2) and `nft`; skipped tests are reported.
+//! Floating IPs in a real kernel: hosts are network namespaces, joined by a bridge in the clients'
+//! namespace. Needs root, `ip` (iproute2) and `nft`; skipped tests are reported.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -41,7 +41,8 @@ const SHARED: [IpAddr; 2] = [
 const ALL_KINDS: [IpAddr; 4] = [V4, V6, SHARED[0], SHARED[1]];
 /// Tolerance for kernel ticks.
 const GRANULARITY: Duration = Duration::from_millis(20);
-/// A timeout that no passing test reaches. It is shorter than the interval between periodic announcements.
+/// A timeout that no passing test reaches. It is shorter than the interval between periodic
+/// announcements.
 const SOON: Duration = Duration::from_secs(20);
 
 fn name() -> FloatingIpName {
@@ -57,6 +58,7 @@ fn an_address_is_held_announced_and_released() {
     if holder::run_if_child() {
         return;
     }
+
     let hosts = hosts_or_return!("an_address_is_held_announced_and_released");
     hosts.at("a", "nft add table inet others");
     hosts.at(
@@ -64,6 +66,7 @@ fn an_address_is_held_announced_and_released() {
         "nft add chain inet others in { type filter hook input priority 0 ; }",
     );
     hosts.at("a", "nft add rule inet others in counter");
+
     let others = hosts.at("a", "nft -s list table inet others");
     for address in [V4, V6] {
         let watch = Watch::start(&hosts, address);
@@ -74,6 +77,7 @@ fn an_address_is_held_announced_and_released() {
             0,
             "{address}: it is dark before it is held"
         );
+
         holder.hold(1);
         watch.wait("it answers", &hosts, |watch| {
             watch.seen(FrameKind::Answer) > 0
@@ -87,6 +91,7 @@ fn an_address_is_held_announced_and_released() {
                 .at("a", "ip address show dev eth0")
                 .contains(&address.to_string())
         );
+
         holder.release();
         let after = Instant::now();
         std::thread::sleep(Duration::from_millis(200));
@@ -100,12 +105,14 @@ fn an_address_is_held_announced_and_released() {
                 .at("a", "ip address show dev eth0")
                 .contains(&address.to_string())
         );
+
         holder.end();
         assert!(
             !hosts.at("a", "nft list ruleset").contains("elements"),
             "{address}: the rules stay, dark"
         );
     }
+
     assert_eq!(
         hosts.at("a", "nft -s list table inet others"),
         others,
@@ -118,21 +125,22 @@ fn clients_follow_a_takeover_immediately() {
     if holder::run_if_child() {
         return;
     }
+
     let hosts = hosts_or_return!("clients_follow_a_takeover_immediately");
     hosts.keep_neighbours();
     for address in [V4, V6] {
-        let (mut a, mut b) = (
-            HolderProcess::start(&hosts, "a", address),
-            HolderProcess::start(&hosts, "b", address),
-        );
+        let mut a = HolderProcess::start(&hosts, "a", address);
+        let mut b = HolderProcess::start(&hosts, "b", address);
         for epoch in [1, 3, 5] {
             a.hold(epoch);
             assert_eq!(hosts.served_within(address, SOON), Some("a".to_owned()));
             a.release();
             b.hold(epoch + 1);
+
             let held = Instant::now();
             // The clients' neighbour tables still point to the other host.
             assert_eq!(hosts.served_within(address, SOON), Some("b".to_owned()));
+
             let gap = held.elapsed();
             assert!(
                 gap < time_limit(Duration::from_millis(500)),
@@ -148,6 +156,7 @@ fn an_expired_lease_blocks_the_address() {
     if holder::run_if_child() {
         return;
     }
+
     let hosts = hosts_or_return!("an_expired_lease_blocks_the_address");
     for address in [V4, V6] {
         let watch = Watch::start(&hosts, address);
@@ -159,6 +168,7 @@ fn an_expired_lease_blocks_the_address() {
         std::thread::sleep(
             until.saturating_duration_since(Instant::now()) + Duration::from_millis(300),
         );
+
         let last = watch.last(FrameKind::Anything).unwrap();
         assert!(
             last <= until + GRANULARITY,
@@ -173,6 +183,7 @@ fn removed_rules_are_restored() {
     if holder::run_if_child() {
         return;
     }
+
     let hosts = hosts_or_return!("removed_rules_are_restored");
     let damages = [
         "nft flush ruleset",
@@ -182,6 +193,7 @@ fn removed_rules_are_restored() {
         "nft add table inet twinsite-public { flags dormant ; }",
         "nft insert rule inet twinsite-public out accept",
     ];
+
     for address in [V4, V6] {
         let mut holder = HolderProcess::start(&hosts, "a", address);
         holder.hold(1);
@@ -197,6 +209,7 @@ fn removed_rules_are_restored() {
                 );
                 std::thread::sleep(Duration::from_millis(10));
             }
+
             assert_eq!(
                 hosts.served_within(address, SOON),
                 Some("a".to_owned()),
@@ -212,6 +225,7 @@ fn leftovers_of_a_killed_holder_are_removed() {
     if holder::run_if_child() {
         return;
     }
+
     let hosts = hosts_or_return!("leftovers_of_a_killed_holder_are_removed");
     for address in ALL_KINDS {
         let watch = Watch::start(&hosts, address);

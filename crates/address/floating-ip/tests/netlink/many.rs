@@ -1,4 +1,5 @@
-//! Many addresses in one process, which share their transactions, their ARP socket and their lists of connections.
+//! Many addresses in one process, which share their transactions, their ARP socket and their lists
+//! of connections.
 
 use crate::holder::{self, HolderProcess};
 use crate::hosts::{Hosts, PORT, hosts_or_return};
@@ -55,7 +56,8 @@ impl Owner {
         hosts.inside("a", move || {
             let mut builder = tokio::runtime::Builder::new_multi_thread();
             let runtime = Arc::new(builder.worker_threads(1).enable_all().build().unwrap());
-            let (service, _entered) = (Arc::<Service>::default(), runtime.enter());
+            let service = Arc::<Service>::default();
+            let _entered = runtime.enter();
             let provider = |number| {
                 let service = Arc::clone(&service);
                 let accepted = move |_| Arc::clone(&service) as Arc<dyn ConnectionAcceptor>;
@@ -128,6 +130,7 @@ fn one_address_of_many_ends_alone_and_all_survive_a_flush() {
         10 + 16
     );
     assert_eq!(unblocked(&hosts), 0, "installed rules block");
+
     (0..30).for_each(|number| owner.hold(number, 1));
     owner.addresses[7].end(Token::new(1, 1));
     for damage in ["nft add table inet others", "nft flush ruleset"] {
@@ -144,13 +147,15 @@ fn one_address_of_many_ends_alone_and_all_survive_a_flush() {
     }
 }
 
-/// The rules of an address without a lease are not restored, so only its absence keeps the host silent.
+/// The rules of an address without a lease are not restored, so only its absence keeps the host
+/// silent.
 #[test]
 fn an_ended_address_leaves_its_interface_before_the_release() {
     let hosts = hosts_or_return!("an_ended_address_leaves_its_interface_before_the_release");
     let owner = Owner::new(&hosts, 1);
     owner.hold(0, 1);
     assert_eq!(hosts.served_within(address(0), SOON), Some("a".to_owned()));
+
     owner.addresses[0].end(Token::new(1, 1));
     // The kernel would remove it only after ten seconds.
     let deadline = Instant::now() + Duration::from_secs(8);
@@ -163,6 +168,7 @@ fn an_ended_address_leaves_its_interface_before_the_release() {
             "the ended address is still on its interface"
         );
     }
+
     hosts.at("a", "nft flush ruleset");
     assert_eq!(hosts.served(address(0)), None);
     owner.hold(0, 2);
@@ -198,7 +204,8 @@ fn a_quick_second_hold_destroys_the_connections_of_the_first() {
 #[test]
 fn the_tables_of_a_former_name_are_deleted() {
     let hosts = hosts_or_return!("the_tables_of_a_former_name_are_deleted");
-    // The first table stands for a leftover of an earlier process. The second is for another address.
+    // The first table stands for a leftover of an earlier process. The second is for another
+    // address.
     for (table, number) in [("twinsite-left", 0), ("twinsite-kept", 1)] {
         let ip = address(number);
         hosts.at("a", &format!("nft add table inet {table}"));
@@ -213,12 +220,14 @@ fn the_tables_of_a_former_name_are_deleted() {
             ),
         );
     }
+
     hosts.inside("a", || {
         install_rules(&name(9), address(0), &eth0(), Allowed).unwrap()
     });
     let owner = Owner::new(&hosts, 1);
     owner.hold(0, 1);
     assert_eq!(hosts.served_within(address(0), SOON), Some("a".to_owned()));
+
     let tables = hosts.tables("a");
     let names: BTreeSet<_> = tables
         .iter()
@@ -235,6 +244,7 @@ fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
     hosts.inside("a", || {
         (0..10).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap())
     });
+
     // The first ten only use up the places for own tables. Their rules would make `nft` slow.
     hosts.at("a", "nft flush ruleset");
     for n in [10, 26] {
@@ -242,6 +252,7 @@ fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
             install_rules(&name(n), address(n), &eth0(), Allowed).unwrap()
         });
     }
+
     let rules = || {
         let mut lines: Vec<_> = hosts
             .rules("a")
@@ -254,6 +265,7 @@ fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
     };
     owner.hold(10, 1);
     assert_eq!(hosts.served_within(address(10), SOON), Some("a".to_owned()));
+
     hosts.at("a", &format!("ip address add {}/32 dev eth0", address(26)));
     let reaches_neighbour = || {
         hosts.inside("a", || {
@@ -264,11 +276,13 @@ fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
         reaches_neighbour().is_err(),
         "an unblocked address does not unblock its neighbour"
     );
+
     owner.hold(26, 1);
     let deadline = Instant::now() + SOON;
     while let Err(error) = reaches_neighbour() {
         assert!(Instant::now() < deadline, "{error}");
     }
+
     let whole = rules();
     for damage in [
         "nft flush table inet twinsite_14",
@@ -288,6 +302,7 @@ fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
                 hosts.rules("a")
             );
         }
+
         for number in [10, 26] {
             assert_eq!(
                 hosts.served_within(address(number), SOON),
@@ -307,6 +322,7 @@ fn tables_are_shared_only_after_that_is_allowed() {
             (0..12).for_each(|n| install_rules(&name(n), address(n), &eth0(), sharing).unwrap());
         });
     };
+
     let count = |prefix| {
         hosts
             .tables("a")
@@ -318,6 +334,7 @@ fn tables_are_shared_only_after_that_is_allowed() {
     install(Forbidden);
     owner.hold(10, 1);
     assert_eq!((count("inet twinsite-"), count("inet twinsite_")), (11, 0));
+
     install(Allowed);
     owner.hold(12, 1);
     assert_eq!((count("inet twinsite-"), count("inet twinsite_")), (11, 2));
@@ -329,13 +346,16 @@ fn an_address_changes_between_own_and_shared_tables() {
     if holder::run_if_child() {
         return;
     }
+
     let hosts = hosts_or_return!("an_address_changes_between_own_and_shared_tables");
-    let (ip, entries) = (SHARED[0], || {
+    let ip = SHARED[0];
+    let entries = || {
         hosts
             .rules("a")
             .matches("to the address 10.77.0.101")
             .count()
-    });
+    };
+
     // The second start finds the rules of the first.
     for epoch in 1..=2 {
         let mut holder = HolderProcess::start(&hosts, "a", ip);
@@ -346,12 +366,14 @@ fn an_address_changes_between_own_and_shared_tables() {
         );
         holder.kill();
     }
+
     let owner = Owner::new(&hosts, 2);
     owner.hold(1, 3);
     assert_eq!(
         (hosts.served_within(ip, SOON), entries()),
         (Some("a".to_owned()), 1)
     );
+
     owner.release(1);
     let mut holder = HolderProcess::start(&hosts, "a", ip);
     holder.hold(4);

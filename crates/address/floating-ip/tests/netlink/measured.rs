@@ -12,7 +12,8 @@ pub(crate) fn count(variable: &str, sample: usize) -> usize {
         .unwrap_or(sample)
 }
 
-/// Durations that must not exceed a limit. They are reported on drop, so that a failing test reports them too.
+/// Durations that must not exceed a limit. They are reported on drop, so that a failing test
+/// reports them too.
 pub(crate) struct Times {
     what: String,
     limit: Duration,
@@ -47,6 +48,7 @@ impl Drop for Times {
         else {
             return;
         };
+
         let ms = |time: &Duration| time.as_secs_f64() * 1_000.0;
         let line = format!(
             r#"{{"what":"{}","count":{},"median_ms":{:.1},"max_ms":{:.1},"limit_ms":{:.0}}}"#,
@@ -60,6 +62,7 @@ impl Drop for Times {
         let Some(path) = std::env::var_os("TWINSITE_MEASURED") else {
             return;
         };
+
         if let Ok(mut file) = OpenOptions::new().create(true).append(true).open(path) {
             drop(writeln!(file, "{line}"));
         }

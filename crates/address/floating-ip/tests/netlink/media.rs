@@ -1,4 +1,5 @@
-//! Media to the address reaches the instance that owns the port, and only through the current holder.
+//! Media to the address reaches the instance that owns the port, and only through the current
+//! holder.
 
 use crate::hosts::{Hosts, hosts_or_return};
 use crate::{HolderProcess, SOON, V4, V6, holder};
@@ -100,6 +101,7 @@ fn media_reaches_its_instance_through_the_current_holder() {
     if holder::run_if_child() {
         return;
     }
+
     let hosts = hosts_or_return!("media_reaches_its_instance_through_the_current_holder");
     for host in ["a", "b"] {
         hosts.at(
@@ -107,16 +109,15 @@ fn media_reaches_its_instance_through_the_current_holder() {
             "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1",
         );
     }
+
     for address in [V4, V6] {
         for (host, port) in PORTS {
             receive(&hosts, host, port, address);
         }
         let forward =
             |host| hosts.inside(host, move || forward_media(&forwarded(address)).unwrap());
-        let (mut a, mut b) = (
-            HolderProcess::start(&hosts, "a", address),
-            HolderProcess::start(&hosts, "b", address),
-        );
+        let mut a = HolderProcess::start(&hosts, "a", address);
+        let mut b = HolderProcess::start(&hosts, "b", address);
         assert!(forward("a") && forward("b"), "there was no leftover");
         assert!(!forward("a"), "all is there");
         a.hold(1);
@@ -163,11 +164,14 @@ fn media_reaches_its_instance_through_the_current_holder() {
 #[test]
 fn the_next_holder_repeats_only_the_checks_of_answered_flows() {
     const CHECK: &[u8] = b"\0\x01\0\0\x21\x12\xa4\x42transaction!";
+
     if holder::run_if_child() {
         return;
     }
+
     let hosts = hosts_or_return!("the_next_holder_repeats_only_the_checks_of_answered_flows");
     let reader = hosts.inside("a", || IceCheckReader::open().unwrap());
+
     for address in [V4, V6] {
         let [mut a, mut b] = PORTS.map(|(host, port)| {
             hosts.at(
@@ -179,12 +183,14 @@ fn the_next_holder_repeats_only_the_checks_of_answered_flows() {
             HolderProcess::start(&hosts, host, address)
         });
         a.hold(1);
+
         let calls = PORTS.map(|(host, port)| {
             let client = Client::new(&hosts, SocketAddr::new(address, port));
             assert!(client.reaches(host));
             let unanswered = Client::new(&hosts, SocketAddr::new(address, port + 1));
             (0..4).for_each(|_| drop(unanswered.0.send(CHECK)));
             client.0.send(CHECK).unwrap();
+
             let deadline = Instant::now() + SOON;
             let read = std::iter::repeat_with(|| reader.read())
                 .find(|it| !it.is_empty() || Instant::now() > deadline)
@@ -200,6 +206,7 @@ fn the_next_holder_repeats_only_the_checks_of_answered_flows() {
             assert_eq!(read, std::slice::from_ref(&check));
             (client, check)
         });
+
         a.release();
         b.hold(2);
         reached(&hosts, address);

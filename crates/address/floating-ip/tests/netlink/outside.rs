@@ -1,5 +1,5 @@
-//! Observes an address from the clients' network. Probes it several hundred times a second, and timestamps
-//! every frame sent from it.
+//! Observes an address from the clients' network. Probes it several hundred times a second, and
+//! timestamps every frame sent from it.
 
 use crate::SOON;
 use crate::hosts::{Hosts, enter};
@@ -28,7 +28,8 @@ pub(crate) enum FrameKind {
     Announcement,
 }
 
-/// Frames, each with the last time at which it had not arrived. A late read thus cannot make a frame look late.
+/// Frames, each with the last time at which it had not arrived. A late read thus cannot make a
+/// frame look late.
 type FrameLog = Arc<Mutex<Vec<(Instant, FrameKind)>>>;
 
 /// Watches until it is dropped.
@@ -39,10 +40,13 @@ pub(crate) struct Watch {
 
 impl Watch {
     pub(crate) fn start(hosts: &Hosts, address: IpAddr) -> Self {
-        let (seen, over) = (FrameLog::default(), Arc::new(AtomicBool::new(false)));
+        let seen = FrameLog::default();
+        let over = Arc::new(AtomicBool::new(false));
         let namespace = hosts.namespace("client");
         let (ready, begun) = channel();
-        let (noted, until) = (Arc::clone(&seen), Arc::clone(&over));
+        let noted = Arc::clone(&seen);
+
+        let until = Arc::clone(&over);
         thread::spawn(move || {
             enter(&namespace);
             let bridge = pnet_datalink::interfaces()
@@ -58,6 +62,7 @@ impl Watch {
             else {
                 panic!("no Ethernet");
             };
+
             let mut probe = prober(address, &bridge, out);
             let mut empty_at = Instant::now();
             let mut record = || loop {
@@ -66,6 +71,7 @@ impl Watch {
                     empty_at = now;
                     break;
                 };
+
                 if is_of(address, frame) {
                     let kind = if frame[0] & 1 == 1 {
                         FrameKind::Announcement
@@ -75,6 +81,7 @@ impl Watch {
                     noted.lock().push((empty_at, kind));
                 }
             };
+
             // An ordinary thread could miss a whole window on a busy machine.
             twinsite_scheduling::raise_thread_priority();
             ready.send(()).unwrap();
@@ -85,6 +92,7 @@ impl Watch {
                 thread::sleep(ASK_EVERY);
             }
         });
+
         begun.recv().unwrap();
         Self { seen, over }
     }
@@ -175,6 +183,7 @@ fn prober(
             vec![128, 0, 0, 0, 0, 0, 0, 0],
         ),
     };
+
     let socket = Socket::new(domain, Type::RAW, Some(protocol)).unwrap();
     let to = SockAddr::from(SocketAddr::new(address, 0));
     let hardware = bridge.mac.unwrap().octets();
@@ -211,6 +220,7 @@ fn solicitation(address: Ipv6Addr, hardware: [u8; 6]) -> Vec<u8> {
     let us = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 1).octets();
     let mut group = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0).octets();
     group[13..].copy_from_slice(&target[13..]);
+
     let to = [0x33, 0x33, group[12], group[13], group[14], group[15]];
     let mut message = [&[135, 0, 0, 0, 0, 0, 0, 0][..], &target, &[1, 1], &hardware].concat();
     let length = message.len() as u8;

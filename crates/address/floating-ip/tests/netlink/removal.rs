@@ -21,6 +21,7 @@ fn rules_are_removed_only_after_the_release() {
     if holder::run_if_child() {
         return;
     }
+
     run_concurrently(
         "rules_are_removed_only_after_the_release",
         &ALL_KINDS,
@@ -73,14 +74,17 @@ fn a_removal_keeps_the_rules_of_other_addresses() {
     };
     let remove =
         |n, of| assert!(hosts.inside("a", move || remove_rules(&ip(n).0, ip(of).1).unwrap()));
+
     // 16 and 160 share a table, and one address begins with the other.
     (1..=10).chain([160]).for_each(install);
     let before = hosts.rules("a");
     install(16);
     assert!(hosts.inside("a", installed_rules).contains(&ip(16)));
+
     remove(16, 16);
     assert_eq!(hosts.rules("a"), before);
     assert!(!hosts.inside("a", installed_rules).contains(&ip(16)));
+
     remove(1, 2);
     assert_eq!(
         hosts.rules("a"),
@@ -95,19 +99,19 @@ fn a_removal_keeps_the_rules_of_other_addresses() {
 fn the_removal_of_the_package_leaves_only_the_users_firewall() {
     let hosts = hosts_or_return!("the_removal_of_the_package_leaves_only_the_users_firewall");
     for number in 1..=12 {
-        let (name, address) = (
-            format!("ip-{number}").parse().unwrap(),
-            IpAddr::from([10, 77, 1, number]),
-        );
+        let name = format!("ip-{number}").parse().unwrap();
+        let address = IpAddr::from([10, 77, 1, number]);
         hosts.inside("a", move || {
             install_rules(&name, address, &eth0(), TableSharing::Allowed).unwrap()
         });
     }
+
     hosts.at("a", "nft add table inet twinsite_host");
     assert!(
         hosts.at("a", "nft list tables").contains("twinsite_12"),
         "a shared table"
     );
+
     hosts.at(
         "a",
         concat!(
@@ -128,6 +132,7 @@ fn an_address_is_served_through_its_own_gateway() {
     if holder::run_if_child() {
         return;
     }
+
     let kinds = [
         [
             "-4",
@@ -146,6 +151,7 @@ fn an_address_is_served_through_its_own_gateway() {
             "2001:db8:2::7",
         ],
     ];
+
     let test = "an_address_is_served_through_its_own_gateway";
     run_concurrently(
         test,
@@ -188,10 +194,8 @@ fn an_address_is_served_through_its_own_gateway() {
                 gateway: gateway.parse().unwrap(),
             };
             let apply = |wanted: &[ReplyRoute], managed: &[IpAddr]| {
-                let (wanted, managed) = (
-                    wanted.to_vec(),
-                    managed.iter().copied().collect::<BTreeSet<_>>(),
-                );
+                let wanted = wanted.to_vec();
+                let managed = managed.iter().copied().collect::<BTreeSet<_>>();
                 hosts.inside("a", move || route_replies(&wanted, &managed).unwrap());
             };
             let wanted = [route.clone()];
@@ -215,7 +219,8 @@ fn an_address_is_served_through_its_own_gateway() {
                 assert_eq!(routing(), whole);
             }
 
-            // A container's network is reached directly, but the network of the host's default route is not.
+            // A container's network is reached directly, but the network of the host's default
+            // route is not.
             let [own, container, length] = if address.is_ipv4() {
                 ["172.17.0.1", "172.17.0.2", "16"]
             } else {

@@ -14,6 +14,7 @@ fn a_request_or_a_foreign_claim_causes_an_announcement() {
     if holder::run_if_child() {
         return;
     }
+
     run_concurrently(
         "a_request_or_a_foreign_claim_causes_an_announcement",
         &[V4, V6],
@@ -69,6 +70,7 @@ fn only_delivered_data_counts_as_acknowledged() {
     if holder::run_if_child() {
         return;
     }
+
     run_concurrently(
         "only_delivered_data_counts_as_acknowledged",
         &[V4, V6],
@@ -79,6 +81,7 @@ fn only_delivered_data_counts_as_acknowledged() {
             let read =
                 |address| hosts.inside("a", move || open_connections(&[address].into()).unwrap());
             owner.send_byte();
+
             let began = Instant::now();
             while read(address)[0].bytes_acked != 2 {
                 assert!(began.elapsed() < SOON, "{:?}", read(address));
@@ -90,6 +93,7 @@ fn only_delivered_data_counts_as_acknowledged() {
             let [found] = read(address)[..] else {
                 panic!("{:?}", read(address))
             };
+
             assert_eq!(
                 (found.local.port(), found.peer, found.bytes_acked),
                 (PORT, client.local_addr().unwrap(), 2)

@@ -27,12 +27,11 @@ fn ends(client: &mut TcpStream, timeout: Duration) -> Option<ErrorKind> {
     }
 }
 
-/// Disconnects the owner of an idle connection, and returns the client's error after another host takes over.
+/// Disconnects the owner of an idle connection, and returns the client's error after another host
+/// takes over.
 fn error_after_takeover(hosts: &Hosts, address: IpAddr, is_told: bool) -> Option<ErrorKind> {
-    let (mut a, mut b) = (
-        HolderProcess::start(hosts, "a", address),
-        HolderProcess::start(hosts, "b", address),
-    );
+    let mut a = HolderProcess::start(hosts, "a", address);
+    let mut b = HolderProcess::start(hosts, "b", address);
     a.hold(1);
     let mut client = hosts.connect_silently(address);
     hosts.set_cut("a", true);
@@ -43,6 +42,7 @@ fn error_after_takeover(hosts: &Hosts, address: IpAddr, is_told: bool) -> Option
         assert_eq!(seen, client.local_addr().unwrap());
         b.add_stale_client(seen);
     }
+
     b.hold(2);
     let heard = ends(
         &mut client,
@@ -53,6 +53,7 @@ fn error_after_takeover(hosts: &Hosts, address: IpAddr, is_told: bool) -> Option
         },
     );
     assert_eq!(hosts.served_within(address, SOON), Some("b".to_owned()));
+
     b.release();
     a.release();
     hosts.set_cut("a", false);
@@ -64,6 +65,7 @@ fn clients_of_a_silent_owner_are_reset_immediately() {
     if holder::run_if_child() {
         return;
     }
+
     run_concurrently(
         "clients_of_a_silent_owner_are_reset_immediately",
         &[V4, V6],
@@ -82,32 +84,35 @@ fn clients_of_a_silent_owner_are_reset_immediately() {
     );
 }
 
-/// Most home clients are behind a NAT router, which tracks sequence numbers that the new owner does not know.
+/// Most home clients are behind a NAT router, which tracks sequence numbers that the new owner does
+/// not know.
 #[test]
 fn a_client_behind_a_router_is_reset_too() {
     if holder::run_if_child() {
         return;
     }
+
     let hosts = hosts_or_return!("a_client_behind_a_router_is_reset_too");
     if let Err(why) = hosts.add_home() {
         return skip(&why);
     }
+
     // Initial sequence numbers are random.
     for round in 0..6 {
-        let (mut a, mut b) = (
-            HolderProcess::start(&hosts, "a", V4),
-            HolderProcess::start(&hosts, "b", V4),
-        );
+        let mut a = HolderProcess::start(&hosts, "a", V4);
+        let mut b = HolderProcess::start(&hosts, "b", V4);
         a.hold(1);
         let mut client = hosts.connect_silently_from("home", V4);
         let [seen] = a.clients()[..] else {
             panic!("one client, please")
         };
+
         assert_ne!(
             seen.ip(),
             client.local_addr().unwrap().ip(),
             "its router's address is seen"
         );
+
         hosts.set_cut("a", true);
         b.add_stale_client(seen);
         b.hold(2);
@@ -116,6 +121,7 @@ fn a_client_behind_a_router_is_reset_too() {
             Some(ErrorKind::ConnectionReset),
             "round {round}"
         );
+
         b.release();
         a.release();
         hosts.set_cut("a", false);
@@ -128,6 +134,7 @@ fn a_connection_that_is_served_outlives_its_tickles() {
     if holder::run_if_child() {
         return;
     }
+
     run_concurrently(
         "a_connection_that_is_served_outlives_its_tickles",
         &[V4, V6],
@@ -138,10 +145,13 @@ fn a_connection_that_is_served_outlives_its_tickles() {
             let from = earlier.local_addr().unwrap();
             drop(earlier);
             a.add_stale_client(from);
-            // A new holding period starts the tickle rounds. The second one comes after the client has reconnected.
+
+            // A new holding period starts the tickle rounds. The second one comes after the client
+            // has reconnected.
             a.hold(2);
             let mut client = hosts.connect_silently_by(from.port(), address);
             assert_eq!(ends(&mut client, ALL_SAID), None, "{address}");
+
             a.reset();
             assert_eq!(
                 ends(&mut client, SOON),
@@ -152,12 +162,14 @@ fn a_connection_that_is_served_outlives_its_tickles() {
     );
 }
 
-/// The kernel keeps retransmitting a killed process's data, which would arrive under the next token.
+/// The kernel keeps retransmitting a killed process's data, which would arrive under the next
+/// token.
 #[test]
 fn data_of_an_earlier_incarnation_is_never_sent() {
     if holder::run_if_child() {
         return;
     }
+
     run_concurrently(
         "data_of_an_earlier_incarnation_is_never_sent",
         &[V4, V6],
@@ -165,11 +177,17 @@ fn data_of_an_earlier_incarnation_is_never_sent() {
             let mut a = HolderProcess::start(hosts, "a", address);
             a.hold(1);
             let mut client = hosts.connect_silently(address);
+
             // The data is dropped, and the killed process leaves it to the kernel.
             hosts.at("a", "nft add table inet void");
-            hosts.at("a", "nft add chain inet void out { type filter hook output priority 0 ; policy drop ; }");
+            hosts.at(
+                "a",
+                "nft add chain inet void out { type filter hook output priority 0 ; policy drop \
+                 ; }",
+            );
             a.send_byte();
             a.kill();
+
             let left = || {
                 let of = if address.is_ipv6() {
                     format!("[{address}]")
@@ -185,10 +203,12 @@ fn data_of_an_earlier_incarnation_is_never_sent() {
                 "{address}: {}",
                 hosts.at("a", "ss --tcp --numeric --all")
             );
+
             std::thread::sleep(UNBLOCK_WINDOW_MAX);
             let mut again = HolderProcess::start(hosts, "a", address);
             again.hold(2);
             assert_eq!(left(), 0, "{address}");
+
             hosts.at("a", "nft delete table inet void");
             // The kernel would have retransmitted within this time.
             assert_eq!(ends(&mut client, ALL_SAID), None, "{address}");
@@ -204,6 +224,7 @@ fn a_start_destroys_stale_connections() {
     if holder::run_if_child() {
         return;
     }
+
     run_concurrently(
         "a_start_destroys_stale_connections",
         &[V4, V6],
@@ -213,6 +234,7 @@ fn a_start_destroys_stale_connections() {
             let _client = hosts.connect_silently(address);
             hosts.set_cut("a", true);
             a.kill();
+
             let unacknowledged = || {
                 hosts
                     .at("a", "ss --tcp --no-header state fin-wait-1")
@@ -226,18 +248,21 @@ fn a_start_destroys_stale_connections() {
     );
 }
 
-/// A node that has lost its lease resets its connections while blocked, even if its rules were flushed.
+/// A node that has lost its lease resets its connections while blocked, even if its rules were
+/// flushed.
 #[test]
 fn connections_of_a_lost_address_end_in_silence() {
     if holder::run_if_child() {
         return;
     }
+
     run_concurrently(
         "connections_of_a_lost_address_end_in_silence",
         &[V4, V6],
         |hosts, address| {
             let watch = Watch::start(hosts, address);
             let mut a = HolderProcess::start(hosts, "a", address);
+
             for (round, flushed) in [(0, false), (1, true)] {
                 a.hold_with(2 * round + 1, holder::LEASE);
                 let mut client = hosts.connect_silently(address);
@@ -284,11 +309,13 @@ fn a_foreign_host_with_the_address_is_detected() {
     if holder::run_if_child() {
         return;
     }
+
     let hosts = hosts_or_return!("a_foreign_host_with_the_address_is_detected");
     let foreign_host = hosts
         .at("b", "cat /sys/class/net/eth0/address")
         .trim()
         .to_owned();
+
     for (address, by_hand) in [(V4, format!("{V4}/32")), (V6, format!("{V6}/128 nodad"))] {
         let mut a = HolderProcess::start(&hosts, "a", address);
         hosts.at("b", &format!("ip address add {by_hand} dev eth0"));

@@ -26,8 +26,8 @@ pub(super) enum RunError {
     Badly(String),
 }
 
-/// Runs a program with `question` on stdin, and returns its output if it succeeds. The program is not started
-/// after `until`, and its whole group has ended by then.
+/// Runs a program with `question` on stdin, and returns its output if it succeeds. The program is
+/// not started after `until`, and its whole group has ended by then.
 pub(super) async fn run(
     program: &Path,
     arguments: &[String],
@@ -47,6 +47,7 @@ pub(super) async fn run(
             "the deadline has passed: not started".to_owned(),
         ));
     }
+
     let child = command
         .spawn()
         .map_err(|error| RunError::NotStarted(format!("cannot be started: {error}")))?;
@@ -70,14 +71,13 @@ async fn communicate(
     group: &mut ProcessGroup,
     question: Vec<u8>,
 ) -> io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
-    let (stdin, stdout, stderr) = (
-        group.child.stdin.take(),
-        group.child.stdout.take(),
-        group.child.stderr.take(),
-    );
+    let stdin = group.child.stdin.take();
+    let stdout = group.child.stdout.take();
+    let stderr = group.child.stderr.take();
     let (Some(mut stdin), Some(stdout), Some(stderr)) = (stdin, stdout, stderr) else {
         return Err(io::Error::other("the process has no standard streams"));
     };
+
     let say = async {
         // A program may respond without reading its input.
         drop(stdin.write_all(&question).await);
@@ -93,6 +93,7 @@ async fn communicate(
         }
         Ok(answer)
     };
+
     let error_output = async {
         let mut stderr = stderr;
         let error_output = read(&mut stderr, COMPLAINT_BYTES_MAX).await?;
@@ -100,6 +101,7 @@ async fn communicate(
         tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
         Ok(error_output)
     };
+
     // Leftover children may hold the pipes open, so kill the group when the program exits.
     let id = group.id;
     let exited = tokio::task::spawn_blocking(move || {
@@ -108,6 +110,7 @@ async fn communicate(
             WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
         )
     });
+
     let ended = async {
         exited.await.map_err(io::Error::other)??;
         group.kill();
@@ -137,6 +140,7 @@ fn last_line(error_output: &[u8]) -> String {
         .filter(|c| !c.is_control())
         .take(COMPLAINT_LENGTH_MAX)
         .collect();
+
     if line.is_empty() {
         line
     } else {
@@ -144,8 +148,8 @@ fn last_line(error_output: &[u8]) -> String {
     }
 }
 
-/// A child that leads a process group. Its PID, which is also the group's ID, is reserved only until it is
-/// reaped. The group is therefore killed first.
+/// A child that leads a process group. Its PID, which is also the group's ID, is reserved only
+/// until it is reaped. The group is therefore killed first.
 struct ProcessGroup {
     child: Child,
     id: Pid,

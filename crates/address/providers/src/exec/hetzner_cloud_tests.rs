@@ -30,9 +30,11 @@ fn respond(assignment: &Assignment, request: &RecordedRequest) -> MockResponse {
             &json!({ kind: [item], "meta": { "pagination": { "next_page": next } } }),
         )
     };
+
     let (server, is_running) = &mut *assignment.lock();
     let token = request.header("authorization");
     let host = |id: u64, name: &str, ipv6: Option<serde_json::Value>| json!({ "id": id, "name": name, "public_net": { "ipv4": { "ip": "192.0.2.1" }, "ipv6": ipv6 } });
+
     let subnet = || Some(json!({ "ip": "2001:db8:1::/64" }));
     match request.line().as_str() {
         _ if !["Bearer secret", "Bearer reader"].contains(&token) => error(401, "unauthorized"),

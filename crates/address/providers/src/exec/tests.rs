@@ -27,13 +27,16 @@ pub(super) fn provider_call(to: u64) -> ProviderCall {
 fn script(lines: &str, timeout: Duration) -> (TempDir, Arc<dyn RoutedApi>) {
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("program");
-    // Written by another process, because a file open for writing cannot be executed, and parallel tests fork.
+
+    // Written by another process, because a file open for writing cannot be executed, and parallel
+    // tests fork.
     let written = std::process::Command::new("sh")
         .args(["-c", "printf '%s' \"$1\" > \"$0\""])
         .arg(&program)
         .arg(format!("#!/bin/sh\ncd \"$1\"\n{lines}\n"))
         .status();
     assert!(written.unwrap().success());
+
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
     let arguments = vec![folder.path().display().to_string()];
     let exec = ExecClient::new(ExecConfig {
@@ -136,6 +139,7 @@ async fn only_an_explicit_refusal_proves_no_change() {
             "exit status: 1",
         ),
     ];
+
     for (lines, is_no, expected) in cases {
         let (_folder, api) = script(lines, SOON);
         let why = match api.route(&provider_call(2), boot_now() + SOON).await {
@@ -149,6 +153,7 @@ async fn only_an_explicit_refusal_proves_no_change() {
             "{lines}"
         );
     }
+
     let missing = ExecConfig {
         program: "/nothing/here".into(),
         arguments: Vec::new(),
@@ -201,6 +206,7 @@ async fn a_slow_program_is_killed_with_its_children() {
             late.contains(&format!("no answer within {millis} ms")),
             "{late}"
         );
+
         let child = folder.path().join("child");
         if std::fs::read(&child).is_ok_and(|pid| !pid.is_empty()) {
             is_gone(&child).await;
@@ -258,6 +264,7 @@ async fn an_accepted_move_is_busy_until_it_takes_effect() {
             busy: true
         })
     );
+
     for (server, node) in [("right", 2), ("left", 1)] {
         std::fs::write(folder.path().join("to"), server).unwrap();
         assert_eq!(

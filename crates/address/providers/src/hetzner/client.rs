@@ -27,7 +27,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(8);
 const MOVE_TIMEOUT: Duration = Duration::from_mins(3);
 /// Window of Robot's rate limits.
 const HOUR: Duration = Duration::from_hours(1);
-/// Longest pause of moves after a rejection. The window slides, and waiting for all of it would prolong an outage.
+/// Longest pause of moves after a rejection. The window slides, and waiting for all of it would
+/// prolong an outage.
 const MOVE_PAUSE_MAX: Duration = Duration::from_mins(5);
 
 /// Endpoint and credentials of the Robot API.
@@ -125,6 +126,7 @@ impl From<CallError> for RoutedError {
                     }
                     _ => "",
                 };
+
                 let parts = [status.as_str(), &error.code, &error.message];
                 let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
                 let separator = if remedy.is_empty() { "" } else { "; " };
@@ -163,6 +165,7 @@ impl Client {
                 HOUR,
             )
         };
+
         Ok(Self {
             reads: budget("reads", 100),
             moves: budget("moves", 50),
@@ -213,6 +216,7 @@ impl Client {
             is_sent,
             ..SendOptions::within(MOVE_TIMEOUT)
         };
+
         let response = self
             .call(
                 Method::POST,
@@ -244,8 +248,10 @@ impl Client {
         let is_proven = logins
             .admit(&version, Instant::now())
             .map_err(|hold| not_sent(describe(hold)))?;
-        // Other requests wait for the first one with a new password, so that a wrong one is sent once.
-        let (is_move, budget) = (method == Method::POST, options.budget);
+        // Other requests wait for the first one with a new password, so that a wrong one is sent
+        // once.
+        let is_move = method == Method::POST;
+        let budget = options.budget;
         let first_login = (!is_proven && !is_move).then_some(logins);
 
         let login = BASE64_STANDARD.encode(format!("{}:{password}", self.user));
@@ -286,7 +292,8 @@ fn describe(hold: LoginHold) -> String {
         LoginHold::Rejected => format!("Hetzner has rejected this password; {LOGIN_REMEDY}"),
         LoginHold::Wait(rest) => {
             format!(
-                "the new password is tried in {} s, because a third failed login would block this host",
+                "the new password is tried in {} s, because a third failed login would block \
+                 this host",
                 rest.as_secs()
             )
         }

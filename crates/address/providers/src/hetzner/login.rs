@@ -1,4 +1,5 @@
-//! Keeps a wrong password from blocking the host. Robot blocks an IP address for ten minutes after three failed logins.
+//! Keeps a wrong password from blocking the host. Robot blocks an IP address for ten minutes after
+//! three failed logins.
 
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
@@ -45,6 +46,7 @@ impl LoginHistory {
         if self.accepted.as_ref() == Some(password) {
             return Ok(true);
         }
+
         self.failures.retain(|at| now < *at + BLOCK);
         match self
             .failures
@@ -77,7 +79,8 @@ mod tests {
             digest: vec![number],
             modified: None,
         };
-        let (mut history, start) = (LoginHistory::default(), Instant::now());
+        let mut history = LoginHistory::default();
+        let start = Instant::now();
         for number in [1, 2] {
             assert_eq!(history.admit(&version(number), start), Ok(false));
             history.record(version(number), false, start);
@@ -86,6 +89,7 @@ mod tests {
                 Err(LoginHold::Rejected)
             );
         }
+
         assert_eq!(
             history.admit(&version(3), start + BLOCK / 2),
             Err(LoginHold::Wait(BLOCK / 2))

@@ -46,6 +46,7 @@ async fn robot_for(
         if request.path == "/server" { json_response(200, &json!(listed)) } else { answers(request) }
     })
     .await;
+
     let config = HetznerConfig {
         endpoint: server.endpoint(""),
         authorities: Some(server.authorities()),
@@ -97,6 +98,7 @@ async fn the_response_to_a_move_replaces_a_read() {
             busy: false
         })
     );
+
     assert_eq!(api.route(&provider_call(2), soon()).await, Ok(()));
     assert_eq!(
         api.follow_move(ProviderCallId(3)).await,
@@ -171,6 +173,7 @@ async fn classifies_every_documented_error() {
         (500, "FAILOVER_NOT_COMPLETE", true, true),
         (500, "INTERNAL_ERROR", true, true),
     ];
+
     for (status, code, is_busy_after, is_unknown) in documented {
         let (_server, api) = robot(move |request| {
             if request.method == "POST" {
@@ -180,6 +183,7 @@ async fn classifies_every_documented_error() {
             }
         })
         .await;
+
         match api.route(&provider_call(2), soon()).await {
             Ok(()) => assert_eq!(code, "FAILOVER_ALREADY_ROUTED"),
             Err(error) => {
@@ -203,6 +207,7 @@ async fn a_rejected_target_is_requested_once() {
             "{error}"
         );
     }
+
     assert_eq!(server.requests().len(), 1);
     assert!(
         matches!(
@@ -234,6 +239,7 @@ async fn an_exceeded_read_limit_pauses_reads_but_no_move() {
     })
     .await;
     assert!(matches!(api.routing().await, Err(RoutedError::Refused(_))));
+
     let paused = api.follow_move(ProviderCallId(2)).await.unwrap_err();
     assert!(
         paused.to_string().contains("no request for 180"),

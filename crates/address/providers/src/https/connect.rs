@@ -23,7 +23,8 @@ pub struct ProviderEndpoint {
 /// Why a string is not the address of an API.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is not an API URL: write `https://HOST[:PORT][/PATH]`, for example `https://eu.api.ovh.com/1.0`"
+    "`{0}` is not an API URL: write `https://HOST[:PORT][/PATH]`, for example \
+     `https://eu.api.ovh.com/1.0`"
 )]
 pub struct ProviderEndpointError(String);
 
@@ -80,6 +81,7 @@ impl FromStr for ProviderEndpoint {
         if !is_plain || authority.as_str().contains('@') || authority.host().is_empty() {
             return Err(bad());
         }
+
         let host = authority
             .host()
             .trim_start_matches('[')
@@ -110,7 +112,8 @@ impl<S> DeadlineStream<S> {
         }
     }
 
-    /// Runs before every write, so that a process that stalled past the deadline cannot send the call.
+    /// Runs before every write, so that a process that stalled past the deadline cannot send the
+    /// call.
     fn begin(&self) -> io::Result<()> {
         if self.until.is_some_and(|until| boot_now() >= until) {
             return Err(io::Error::new(
@@ -165,11 +168,13 @@ mod tests {
             ("eu.api.ovh.com", 443, "/1.0")
         );
         assert_eq!(ovh.to_string(), "https://eu.api.ovh.com/1.0");
+
         let local: ProviderEndpoint = "https://[::1]:8443".parse().unwrap();
         assert_eq!(
             (local.host(), local.host_and_port().as_str(), local.path()),
             ("::1", "[::1]:8443", "")
         );
+
         for bad in [
             "http://eu.api.ovh.com",
             "eu.api.ovh.com",

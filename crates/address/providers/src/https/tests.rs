@@ -36,6 +36,7 @@ async fn sends_the_request_and_reads_the_whole_response() {
     let answer = ask(&https(&server), SOON, None).await.unwrap();
     assert_eq!((answer.status.as_u16(), answer.body.len()), (201, 3_000));
     assert_eq!(answer.headers["x-id"], "7");
+
     let request = &server.requests()[0];
     assert_eq!(
         (request.line().as_str(), request.body.as_str()),

@@ -48,7 +48,8 @@ impl Task {
         )
     }
 
-    /// Returns the time since the task's start; zero if that is unknown. `now` is in seconds since 1970.
+    /// Returns the time since the task's start; zero if that is unknown. `now` is in seconds
+    /// since 1970.
     pub(super) fn age(&self, now: u64) -> Duration {
         let start = self.start_date.as_deref().and_then(seconds);
         Duration::from_secs(start.map_or(0, |start| now.saturating_sub(start)))
@@ -129,10 +130,12 @@ impl ErrorBody {
                 "allow these actions in a policy of the service account: {actions}"
             ));
         }
+
         let remedy = match self.code() {
             "NOT_GRANTED_CALL" => "create a consumer key that may GET /ip/* and POST /ip/*/move",
             "INVALID_CREDENTIAL" | "NOT_CREDENTIAL" => {
-                "the consumer key is not confirmed, or has expired: create one with unlimited validity"
+                "the consumer key is not confirmed, or has expired: create one with unlimited \
+                 validity"
             }
             "INVALID_KEY" => {
                 "the application key is unknown: check that it belongs to this endpoint"

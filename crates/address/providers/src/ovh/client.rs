@@ -19,11 +19,13 @@ use twinsite_connector::TlsSetupError;
 use twinsite_floating_ip::boot_now;
 use twinsite_model::BootTime;
 
-/// Number of requests per minute that OVH's maintainers call safe for one consumer key. The real limit is not published.
+/// Number of requests per minute that OVH's maintainers call safe for one consumer key. The real
+/// limit is not published.
 const REQUESTS_PER_MINUTE: u32 = 60;
 /// Timeout of a read of the routing, including retries. One attempt may take half of it.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
-/// The same for a preflight check. No move waits for it, and OVH computes some of its responses slowly.
+/// The same for a preflight check. No move waits for it, and OVH computes some of its responses
+/// slowly.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(50);
 /// Number of attempts of one read. Each counts against the rate limit.
 const ATTEMPTS_MAX: u32 = 3;
@@ -152,6 +154,7 @@ impl fmt::Display for CallError {
                         write!(f, ", {}", part.trim())?;
                     }
                 }
+
                 write!(f, " (query {query})")?;
                 error_body
                     .remedy()
@@ -266,7 +269,10 @@ impl Client {
         timeout: Duration,
     ) -> Result<(HttpResponse, String), CallError> {
         let deadline = Instant::now() + timeout;
-        let (mut pause, mut renewed, mut attempts) = (FIRST_PAUSE, false, 0);
+        let mut pause = FIRST_PAUSE;
+        let mut renewed = false;
+
+        let mut attempts = 0;
         loop {
             let rest = deadline.saturating_duration_since(Instant::now());
             let error = match self
@@ -284,6 +290,7 @@ impl Client {
                 Err(error) => error,
             };
             attempts += 1;
+
             let is_new = self.renew_after(&error) && !std::mem::replace(&mut renewed, true);
             if !is_new && !error.is_transient()
                 || attempts == ATTEMPTS_MAX
@@ -291,6 +298,7 @@ impl Client {
             {
                 return Err(error);
             }
+
             if !is_new {
                 sleep(pause + Duration::from_millis(fastrand::u64(..50))).await;
                 pause *= 2;
@@ -298,7 +306,8 @@ impl Client {
         }
     }
 
-    /// Sends a POST request once, without retries and never after `until`. Returns the response and its query ID.
+    /// Sends a POST request once, without retries and never after `until`. Returns the response and
+    /// its query ID.
     pub(super) async fn change<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -316,6 +325,7 @@ impl Client {
                 Some(until),
             )
             .await;
+
         let called = called.and_then(|(answer, query)| parse_body(&answer, query));
         if let Err(error) = &called {
             tracing::warn!(path, %error, "OVH API call failed");
@@ -324,19 +334,22 @@ impl Client {
         called
     }
 
-    /// Sends a request when the budget has room for it, and parses the response. Only a read is retried after a
-    /// failure that may have taken effect.
+    /// Sends a request when the budget has room for it, and parses the response. Only a read is
+    /// retried after a failure that may have taken effect.
     pub(super) async fn background<T: DeserializeOwned>(
         &self,
         method: &Method,
         path: &str,
         body: &str,
     ) -> Result<T, CallError> {
-        let (deadline, priority) = (Instant::now() + BUDGET_TIMEOUT, Priority::Background);
+        let deadline = Instant::now() + BUDGET_TIMEOUT;
+        let priority = Priority::Background;
+
         loop {
             while self.budget.admit(priority).is_err() && Instant::now() < deadline {
                 sleep(BUDGET_INTERVAL).await;
             }
+
             let called = if method == Method::GET {
                 self.get(path, priority, READ_TIMEOUT).await
             } else {
@@ -347,6 +360,7 @@ impl Client {
                     self.renew_after(error);
                 })
             };
+
             match called {
                 Ok((mut response, query)) => {
                     if response.body.is_empty() {
@@ -365,11 +379,13 @@ impl Client {
         }
     }
 
-    /// Returns findings about the consumer key's permissions and expiry; `None` if the budget allows no check.
+    /// Returns findings about the consumer key's permissions and expiry; `None` if the budget
+    /// allows no check.
     pub(super) async fn check_credential(&self, moves: &str) -> Option<Vec<String>> {
         if matches!(self.login, OvhLogin::ServiceAccount { .. }) {
             return Some(Vec::new()); // it never expires, and its permissions show only in use
         }
+
         match self
             .check::<Credential>("/auth/currentCredential", Priority::Awaited)
             .await
@@ -384,7 +400,8 @@ impl Client {
         }
     }
 
-    /// Drops the cached clock or token if the error invalidates it. Returns whether one was dropped.
+    /// Drops the cached clock or token if the error invalidates it. Returns whether one was
+    /// dropped.
     fn renew_after(&self, error: &CallError) -> bool {
         match error.code() {
             // A timestamp that is far off can also cause INVALID_SIGNATURE.
@@ -411,6 +428,7 @@ impl Client {
         if !body.is_empty() {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
+
         match &self.login {
             OvhLogin::Application {
                 key,
@@ -436,6 +454,7 @@ impl Client {
                 );
             }
         }
+
         let options = SendOptions {
             until,
             ..SendOptions::within(rest())
@@ -454,6 +473,7 @@ impl Client {
                 .min(RATE_LIMITED_MAX);
             self.budget.pause(pause);
         }
+
         error.map_or(Ok((answer, query)), Err)
     }
 
@@ -461,6 +481,7 @@ impl Client {
         if let Some(time) = *self.time.lock() {
             return Ok(time);
         }
+
         let request = Request::builder().method(Method::GET);
         // A failure here means that the actual call was not sent.
         let answer = self
@@ -474,6 +495,7 @@ impl Client {
                 HttpsError::NotSent(format!("cannot read OVH's server time: {error}")).into(),
             );
         }
+
         let (seconds, _) =
             parse_body(&answer, query).map_err(|error| HttpsError::NotSent(error.to_string()))?;
         let time = ServerClockOffset::new(seconds);
@@ -496,6 +518,7 @@ impl Client {
         if let Some(bearer) = known {
             return Ok(bearer.token);
         }
+
         let secret = secret.read().await.map_err(HttpsError::NotSent)?;
         let form = form_urlencoded::Serializer::new(String::new())
             .append_pair("grant_type", "client_credentials")
@@ -503,6 +526,7 @@ impl Client {
             .append_pair("client_secret", &secret)
             .append_pair("scope", "all")
             .finish();
+
         let request = Request::builder()
             .method(Method::POST)
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
@@ -514,12 +538,14 @@ impl Client {
             .map_err(not_sent)?;
         if !answer.status.is_success() {
             let why = format!(
-                "{} issued no token (it answers {}): check that the id and secret are those of the service account",
+                "{} issued no token (it answers {}): check that the id and secret are those of \
+                 the service account",
                 tokens,
                 answer.status.as_u16()
             );
             return Err(HttpsError::NotSent(why).into());
         }
+
         let given: AccessToken = serde_json::from_slice(&answer.body).map_err(|_| {
             HttpsError::NotSent(format!("{tokens} returned an invalid token response"))
         })?;

@@ -1,5 +1,5 @@
-//! Checks a consumer key's permissions and expiry. By default a key expires after a day, and the address then
-//! cannot be moved.
+//! Checks a consumer key's permissions and expiry. By default a key expires after a day, and the
+//! address then cannot be moved.
 
 use serde::Deserialize;
 use std::time::{Duration, UNIX_EPOCH};
@@ -23,8 +23,8 @@ struct Rule {
     path: String,
 }
 
-/// Returns the problems that keep the key from moving an address, now or soon. `moves` is the path of the
-/// move call; `now` is in seconds since 1970.
+/// Returns the problems that keep the key from moving an address, now or soon. `moves` is the path
+/// of the move call; `now` is in seconds since 1970.
 pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<String> {
     let mut findings = Vec::new();
     if let Some(status) = credential
@@ -36,6 +36,7 @@ pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<St
             "the OVH consumer key is `{status}`: confirm it, or create a new one"
         ));
     }
+
     if let Some(text) = &credential.expiration {
         match seconds(text) {
             Some(end) if end <= now => {
@@ -44,12 +45,14 @@ pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<St
                 ));
             }
             Some(end) if end - now < SOON.as_secs() => findings.push(format!(
-                "the OVH consumer key expires in {} hours ({text}): create one with unlimited validity",
+                "the OVH consumer key expires in {} hours ({text}): create one with unlimited \
+                 validity",
                 (end - now) / 3_600
             )),
             Some(_) | None => {}
         }
     }
+
     let plain = moves.replace("%2F", "/");
     let may = |rule: &Rule| {
         rule.method == "POST" && (fits(&rule.path, moves) || fits(&rule.path, &plain))
@@ -59,6 +62,7 @@ pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<St
             "the OVH consumer key may not POST {plain}: create one that may POST /ip/*/move"
         ));
     }
+
     findings
 }
 
@@ -68,10 +72,12 @@ fn fits(rule: &str, path: &str) -> bool {
     let Some(mut rest) = parts.next().and_then(|first| path.strip_prefix(first)) else {
         return false;
     };
+
     let mut parts = parts.peekable();
     if parts.peek().is_none() {
         return rest.is_empty();
     }
+
     while let Some(part) = parts.next() {
         if parts.peek().is_none() {
             return rest.ends_with(part);
@@ -81,12 +87,14 @@ fn fits(rule: &str, path: &str) -> bool {
         };
         rest = &rest[at + part.len()..];
     }
+
     true
 }
 
 /// Parses a time such as `2026-01-01T00:00:00+01:00` into seconds since 1970.
 pub(super) fn seconds(text: &str) -> Option<u64> {
-    let (local, zone) = (text.get(..19)?, text.get(19..)?);
+    let local = text.get(..19)?;
+    let zone = text.get(19..)?;
     let local = humantime::parse_rfc3339_weak(local)
         .ok()?
         .duration_since(UNIX_EPOCH)
@@ -96,6 +104,7 @@ pub(super) fn seconds(text: &str) -> Option<u64> {
     if zone.is_empty() || zone == "Z" {
         return Some(local);
     }
+
     let (hours, minutes) = zone.get(1..)?.split_once(':')?;
     let ahead = hours
         .parse::<u64>()
@@ -119,6 +128,7 @@ mod tests {
         assert_eq!(seconds("1970-01-01T23:30:00-00:30"), Some(86_400));
         assert_eq!(seconds("1970-01-02T00:00:00.123Z"), Some(86_400));
         assert_eq!(seconds("1970-01-02T00:00:00"), Some(86_400));
+
         for bad in [
             "",
             "tomorrow",
@@ -136,6 +146,7 @@ mod tests {
         for rule in ["/*", "/ip/*", "/ip/*/move", "*", path, "/ip/*%2F*/move"] {
             assert!(fits(rule, path), "{rule}");
         }
+
         for rule in [
             "",
             "/ip",
@@ -159,6 +170,7 @@ mod tests {
             check(serde_json::json!({ "status": "validated", "expiration": null, "rules": rules })),
             [""; 0]
         );
+
         let soon = check(
             serde_json::json!({ "status": "validated", "expiration": "1970-01-03T00:00:00Z", "rules": rules }),
         );
@@ -166,6 +178,7 @@ mod tests {
             soon[0].contains("expires in 24 hours") && soon.len() == 1,
             "{soon:?}"
         );
+
         let over = check(
             serde_json::json!({ "status": "expired", "expiration": "1970-01-01T12:00:00Z", "rules": rules }),
         );
@@ -173,6 +186,7 @@ mod tests {
             over[0].contains("`expired`") && over[1].contains("has expired"),
             "{over:?}"
         );
+
         let reads = check(serde_json::json!({ "rules": [{ "method": "GET", "path": "/*" }] }));
         assert!(
             reads[0].contains("may not POST /ip/198.51.100.7/32/move"),

@@ -1,5 +1,5 @@
-//! TXT records in OVH's DNS zones (`/domain/zone`), for the ACME challenge `dns-01`. The requests share their
-//! budget with the moves of addresses, so they wait in the background.
+//! TXT records in OVH's DNS zones (`/domain/zone`), for the ACME challenge `dns-01`. The requests
+//! share their budget with the moves of addresses, so they wait in the background.
 
 use super::OvhClient;
 use super::client::CallError;
@@ -64,10 +64,11 @@ fn failed(name: &str, error: &CallError) -> String {
 }
 
 impl OvhClient {
-    /// Adds or removes values of TXT records, given as name and value, and publishes each zone once. Other
-    /// values stay. A removal continues after an error. Many records take minutes.
+    /// Adds or removes values of TXT records, given as name and value, and publishes each zone
+    /// once. Other values stay. A removal continues after an error. Many records take minutes.
     pub async fn set_txt(&self, records: &[(&str, &str)], is_present: bool) -> Result<(), String> {
-        let (mut zones, mut result) = (Zones::default(), Ok(()));
+        let mut zones = Zones::default();
+        let mut result = Ok(());
         for (name, value) in records {
             if is_present {
                 self.add(name, value, &mut zones).await?;
@@ -75,6 +76,7 @@ impl OvhClient {
                 result = result.and(self.remove(name, value, &mut zones).await);
             }
         }
+
         for zone in &zones.edited {
             let published = self.send(&Method::POST, &zone_path(zone, "refresh")).await;
             let failed = |error| {
@@ -85,6 +87,7 @@ impl OvhClient {
             };
             result = result.and(published.map_err(failed));
         }
+
         result
     }
 
@@ -93,11 +96,13 @@ impl OvhClient {
         if ids.is_empty() {
             let body =
                 json!({ "fieldType": "TXT", "subDomain": subdomain, "target": value, "ttl": TTL });
-            let (path, body) = (zone_path(zone, "record"), body.to_string());
+            let path = zone_path(zone, "record");
+            let body = body.to_string();
             let record = self
                 .client
                 .background::<Record>(&Method::POST, &path, &body)
                 .await;
+
             let id = record.map_err(|error| failed(name, &error))?.id;
             let created = CreatedRecord {
                 zone: zone.to_owned(),
@@ -107,6 +112,7 @@ impl OvhClient {
                 .lock()
                 .insert((name.to_owned(), value.to_owned()), created);
         }
+
         // An earlier attempt may have created the record without publishing it.
         zones.edited.insert(zone.to_owned());
         Ok(())
@@ -125,6 +131,7 @@ impl OvhClient {
                 .map(|(_, zone, ids)| (zone.to_owned(), ids))?,
         };
         zones.edited.insert(zone.clone());
+
         for id in ids {
             match self
                 .send(&Method::DELETE, &zone_path(&zone, &format!("record/{id}")))
@@ -145,17 +152,21 @@ impl OvhClient {
         zones: &mut Zones,
     ) -> Result<(&'a str, &'a str, Vec<u64>), String> {
         let mut denial = None;
-        // A key may have rights for one zone only, so each parent domain is tried instead of listing the zones.
-        // The longest one comes first, because a subdomain may be a zone of its own.
+        // A key may have rights for one zone only, so each parent domain is tried instead of
+        // listing the zones. The longest one comes first, because a subdomain may be a zone of its
+        // own.
         for (dot, _) in name.match_indices('.') {
-            let (subdomain, zone) = (&name[..dot], &name[dot + 1..]);
+            let subdomain = &name[..dot];
+            let zone = &name[dot + 1..];
             if !zone.contains('.') || zones.absent.contains(zone) {
                 continue;
             }
+
             let path = zone_path(
                 zone,
                 &format!("record?fieldType=TXT&subDomain={}", segment(subdomain)),
             );
+
             match self.client.background(&Method::GET, &path, "").await {
                 Ok(ids) => {
                     let ids = self.with_value(zone, ids, value).await;
@@ -174,6 +185,7 @@ impl OvhClient {
             }
             zones.absent.insert(zone.to_owned());
         }
+
         let why = denial.map_or_else(
             || format!("check that the zone belongs to this customer, and {GRANT}"),
             |error| describe(&error),

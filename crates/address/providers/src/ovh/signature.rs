@@ -52,10 +52,8 @@ mod tests {
     #[test]
     fn calls_are_signed_as_the_api_asks() {
         let sign = |method, url, body| {
-            let (secret, consumer) = (
-                "9ufkBmLaTQ9nz5yMUlg79taH0GNnzDjk",
-                "5mBuy6SUQcRw2ZUxg0cG68BoDKpED4KY",
-            );
+            let secret = "9ufkBmLaTQ9nz5yMUlg79taH0GNnzDjk";
+            let consumer = "5mBuy6SUQcRw2ZUxg0cG68BoDKpED4KY";
             sign(secret, consumer, method, url, body, 1_457_018_875)
         };
         let auth = "https://eu.api.ovh.com/1.0/auth";
@@ -63,11 +61,13 @@ mod tests {
             sign("GET", auth, ""),
             "$1$e9556054b6309771395efa467c22e627407461ad"
         );
+
         let body = r#"{"a":"b","c":"d"}"#;
         assert_eq!(
             sign("POST", auth, body),
             "$1$ec2fb5c7a81f64723c77d2e5b609ae6f58a84fc1"
         );
+
         let url = "https://eu.api.ovh.com/1.0/ip/198.51.100.7%2F32/move";
         let body = r#"{"to":"ns3000001.ip-203-0-113.eu"}"#;
         assert_eq!(

@@ -51,17 +51,20 @@ impl MockApi {
         if request.path == "/1.0/auth/time" {
             return json_response(200, &json!(time));
         }
+
         if let Some(wrong) = signature_error(request, time) {
             return wrong;
         }
         if let Some(response) = self.instead.lock().pop() {
             return response;
         }
+
         let tasks = self.tasks.lock();
         let task = |(id, status): &(u64, &str)| {
             json!({ "taskId": id, "function": MOVES, "status": status, "startDate": "2016-03-03T16:27:55+01:00",
                     "lastUpdate": null, "doneDate": null, "comment": null, "destination": null })
         };
+
         let rest = request.path.strip_prefix(IP).unwrap_or("?");
         match (&*request.method, rest) {
             ("GET", "") => json_response(
@@ -105,10 +108,12 @@ fn signature_error(request: &RecordedRequest, time: u64) -> Option<MockResponse>
     if request.header("x-ovh-application") != "AK" {
         return refuses(403, "INVALID_KEY");
     }
+
     let timestamp: u64 = request.header("x-ovh-timestamp").parse().unwrap();
     if timestamp.abs_diff(time) > 30 {
         return refuses(400, "QUERY_TIME_OUT");
     }
+
     let url = format!("https://{}{}", request.header("host"), request.path);
     let signature = sign("AS", "CK", &request.method, &url, &request.body, timestamp);
     if request.header("x-ovh-signature") == signature {
@@ -165,12 +170,14 @@ async fn reports_the_routing_and_is_busy_during_a_task() {
         })
     };
     assert_eq!(set.api.routing().await, seen(None, false), "parked");
+
     *set.contract.routed_to.lock() = Some("ns3.example.eu");
     assert_eq!(
         set.api.routing().await,
         seen(None, false),
         "at a server that is no node's"
     );
+
     *set.contract.routed_to.lock() = Some("ns1.example.eu");
     for status in ["init", "todo", "doing", "something new"] {
         *set.contract.tasks.lock() = vec![(1, "done"), (2, status)];
@@ -200,6 +207,7 @@ async fn an_ended_task_is_read_once() {
         *set.contract.tasks.lock() = vec![(1, "done"), (task, status)];
         assert_eq!(set.api.routing().await, seen(Some(1), false), "{status}");
     }
+
     let before = set.server.lines().len();
     set.api.routing().await.unwrap();
     let requests = set.server.lines().split_off(before);
@@ -222,6 +230,7 @@ async fn a_call_counts_as_busy_until_its_task_was_seen_to_end() {
         set.api.routing().await.unwrap().busy,
         "its task is not shown yet"
     );
+
     *set.contract.tasks.lock() = vec![(123_456, "doing")];
     assert!(set.api.routing().await.unwrap().busy);
     *set.contract.tasks.lock() = vec![(123_456, "ovhError")];
@@ -233,6 +242,7 @@ async fn a_call_counts_as_busy_until_its_task_was_seen_to_end() {
         }),
         "the call had no effect"
     );
+
     let unknown = set.api.route(&provider_call(9), soon()).await;
     assert!(
         matches!(&unknown, Err(RoutedError::Refused(why)) if why.contains("node 9")),
@@ -256,6 +266,7 @@ async fn only_a_rejection_proves_no_change() {
         (409, ""),
         (460, "EXPIRED"),
     ];
+
     for (status, code) in documented {
         let error_body = json!({ "class": "Client::X", "errorCode": code, "httpCode": status, "message": "This is why" });
         set.contract
@@ -269,6 +280,7 @@ async fn only_a_rejection_proves_no_change() {
             why.contains(&status.to_string()) && why.contains(code) && why.contains("This is why");
         assert!(has_details && why.contains("EU.ext-3.test"), "{why}");
     }
+
     let maybe = [
         json_response(500, &json!({})),
         json_response(503, &json!({})),
@@ -283,6 +295,7 @@ async fn only_a_rejection_proves_no_change() {
         ));
         assert!(set.contract.instead.lock().is_empty());
     }
+
     let calls = set
         .server
         .lines()
@@ -348,6 +361,7 @@ async fn retry_after_pauses_every_kind_of_request() {
         set.api.routing().await,
         Err(RoutedError::Refused(_))
     ));
+
     let before = set.server.requests().len();
     assert!(
         set.api
@@ -385,6 +399,7 @@ async fn following_a_move_reads_only_its_task() {
         Ok(None),
         "its task is not shown yet"
     );
+
     *set.contract.tasks.lock() = vec![(123_456, "doing")];
     assert_eq!(set.api.follow_move(call.id).await, Ok(None));
     *set.contract.tasks.lock() = vec![(123_456, "done")];
@@ -396,6 +411,7 @@ async fn following_a_move_reads_only_its_task() {
             busy: false
         }))
     );
+
     let task = format!("GET {IP}/task/123456");
     assert_eq!(
         set.server.lines()[before..],
@@ -418,6 +434,7 @@ async fn a_rejected_timestamp_refetches_the_server_time() {
     set.api.routing().await.unwrap();
     set.contract.is_ahead.store(true, Ordering::Relaxed);
     assert!(set.api.routing().await.is_ok());
+
     let times = set
         .server
         .lines()
@@ -425,6 +442,7 @@ async fn a_rejected_timestamp_refetches_the_server_time() {
         .filter(|line| line.ends_with("/auth/time"))
         .count();
     assert_eq!(times, 2);
+
     set.contract.is_ahead.store(false, Ordering::Relaxed);
     let refused = set.api.route(&provider_call(2), soon()).await;
     assert!(
@@ -447,10 +465,12 @@ async fn preflight_finds_obstacles_to_a_move() {
         found.len() == 1 && found[0].contains("move to ns2.example.eu (node-2)"),
         "{found:?}"
     );
+
     set.contract.instead.lock().push(json_response(
         403,
         &json!({ "errorCode": "NOT_GRANTED_CALL" }),
     ));
+
     let found = set.api.preflight_check().await.unwrap();
     assert!(
         found.len() == 1 && found[0].contains("may GET /ip/*"),
@@ -460,8 +480,10 @@ async fn preflight_finds_obstacles_to_a_move() {
 
 #[tokio::test]
 async fn a_token_is_cached_until_shortly_before_expiry() {
-    let (given, process) = (Arc::new(Mutex::new(0_u64)), Arc::new(Mutex::new(3_600)));
-    let (count, lasts) = (Arc::clone(&given), Arc::clone(&process));
+    let given = Arc::new(Mutex::new(0_u64));
+    let process = Arc::new(Mutex::new(3_600));
+    let count = Arc::clone(&given);
+    let lasts = Arc::clone(&process);
     let server = StrictServer::start(move |request| {
         let mut given = count.lock();
         if request.path == "/auth/oauth2/token" {
@@ -473,12 +495,14 @@ async fn a_token_is_cached_until_shortly_before_expiry() {
             let lasts = *lasts.lock();
             return json_response(200, &json!({ "access_token": token, "token_type": "Bearer", "expires_in": lasts, "scope": "all" }));
         }
+
         if request.header("authorization") != format!("Bearer token-{given}") || *given == 2 {
             return json_response(401, &json!({ "message": "the token has ended" }));
         }
         if request.path.ends_with(MOVES) { json_response(200, &json!([])) } else { json_response(200, &json!({ "routedTo": null })) }
     })
     .await;
+
     let login = OvhLogin::ServiceAccount {
         id: "EU.1".to_owned(),
         secret: server.secret("secret", "s+t"),
@@ -489,6 +513,7 @@ async fn a_token_is_cached_until_shortly_before_expiry() {
         api.routing().await.unwrap();
     }
     assert_eq!(*given.lock(), 1);
+
     // The second token is rejected, so a third is requested, once.
     *given.lock() = 2;
     *process.lock() = 30;

@@ -19,7 +19,8 @@ const PREFIX_BYTES: usize = 5;
 #[derive(Clone)]
 pub(super) struct AttemptChannel {
     channel: Channel,
-    /// Time, path and message of the request. An established connection sets it when it takes the message.
+    /// Time, path and message of the request. An established connection sets it when it takes the
+    /// message.
     sent: Arc<OnceLock<(Instant, String, Bytes)>>,
 }
 
@@ -51,6 +52,7 @@ impl AttemptChannel {
             };
             names.iter().try_fold(request.clone()?, child)
         };
+
         let previews: [&[&str]; 3] = [
             &["dry_run"],
             &["mutation", "dry_run"],
@@ -62,6 +64,7 @@ impl AttemptChannel {
         {
             return None;
         }
+
         let request_id =
             field(&["mutation", "request_id"]).and_then(|id| Some(id.as_str()?.to_owned()));
         Some(SentChange {
@@ -84,7 +87,9 @@ impl Service<Request<Body>> for AttemptChannel {
         if is_read(request.uri().path()) {
             return self.channel.call(request);
         }
-        let (sent, path) = (Arc::clone(&self.sent), request.uri().path().to_owned());
+
+        let sent = Arc::clone(&self.sent);
+        let path = request.uri().path().to_owned();
         self.channel.call(request.map(|body| {
             Body::new(body.map_frame(move |frame| {
                 sent.get_or_init(|| {

@@ -87,6 +87,7 @@ impl Client {
                 .await;
             answer.map(tonic::Response::into_inner)
         };
+
         let responses = self.nodes().into_iter().map(async |node| {
             (
                 node.address,
@@ -165,6 +166,7 @@ impl Client {
                 (answer.revision, answer.operation, answer.plan)
             }
         };
+
         let operation = (operation > 0).then_some(OperationId(operation));
         Ok(MoveReceipt {
             revision: Revision(revision),
@@ -215,7 +217,8 @@ impl Client {
         call!(self, OperationServiceClient, list_operations, request).await
     }
 
-    /// Returns failover statistics: the duration of each phase of the retained moves, and the availability.
+    /// Returns failover statistics: the duration of each phase of the retained moves, and the
+    /// availability.
     pub async fn failover_stats(&self) -> Result<v1::GetLedgerResponse, ApiError> {
         let request = v1::GetLedgerRequest {
             consistency: self.inner.consistency.into(),
@@ -280,7 +283,8 @@ impl Client {
         open: bool,
         reason: &str,
     ) -> Result<Revision, ApiError> {
-        let (floating_ip, reason) = (ip.to_owned(), reason.to_owned());
+        let floating_ip = ip.to_owned();
+        let reason = reason.to_owned();
         let request = v1::SetEntranceRequest {
             mutation: Some(new_mutation()),
             floating_ip,
@@ -293,7 +297,8 @@ impl Client {
 
     /// Promotes the Redis server of another node to primary.
     pub async fn switch_redis(&self, to: NodeId, reason: &str) -> Result<Revision, ApiError> {
-        let (mutation, reason) = (Some(new_mutation()), reason.to_owned());
+        let mutation = Some(new_mutation());
+        let reason = reason.to_owned();
         let request = v1::SwitchRedisRequest {
             mutation,
             to: to.0,
@@ -330,8 +335,8 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
-    /// Replaces the specification, unless it has changed since `spec_revision`. The cluster needs format 12,
-    /// and format 17 for a trial.
+    /// Replaces the specification, unless it has changed since `spec_revision`. The cluster needs
+    /// format 12, and format 17 for a trial.
     pub async fn replace_spec(
         &self,
         spec_json: String,
@@ -353,8 +358,8 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
-    /// Returns the changes that a specification would make, and any refusal. A cluster that is too old to check
-    /// yields an empty response.
+    /// Returns the changes that a specification would make, and any refusal. A cluster that is too
+    /// old to check yields an empty response.
     pub async fn check_spec(
         &self,
         spec_json: &str,
@@ -364,6 +369,7 @@ impl Client {
             spec_json: spec_json.to_owned(),
             force,
         };
+
         let client = self
             .derived(|inner| inner.options.per_node = inner.options.per_node.max(CHECK_TIMEOUT));
         let answer = client.call_with_retries(|channel| {

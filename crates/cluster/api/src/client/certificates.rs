@@ -143,6 +143,7 @@ impl Client {
             .into_iter()
             .find(|node| node.address == at)
             .ok_or_else(unknown)?;
+
         let deadline = || Instant::now() + self.inner.options.timeout;
         let ask = |channel| {
             let files = files.clone();
@@ -153,6 +154,7 @@ impl Client {
                 answer.map(tonic::Response::into_inner)
             }
         };
+
         // A second installation of the same files has no effect.
         for _ in 0..INSTALL_RETRIES {
             match self.call_node(node, deadline(), &ask).await {
@@ -160,6 +162,7 @@ impl Client {
                 result => return result,
             }
         }
+
         self.call_node(node, deadline(), &ask).await
     }
 }

@@ -25,8 +25,8 @@ pub struct DrillSubmission {
 }
 
 impl Client {
-    /// Runs a drill on the first node that responds, leader or not, and streams its progress. Dropping the
-    /// stream does not stop the drill.
+    /// Runs a drill on the first node that responds, leader or not, and streams its progress.
+    /// Dropping the stream does not stop the drill.
     pub async fn run_drill(
         &self,
         wanted: &DrillSubmission,
@@ -40,6 +40,7 @@ impl Client {
             scenario: String::new(),
         };
         self.confirm_members().await;
+
         let mut last = ApiError::new(ErrorReason::Unavailable, "no node answered");
         let nodes = self.in_order().into_iter();
         for node in nodes.filter(|node| wanted.on.is_none_or(|on| on == node.address)) {
@@ -50,10 +51,12 @@ impl Client {
                 Ok(Err(status)) => ApiError::from(status),
                 Err(_) => {
                     let message = format!(
-                        "{} did not respond in time; `twinsite drill history --live` shows whether the drill started",
+                        "{} did not respond in time; `twinsite drill history --live` shows \
+                         whether the drill started",
                         node.address
                     );
-                    // The drill may have started there, so a retry at another node could start a second one.
+                    // The drill may have started there, so a retry at another node could start a
+                    // second one.
                     return Err(ApiError::new(ErrorReason::OutcomeUnknown, message));
                 }
             };
@@ -62,6 +65,7 @@ impl Client {
             }
             last = error;
         }
+
         Err(last)
     }
 

@@ -1,7 +1,7 @@
 //! A client's knowledge of the members: their addresses, and the servers that it must refuse.
 //!
-//! A removed host still has a valid certificate, and may claim anything. So a client asks several nodes for their
-//! exclusions before its first call.
+//! A removed host still has a valid certificate, and may claim anything. So a client asks several
+//! nodes for their exclusions before its first call.
 
 use super::node::Node;
 use super::{Client, ClientOptions, MESSAGE_BYTES_MAX, service};
@@ -19,7 +19,8 @@ use twinsite_model::{Credential, Exclusions};
 
 /// Maximum number of nodes that a survey asks.
 const ASKED_MAX: usize = 9;
-/// Time for the other responses after those of a majority. A lost site delays a command by this much.
+/// Time for the other responses after those of a majority. A lost site delays a command by this
+/// much.
 const LATE_MAX: Duration = Duration::from_millis(200);
 /// Interval of the surveys of a client that keeps running.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
@@ -62,21 +63,25 @@ impl Client {
         let Some(observer) = options.observer.as_ref().filter(|_| response.has_quorum) else {
             return;
         };
+
         let members = response.state.iter().flat_map(|state| &state.nodes);
         let members: Vec<SocketAddr> = members
             .filter_map(|node| node.api_address.parse().ok())
             .collect();
         let mut nodes = self.inner.shared.nodes.lock();
+
         // A client that calls through tunnels could not reach the members' own addresses.
         if !nodes.iter().any(|node| members.contains(&node.address)) {
             return;
         }
+
         for address in members.iter().copied() {
             if nodes.iter().all(|node| node.address != address) {
                 nodes.extend(Node::at(address, options));
             }
         }
         nodes.sort_by_key(|node| !members.contains(&node.address));
+
         // Another address may be a tunnel to a member.
         let is_former = |node: &&Node| match node.credential() {
             _ if members.contains(&node.address) => false,
@@ -92,18 +97,19 @@ impl Client {
         observer.members(&members, &former);
     }
 
-    /// Completes when the first survey has ended. Further ones follow while a clone of this client exists.
+    /// Completes when the first survey has ended. Further ones follow while a clone of this client
+    /// exists.
     pub(super) async fn confirm_members(&self) {
         if self.inner.options.observer.is_none() {
             return;
         }
+
         let begin = async || {
-            let (shared, options) = (
-                Arc::downgrade(&self.inner.shared),
-                self.inner.options.clone(),
-            );
+            let shared = Arc::downgrade(&self.inner.shared);
+            let options = self.inner.options.clone();
             let nodes = self.inner.shared.nodes.lock().clone();
             let responding = survey(&nodes, &options).await;
+
             // The call itself then waits for no silent node.
             self.set_best(self.best().or(responding));
             tokio::spawn(async move {
@@ -125,11 +131,13 @@ impl Client {
     }
 }
 
-/// Asks the nodes for their exclusions, and updates the client's check. Returns the first accepted node that has responded.
+/// Asks the nodes for their exclusions, and updates the client's check. Returns the first accepted
+/// node that has responded.
 async fn survey(nodes: &[Node], options: &ClientOptions) -> Option<SocketAddr> {
     let nodes = &nodes[..nodes.len().min(ASKED_MAX)];
     let mut pending: FuturesUnordered<_> = nodes.iter().map(ask).collect();
-    let (mut responses, mut deadline) = (BTreeMap::new(), Instant::now() + options.per_node);
+    let mut responses = BTreeMap::new();
+    let mut deadline = Instant::now() + options.per_node;
     while let Ok(Some(response)) = timeout_at(deadline, pending.next()).await {
         // A node counts once, also if it responds at several addresses.
         responses.extend(response.map(|response| (response.0.node, response)));
@@ -137,6 +145,7 @@ async fn survey(nodes: &[Node], options: &ClientOptions) -> Option<SocketAddr> {
             deadline = deadline.min(Instant::now() + LATE_MAX);
         }
     }
+
     let responses: Vec<_> = responses.into_values().collect();
     let credible = credible(&responses);
     if 2 * credible.len() > nodes.len() {
@@ -152,6 +161,7 @@ async fn survey(nodes: &[Node], options: &ClientOptions) -> Option<SocketAddr> {
     } else {
         options.membership.exclude(&union(credible));
     }
+
     let is_usable = |it: Credential| {
         options.membership.check(&it).is_ok() && responses.iter().any(|(own, _)| *own == it)
     };
@@ -165,14 +175,16 @@ async fn ask(node: &Node) -> Option<Response> {
     let mut client = service!(MembershipServiceClient, node.channel.clone());
     let exclusions = match client.list_exclusions(v1::ListExclusionsRequest {}).await {
         Ok(response) => response.into_inner().into(),
-        Err(status) if status.code() == Code::Unimplemented => Exclusions::default(), // an older version
+        // an older version
+        Err(status) if status.code() == Code::Unimplemented => Exclusions::default(),
         Err(_) => return None,
     };
     Some((node.credential()?, exclusions))
 }
 
-/// Returns the responses of the nodes that no credible response excludes. Of two nodes that exclude each other, the one
-/// that more nodes exclude is not credible. If they are equal in that, neither is.
+/// Returns the responses of the nodes that no credible response excludes. Of two nodes that exclude
+/// each other, the one that more nodes exclude is not credible. If they are equal in that, neither
+/// is.
 fn credible(responses: &[Response]) -> Vec<&Response> {
     let mut credible: Vec<_> = responses.iter().collect();
     loop {
@@ -218,6 +230,7 @@ mod tests {
                 },
             )
         });
+
         credible(&responses.collect::<Vec<_>>())
             .iter()
             .map(|(it, _)| it.node.unwrap().0)

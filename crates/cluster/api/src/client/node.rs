@@ -49,7 +49,8 @@ impl Node {
         let name = ServerName::try_from(options.domain.clone())?;
         let connector = MemberConnector::new(Arc::new(config), name, options.membership.clone());
 
-        let (target, timeout) = (options.dial.resolve(address), options.per_node);
+        let target = options.dial.resolve(address);
+        let timeout = options.per_node;
         let endpoint = MemberConnector::endpoint(target)?;
         let endpoint = endpoint
             .http2_keep_alive_interval(KEEP_ALIVE)

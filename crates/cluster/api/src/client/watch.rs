@@ -1,5 +1,5 @@
-//! A watch that survives the loss of nodes. It resumes at another node after the last revision received,
-//! without gaps or duplicates.
+//! A watch that survives the loss of nodes. It resumes at another node after the last revision
+//! received, without gaps or duplicates.
 
 use super::{Client, MESSAGE_BYTES_MAX, Node, ROUND_PAUSE, service};
 use crate::convert;
@@ -30,7 +30,8 @@ pub enum WatchMessage {
     },
     /// No further changes occurred up to this revision.
     Bookmark(Revision),
-    /// The node has no quorum, so changes may be missing for now. The watch continues at the next node.
+    /// The node has no quorum, so changes may be missing for now. The watch continues at the next
+    /// node.
     NoQuorum,
 }
 
@@ -43,8 +44,9 @@ struct Position {
 }
 
 impl Client {
-    /// Watches from the current state, or from the first change after a revision. Waits for a responding node
-    /// until the call timeout. The stream then survives the loss of any node, until the reader drops it.
+    /// Watches from the current state, or from the first change after a revision. Waits for a
+    /// responding node until the call timeout. The stream then survives the loss of any node, until
+    /// the reader drops it.
     pub async fn watch(
         &self,
         from: Option<Revision>,
@@ -94,15 +96,18 @@ async fn follow(
             WatchEnd::Compacted => after = Position::default(),
             WatchEnd::Lost => client.avoid_best(),
         }
+
         stream = loop {
             let begun = tokio::select! {
                 () = sender.closed() => return,
                 begun = client.begin(after) => begun,
             };
+
             match begun {
                 Ok(stream) => break stream,
                 Err(error) if error.reason == ErrorReason::RevisionCompacted => {
-                    // Another node may still have the revision. Otherwise the watch restarts from a snapshot.
+                    // Another node may still have the revision. Otherwise the watch restarts from a
+                    // snapshot.
                     client.avoid_best();
                     match client.begin(after).await {
                         Ok(stream) => break stream,
@@ -147,6 +152,7 @@ async fn read(
             }
             Ok(Ok(None) | Err(_)) | Err(_) => return WatchEnd::Lost,
         };
+
         let update = match message {
             Message::Snapshot(state) => {
                 *after = Position {
@@ -183,6 +189,7 @@ async fn read(
             // A lagging node may bookmark a revision older than the last one received.
             Message::Bookmark(bookmark) => WatchMessage::Bookmark(Revision(bookmark.revision)),
         };
+
         if sender.send(update).await.is_err() {
             return WatchEnd::ReaderGone;
         }

@@ -279,6 +279,7 @@ pub fn event_to_pb(names: &NodeNames, event: &Event) -> v1::Event {
             outcome: drill_outcome_to_pb(*outcome).into(),
         }),
     };
+
     v1::Event {
         event: Some(wire),
         text: describe_event(names, event),
@@ -535,7 +536,9 @@ mod tests {
     fn all() -> Vec<Event> {
         let ip: twinsite_model::FloatingIpName = "public".parse().unwrap();
         let upstream: twinsite_model::UpstreamName = "gra-meet-1".parse().unwrap();
-        let (operation, node, token) = (OperationId(7), NodeId(3), Token::new(2, 9));
+        let operation = OperationId(7);
+        let node = NodeId(3);
+        let token = Token::new(2, 9);
         let owner = Owner {
             node,
             incarnation: Incarnation(u64::MAX),
@@ -543,6 +546,7 @@ mod tests {
             since: WallTime(5),
             revoked: true,
         };
+
         let call = ProviderCall {
             id: ProviderCallId(4),
             by: node,
@@ -553,8 +557,10 @@ mod tests {
             since: WallTime(6),
             recalled: true,
         };
+
         let evidence = vec!["one".to_owned(), "two".to_owned()];
         let text = || "text".to_owned();
+
         vec![
             Event::SpecApplied { by: text() },
             Event::EntranceChanged {

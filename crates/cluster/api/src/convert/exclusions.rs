@@ -15,6 +15,7 @@ impl From<&Exclusions> for v1::ListExclusionsResponse {
                     by: withdrawal.by.clone(),
                     reason: withdrawal.reason.clone(),
                 });
+
         let removed = exclusions
             .removed
             .iter()
@@ -41,6 +42,7 @@ impl From<v1::ListExclusionsResponse> for Exclusions {
                 },
             ))
         });
+
         let removed = response
             .removed
             .into_iter()

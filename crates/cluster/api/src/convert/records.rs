@@ -30,13 +30,15 @@ pub(super) fn outage(wire: v1::Outage) -> Result<Outage, UnknownWireValue> {
     })
 }
 
-/// Returns the availability of each floating IP, in the order of the specification. An older format has no record of outages.
+/// Returns the availability of each floating IP, in the order of the specification. An older format
+/// has no record of outages.
 pub fn availability_to_pb(state: &State, now: WallTime) -> Vec<v1::Availability> {
     let ips = state
         .spec
         .iter()
         .filter(|_| state.format >= Format::EXCLUSIONS)
         .flat_map(|spec| &spec.floating_ips);
+
     let of_address = ips.map(|ip| {
         let total = state.outages.availability(&ip.name, now.max(state.wall));
         v1::Availability {
@@ -108,6 +110,7 @@ pub fn problems_to_pb(state: &State, summary: &Summary, raised: &[Alarm]) -> Vec
             .filter(|alarm| raised.contains(alarm));
         let mut alarms: Vec<_> = alarms.map(|alarm| alarm.as_str().to_owned()).collect();
         alarms.dedup();
+
         let (repair, spec_revision) = match problem.repair {
             None => (v1::Repair::Unspecified, 0),
             Some(Repair::Resume) => (v1::Repair::Resume, 0),
@@ -115,6 +118,7 @@ pub fn problems_to_pb(state: &State, summary: &Summary, raised: &[Alarm]) -> Vec
             Some(Repair::Failover) => (v1::Repair::Failover, 0),
             Some(Repair::Rollback(revision)) => (v1::Repair::Rollback, revision.0),
         };
+
         v1::Problem {
             floating_ip: problem
                 .ip
@@ -159,6 +163,7 @@ fn problem_to_pb(text: ProblemText, is_critical: bool) -> v1::Problem {
     } else {
         v1::Severity::Warning
     };
+
     v1::Problem {
         severity: severity.into(),
         title,

@@ -39,6 +39,7 @@ pub fn state_to_pb(state: &State) -> v1::State {
         by: pause.by.clone(),
         reason: pause.reason.clone(),
     });
+
     v1::State {
         revision: state.revision.0,
         cluster: state.cluster().map(ToString::to_string).unwrap_or_default(),
@@ -109,6 +110,7 @@ fn redis_to_pb(state: &State, spec: &ClusterSpec) -> v1::Redis {
             since_ms: primary.since.0,
             paired: primary.mode == RedisMode::Paired,
         });
+
     let moves = state.redis.moves.iter().map(|change| v1::RedisMove {
         token: Some(token_to_pb(change.token)),
         from: change
@@ -122,6 +124,7 @@ fn redis_to_pb(state: &State, spec: &ClusterSpec) -> v1::Redis {
         ended_ms: change.ended.0,
         loss: change.loss.map(redis_loss_to_pb),
     });
+
     let changing = state.redis.switch.as_ref().map(|switch| switch.why.clone());
     v1::Redis {
         primary,
@@ -219,6 +222,7 @@ fn upstreams(state: &State, spec: &ClusterSpec) -> Vec<v1::UpstreamState> {
     let upstream = |upstream: &spec::UpstreamSpec| {
         let record = state.verdicts.get(&upstream.name);
         let announced = state.announced.get(&upstream.name);
+
         v1::UpstreamState {
             name: upstream.name.to_string(),
             site: upstream.site.to_string(),

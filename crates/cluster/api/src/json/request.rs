@@ -19,7 +19,8 @@ use tonic::body::Body;
 const QUOTE_MAX: usize = 300;
 
 impl JsonCall {
-    /// Reads a request: a `POST` with a JSON body, or a `GET` of a read-only method with fields in the query.
+    /// Reads a request: a `POST` with a JSON body, or a `GET` of a read-only method with fields in
+    /// the query.
     pub async fn read(request: Request<Body>) -> Result<Self, ApiError> {
         let (head, mut body) = request.into_parts();
         let body = request_body::read(&head, &mut body, |_| Ok(())).await?;
@@ -36,7 +37,8 @@ impl JsonCall {
         let message = if head.method == Method::GET && is_read(&path) {
             from_query(&method.input(), head.uri.query().unwrap_or_default())?
         } else if head.method != Method::POST || !is_json(&head.headers) {
-            // A page of another origin cannot send this content type, even from a browser with a client certificate.
+            // A page of another origin cannot send this content type, even from a browser with a
+            // client certificate.
             return Err(invalid(
                 "send a POST with `Content-Type: application/json`, as `curl --json` does",
             ));
@@ -47,6 +49,7 @@ impl JsonCall {
         } else {
             from_body(&method.input(), &body)?
         };
+
         let mut frame = vec![0]; // not compressed
         frame.put_u32(u32::try_from(message.encoded_len()).map_err(invalid)?);
         frame.extend(message.encode_to_vec());
@@ -101,6 +104,7 @@ fn from_query(input: &MessageDescriptor, query: &str) -> Result<DynamicMessage, 
             (Some(Kind::Bool), Ok(flag)) => Value::Bool(flag),
             _ => Value::String(text.into_owned()),
         };
+
         let is_list = field.is_some_and(|field| field.is_list());
         match fields.entry(name).or_insert_with(|| {
             if is_list {

@@ -19,7 +19,8 @@ impl Context {
         Ok(self.authorise(&head(request), needed)?.description)
     }
 
-    /// Checks that the caller may try a specification on the hosts. The result reveals their files, so it is for admins, and for voters.
+    /// Checks that the caller may try a specification on the hosts. The result reveals their files,
+    /// so it is for admins, and for voters.
     pub(super) fn may_try_spec<T>(&self, request: &Request<T>) -> Result<(), ApiError> {
         let head = head(request);
         let caller = self.authorise(&head, Role::Viewer)?.principal;
@@ -49,12 +50,14 @@ impl Context {
             self.may_forward(&principal, needed)?;
             (principal, address) = ((self.caller)(&[forwarded.certificate])?, forwarded.address);
         }
+
         if principal.role() < needed {
             let problem = format!(
                 "{principal} may not do this: a certificate with role {needed} is required"
             );
             return Err(ApiError::new(ErrorReason::PermissionDenied, problem));
         }
+
         let state = self.backend.local_state();
         let node = if let Principal::Node(id) = principal {
             state.spec.as_ref().and_then(|it| it.node(id))
@@ -72,18 +75,20 @@ impl Context {
         })
     }
 
-    /// Checks that the sender may call in another's name. A voter could become the leader, so it gains no rights by
-    /// that. A node without a vote stays within its own role.
+    /// Checks that the sender may call in another's name. A voter could become the leader, so it
+    /// gains no rights by that. A node without a vote stays within its own role.
     fn may_forward(&self, sender: &Principal, needed: Role) -> Result<(), ApiError> {
         let Principal::Node(sender_id) = sender else {
             let problem = format!("{sender} may not forward calls: only nodes do that");
             return Err(ApiError::new(ErrorReason::PermissionDenied, problem));
         };
+
         let state = self.backend.local_state();
         let node = |id| state.spec.as_ref().and_then(|spec| spec.node(id));
         if needed <= sender.role() || node(*sender_id).is_some_and(|node| node.kind.votes()) {
             return Ok(());
         }
+
         let me = node(self.backend.me().0);
         Err(ApiError::not_leader(me.map(|me| LeaderHint {
             node: me.id,

@@ -24,8 +24,10 @@ impl ClusterService for Service {
         if !local {
             backend.require_leader()?; // only the leader has the nodes' reports
         }
+
         let state = state(&**backend, consistency).await?;
         let (knows_quorum, age) = backend.quorum();
+
         // A successful linearizable read already proves that there is a quorum.
         let has_quorum = knows_quorum || !local;
         let consistency = if local {
@@ -41,6 +43,7 @@ impl ClusterService for Service {
         {
             ip.availability = Some(availability);
         }
+
         backend.refresh_upstreams(&mut shown.upstreams).await;
         Ok(Response::new(v1::GetStateResponse {
             revision: state.revision.0,

@@ -20,7 +20,8 @@ pub(super) struct Context {
     pub(super) caller: CallerCheck,
     /// One permit for each watch that the node may still accept.
     pub(super) watchers: Arc<Semaphore>,
-    /// Held while a specification is only checked. Any viewer may ask for that, and a parsed one can be large.
+    /// Held while a specification is only checked. Any viewer may ask for that, and a parsed one
+    /// can be large.
     pub(super) spec_check: Arc<Mutex<()>>,
 }
 
@@ -62,7 +63,8 @@ pub(super) const fn role(of_change: Role, dry_run: bool) -> Role {
     if dry_run { Role::Viewer } else { of_change }
 }
 
-/// Returns one page of a list, and the value of `after` for the next page. Without paging, the list keeps its order.
+/// Returns one page of a list, and the value of `after` for the next page. Without paging, the list
+/// keeps its order.
 pub(super) fn page<T>(
     items: impl Iterator<Item = T>,
     id: fn(&T) -> u64,
@@ -100,6 +102,7 @@ pub(super) fn floating_ip(state: &State, name: &str) -> Result<FloatingIpName, S
             .into())
         };
     }
+
     match spec.first_entrances().collect::<Vec<_>>().as_slice() {
         [only] => Ok(only.name.clone()),
         [] => Err(ApiError::new(

@@ -36,6 +36,7 @@ impl DrillService for Service {
         let access = CallerAccess::of(&self.0.caller, &request);
         let (caller, mut mutation, request) = self.0.change(request, needed)?;
         mutation.dry_run |= request.dry_run;
+
         let ip = (!request.floating_ip.is_empty())
             .then(|| floating_ip(&self.0.backend.local_state(), &request.floating_ip))
             .transpose()?;
@@ -104,6 +105,7 @@ impl DrillService for Service {
             .drill
             .iter()
             .map(|drill| running_drill_to_pb(&state, drill));
+
         let v1::ListDrillsRequest { page_size, after } = request.into_inner();
         let (drills, next) = page(over.chain(running), |drill| drill.id, page_size, after);
         Ok(Response::new(v1::ListDrillsResponse {
@@ -144,6 +146,7 @@ fn source(request: v1::RunDrillRequest) -> Result<DrillSource, Status> {
             return Err(invalid(field, format!("longer than {max} bytes")));
         }
     }
+
     match (scenario.is_empty(), scenario_toml.is_empty()) {
         (false, false) => Err(invalid("scenario", "give either a name or scenario_toml")),
         (false, true) => Ok(DrillSource::Builtin(scenario)),
@@ -215,6 +218,7 @@ mod tests {
         assert_eq!(newest.outcome(), v1::DrillOutcome::Failed);
         assert_eq!(find_drill(&state, DrillId(5)).unwrap().id, 5);
         assert_eq!(find_drill(&state, DrillId(6)), None);
+
         state.drill = Some(RunningDrill {
             id: DrillId(12),
             name: "leader-handover".to_owned(),
@@ -225,6 +229,7 @@ mod tests {
             until: WallTime(40),
             stop: None,
         });
+
         let running = find_drill(&state, NEWEST).unwrap();
         assert_eq!(
             (running.id, running.until_ms, running.ended_ms),

@@ -44,6 +44,7 @@ impl MaintenanceService for Service {
                 "a pause of 0 ms has no effect; omit it for the default, or call Resume",
             ));
         }
+
         let action = OperatorAction::Pause {
             duration,
             reason: shortened(request.reason),
@@ -115,15 +116,14 @@ impl MaintenanceService for Service {
         request: Request<v1::SetEntranceRequest>,
     ) -> Result<Response<v1::SetEntranceResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
-        let (ip, why) = (
-            parsed("floating_ip", &request.floating_ip)?,
-            shortened(request.reason),
-        );
+        let ip = parsed("floating_ip", &request.floating_ip)?;
+        let why = shortened(request.reason);
         let why = if why.is_empty() {
             "an operator asked for it".to_owned()
         } else {
             why
         };
+
         let command = if request.open {
             Command::OpenEntrance { ip, why }
         } else {
@@ -138,6 +138,7 @@ impl MaintenanceService for Service {
             .backend
             .change(&caller, given, OperatorAction::Propose(command))
             .await?;
+
         Ok(Response::new(v1::SetEntranceResponse {
             revision: revision.0,
         }))
@@ -177,12 +178,14 @@ impl MaintenanceService for Service {
                 "a trial lasts from one second to one day",
             ));
         }
+
         if asks_hosts {
             self.0.backend.require_leader()?;
             if let Some(refusal) = self.unservable(&wanted, request.force).await {
                 return Err(ApiError::new(ErrorReason::RuleForbids, refusal).into());
             }
         }
+
         let changes = if given.dry_run {
             spec_changes(&*self.0.backend.linearizable().await?, &wanted)
         } else {
@@ -193,6 +196,7 @@ impl MaintenanceService for Service {
             Some(duration) => Command::TrySpec { spec, duration },
             None => Command::ApplySpec { spec },
         };
+
         let revision = self
             .0
             .backend
@@ -212,16 +216,16 @@ impl MaintenanceService for Service {
         let _turn = self.0.spec_check.lock().await;
         let wanted = self.parse_spec(&request.get_ref().spec_json)?;
         let state = self.0.backend.linearizable().await?;
-        let (revision, spec_revision) = (state.revision.0, state.spec_revision.0);
+        let revision = state.revision.0;
+        let spec_revision = state.spec_revision.0;
         let changes = spec_changes(&state, &wanted);
         let mut warnings: Vec<_> = validate::warnings(&wanted)
             .iter()
             .map(ToString::to_string)
             .collect();
-        let (force, asks_hosts) = (
-            request.get_ref().force,
-            self.0.may_try_spec(&request).is_ok(),
-        );
+
+        let force = request.get_ref().force;
+        let asks_hosts = self.0.may_try_spec(&request).is_ok();
         let is_relevant = |former: &&Arc<ClusterSpec>| {
             let needs_probes = former.upstreams != wanted.upstreams
                 || former.health != wanted.health
@@ -234,6 +238,7 @@ impl MaintenanceService for Service {
         } else {
             Vec::new()
         };
+
         let former = state.wanted_spec();
         let unservable =
             former.and_then(|former| refusal_by_hosts(former, &wanted, &checks, force));
@@ -243,8 +248,10 @@ impl MaintenanceService for Service {
         );
         warnings.extend(hosts::failed_probes(&wanted, &checks));
         warnings.extend(hosts::removed_ports(&state, &wanted));
+
         let broken_routes = hosts::broken_routes(&state, &wanted, &checks);
-        // Applies the command to a copy of the state, because a separate check here could diverge from the state machine.
+        // Applies the command to a copy of the state, because a separate check here could diverge
+        // from the state machine.
         let command = Command::ApplySpec {
             spec: Arc::new(wanted),
         };
@@ -254,6 +261,7 @@ impl MaintenanceService for Service {
             .result
             .err()
             .map(|refusal| refusal.with_names(|node| state.node_name(node)));
+
         let refusal = refusal.or(unservable).unwrap_or_default();
         Ok(Response::new(v1::CheckSpecResponse {
             revision,
@@ -283,7 +291,8 @@ impl Service {
             .map_err(|error| invalid("spec_json", error))
     }
 
-    /// Asks the nodes about a change of addresses, certificates or timings. Returns the refusal if none could serve or lead.
+    /// Asks the nodes about a change of addresses, certificates or timings. Returns the refusal if
+    /// none could serve or lead.
     async fn unservable(&self, wanted: &ClusterSpec, force: bool) -> Option<String> {
         let former = self.0.backend.local_state().wanted_spec().cloned()?;
         if !may_be_refused(&former, wanted, force) {
@@ -312,7 +321,8 @@ fn may_be_refused(former: &ClusterSpec, wanted: &ClusterSpec, force: bool) -> bo
     (changes_service && !force) || former.timing() != wanted.timing()
 }
 
-/// `force` does not pass a heartbeat that is too short. Without a leader, no later change could correct it.
+/// `force` does not pass a heartbeat that is too short. Without a leader, no later change could
+/// correct it.
 fn refusal_by_hosts(
     former: &ClusterSpec,
     wanted: &ClusterSpec,

@@ -34,6 +34,7 @@ impl MembershipService for Service {
         {
             return Err(error.into());
         }
+
         let health = self.0.backend.health().await;
         Ok(Response::new(v1::ListMembersResponse {
             members: health.members,
@@ -53,6 +54,7 @@ impl MembershipService for Service {
         } = request.get_ref();
         self.0
             .caller(&request, role(Role::Operator, !test_notifications))?;
+
         let mut wanted = None;
         if !spec_json.is_empty() {
             self.0.may_try_spec(&request)?;
@@ -62,6 +64,7 @@ impl MembershipService for Service {
                     .map_err(|error| invalid("spec_json", error))?,
             );
         }
+
         let hosts = self
             .0
             .backend
@@ -74,10 +77,9 @@ impl MembershipService for Service {
             .spec
             .as_ref()
             .map(|spec| hosts::differences(spec, &hosts));
-        let (differences, profiles) = (
-            differences.unwrap_or_default(),
-            crate::profiles::assess(&hosts),
-        );
+
+        let differences = differences.unwrap_or_default();
+        let profiles = crate::profiles::assess(&hosts);
         Ok(Response::new(v1::CheckHostsResponse {
             hosts,
             differences,

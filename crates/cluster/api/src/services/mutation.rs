@@ -32,20 +32,23 @@ macro_rules! change_requests {
 pub(super) use change_requests;
 
 impl Context {
-    /// Authorises a change. Returns the caller's description, the mutation and the rest of the request.
+    /// Authorises a change. Returns the caller's description, the mutation and the rest of the
+    /// request.
     pub(super) fn change<T: ChangeRequest>(
         &self,
         request: Request<T>,
         needed: Role,
     ) -> Result<(String, Mutation, T), Status> {
-        let (head, mut message) = (head(&request), request.into_inner());
+        let head = head(&request);
+        let mut message = request.into_inner();
         let given = message.take_mutation().unwrap_or_default();
         let (caller, mutation) =
             self.mutation(&head, needed, given, T::NAME, &message.encode_to_vec())?;
         Ok((caller, mutation, message))
     }
 
-    /// The digest omits the expected revisions, so that a caller may read the state again before it retries.
+    /// The digest omits the expected revisions, so that a caller may read the state again before it
+    /// retries.
     fn mutation(
         &self,
         head: &Request<()>,
@@ -63,6 +66,7 @@ impl Context {
             let too_long = || invalid("mutation.request_id", "longer than 64 bytes; use a UUID");
             Some(RequestId::new(given.request_id.as_str()).ok_or_else(too_long)?)
         };
+
         let digest = CallDigest::of(&caller.principal.to_string(), method, content);
         let mutation = Mutation {
             request: request.map(|id| id.with_digest(Some(digest))),
@@ -85,17 +89,20 @@ fn preconditions(given: &v1::Mutation) -> Result<Vec<Precondition>, Status> {
     if let Some(revision) = given.expected_spec_revision {
         require(StateObject::Spec, revision);
     }
+
     for (name, revision) in &given.expected_floating_ip_revisions {
         require(
             StateObject::FloatingIp(parsed("mutation.expected_floating_ip_revisions", name)?),
             *revision,
         );
     }
+
     for (name, revision) in &given.expected_upstream_revisions {
         require(
             StateObject::Upstream(parsed("mutation.expected_upstream_revisions", name)?),
             *revision,
         );
     }
+
     Ok(found)
 }

@@ -53,6 +53,7 @@ impl Service {
                 .collect::<Result<_, _>>()?,
             closes: wanted.close,
         };
+
         Ok(self
             .0
             .backend
@@ -60,7 +61,8 @@ impl Service {
             .await?)
     }
 
-    /// Looks a node up by name. Only a confirmed state rejects a name, because a follower may lag behind.
+    /// Looks a node up by name. Only a confirmed state rejects a name, because a follower may lag
+    /// behind.
     async fn node_id(&self, name: &NodeName) -> Result<NodeId, ApiError> {
         let find = |state: &State| Some(state.spec.as_ref()?.node_named(name)?.id);
         match find(&self.0.backend.local_state()) {
@@ -181,13 +183,16 @@ impl OperationService for Service {
         } else {
             Duration::from_millis(timeout_ms)
         };
+
         if wait > WAIT_MAX {
             return Err(invalid(
                 "timeout_ms",
                 "at most one hour is allowed; call again after that",
             ));
         }
-        let (backend, deadline) = (&self.0.backend, Instant::now() + wait);
+
+        let backend = &self.0.backend;
+        let deadline = Instant::now() + wait;
         let (_, mut changes) = self.0.hub.subscribe(None)?;
         let mut state = backend.linearizable().await?;
         loop {
@@ -199,6 +204,7 @@ impl OperationService for Service {
                     revision: state.revision.0,
                 }));
             }
+
             let is_idle = timeout_at(
                 deadline.min(Instant::now() + QUORUM_CHECK_INTERVAL),
                 changes.next(),
@@ -231,6 +237,7 @@ impl OperationService for Service {
             page_size,
             after,
         );
+
         Ok(Response::new(v1::ListOperationsResponse {
             next,
             outages: state

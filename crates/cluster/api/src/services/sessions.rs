@@ -26,6 +26,7 @@ impl SessionService for Service {
         } else {
             request.page_size.min(PAGE_MAX)
         };
+
         let after = if request.after.is_empty() {
             None
         } else {
@@ -36,6 +37,7 @@ impl SessionService for Service {
                 .map_err(|_| invalid("after", "a room key has 16 bytes"))?;
             Some(RoomKey(key))
         };
+
         let pins = self.0.backend.pins();
         let mut rest = pins
             .into_iter()
@@ -47,6 +49,7 @@ impl SessionService for Service {
             .filter(|_| more)
             .map(|pin| pin.room.0.to_vec())
             .unwrap_or_default();
+
         let pins = page.into_iter().map(|pin| v1::RoomPin {
             room: pin.room.0.to_vec(),
             upstream: pin.upstream.to_string(),
@@ -92,7 +95,9 @@ impl SessionService for Service {
             .as_slice()
             .try_into()
             .map_err(|_| invalid("room", "a room key has 16 bytes"))?;
-        let (from, to) = (parsed("from", &from)?, parsed("to", &to)?);
+
+        let from = parsed("from", &from)?;
+        let to = parsed("to", &to)?;
         let upstream = self
             .0
             .backend

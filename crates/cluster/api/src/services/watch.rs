@@ -39,11 +39,13 @@ pub(super) async fn start(
     if needs_quorum && !backend.quorum().0 {
         return Err(backend.no_quorum().into());
     }
+
     let from = (request.from_revision > 0).then_some(Revision(request.from_revision));
     // This node may only lag behind, so a confirmed state decides.
     if from.is_some() && check_position(&backend.local_state(), &request).is_err() {
         check_position(&*backend.linearizable().await?, &request)?;
     }
+
     let permit = Arc::clone(&context.watchers)
         .try_acquire_owned()
         .map_err(|_| {
@@ -55,7 +57,9 @@ pub(super) async fn start(
     let (snapshot, changes) = context.hub.subscribe(from)?;
     let first = snapshot.map(|state| Message::Snapshot(state_to_pb(&state)));
     let (sender, receiver) = mpsc::channel(QUEUE + 1);
-    // The last slot is reserved, so that even a watcher with a full queue gets the reason for its end.
+
+    // The last slot is reserved, so that even a watcher with a full queue gets the reason for its
+    // end.
     let last_slot = sender.clone().try_reserve_owned();
     let mut watcher = Watcher {
         backend,
@@ -64,6 +68,7 @@ pub(super) async fn start(
         needs_quorum,
         sender,
     };
+
     tokio::spawn(async move {
         if let (Err(error), Ok(slot)) = (watcher.feed(first).await, last_slot) {
             slot.send(Err(error.into()));
@@ -75,7 +80,8 @@ pub(super) async fn start(
 
 /// Checks that the starting point of a watch belongs to the history of a state.
 fn check_position(state: &State, request: &v1::WatchRequest) -> Result<(), ApiError> {
-    let (revision, generation) = (state.revision.0, state.generation.0);
+    let revision = state.revision.0;
+    let generation = state.generation.0;
     let problem = if request.generation != 0 && request.generation != generation {
         format!(
             "the cluster is in generation {generation}, not in {}",
@@ -89,6 +95,7 @@ fn check_position(state: &State, request: &v1::WatchRequest) -> Result<(), ApiEr
     } else {
         return Ok(());
     };
+
     let error = ApiError::new(
         ErrorReason::UnknownRevision,
         format!("{problem}: watch from 0"),
@@ -140,10 +147,12 @@ impl EventFilter {
                     && !self.excluded_kinds.contains(kind)
                     && (self.floating_ips.is_empty() || has_address())
             });
+
         let events: Vec<_> = selected.map(|(_, (_, wire))| wire.clone()).collect();
         let selects_all =
             self.kinds.is_empty() && self.excluded_kinds.is_empty() && self.floating_ips.is_empty();
-        let (revision, generation) = (item.revision.0, item.generation.0);
+        let revision = item.revision.0;
+        let generation = item.generation.0;
         (selects_all || !events.is_empty()).then_some(v1::Change {
             revision,
             at_ms: item.at.0,
@@ -179,6 +188,7 @@ impl Watcher {
                 }
                 bookmark_at = Instant::now() + BOOKMARK_AFTER;
             }
+
             let change = tokio::select! {
                 () = self.sender.closed() => return Ok(()),
                 change = timeout_at(bookmark_at, self.changes.next()) => change,

@@ -1,5 +1,5 @@
-//! Keeps the `announcedIp` of this site's meeting instances up to date. A site announces a floating IP
-//! only after it has observed the address there. The intention to move it there is not enough.
+//! Keeps the `announcedIp` of this site's meeting instances up to date. A site announces a floating
+//! IP only after it has observed the address there. The intention to move it there is not enough.
 
 use super::floating_ip_driver::FloatingIpHandles;
 use super::provider_calls::ProviderStatusMap;
@@ -26,19 +26,21 @@ use twinsite_model::{
     StepResult, Token, UpstreamName,
 };
 
-/// Interval between comparisons of the announced and the desired address when no event triggers one.
+/// Interval between comparisons of the announced and the desired address when no event triggers
+/// one.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
 
 /// Client for the meeting instances of this node's site.
 pub trait InstanceClient: Send + 'static {
-    /// Compares each instance's announcement with `wanted` and writes the differences. Returns `None` if the
-    /// process is shutting down.
+    /// Compares each instance's announcement with `wanted` and writes the differences. Returns
+    /// `None` if the process is shutting down.
     fn deliver(
         &mut self,
         wanted: Announcement,
     ) -> impl Future<Output = Option<Vec<ReconcileResult>>> + Send;
 
-    /// Requests an immediate read-back, because this node or another node of the site has changed the announcement.
+    /// Requests an immediate read-back, because this node or another node of the site has changed
+    /// the announcement.
     fn read_soon(&self);
 }
 
@@ -52,7 +54,8 @@ pub(crate) struct AnnouncementTask<M: NodeRuntime, I: InstanceClient> {
     pub ip_driver: FloatingIpHandles,
     /// Provider routing as observed by this node.
     pub provider_statuses: ProviderStatusMap,
-    /// Provider routing as reported by the leader. Used when this node has no observation of its own.
+    /// Provider routing as reported by the leader. Used when this node has no observation of its
+    /// own.
     pub routes: Routes,
     /// The instances that receive the announcement.
     pub instances: I,
@@ -76,9 +79,11 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
                 };
                 self.record_delivery(&wanted, &done, &mut failures);
             }
+
             if failures.is_empty() {
                 record_success();
             }
+
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
@@ -90,8 +95,8 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
         }
     }
 
-    /// Records and logs the result of a delivery. `failures` holds the current error of each instance, so
-    /// that an error is logged only once.
+    /// Records and logs the result of a delivery. `failures` holds the current error of each
+    /// instance, so that an error is logged only once.
     fn record_delivery(
         &self,
         wanted: &Announcement,
@@ -110,14 +115,23 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
                 Err(error) => {
                     let error = error.to_string();
                     if failures.get(&outcome.upstream) != Some(&error) {
-                        tracing::warn!(upstream = %outcome.upstream, %error, "announcedIp not delivered");
+                        tracing::warn!(
+                            upstream = %outcome.upstream,
+                            %error,
+                            "announcedIp not delivered"
+                        );
                         failures.insert(outcome.upstream.clone(), error);
                     }
                 }
             }
         }
+
         if changed {
-            tracing::info!(address = %wanted.address, token = %wanted.token, "announcing new media address");
+            tracing::info!(
+                address = %wanted.address,
+                token = %wanted.token,
+                "announcing new media address"
+            );
             self.instances.read_soon();
         }
     }
@@ -125,6 +139,7 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
     fn desired_announcement(&mut self) -> Option<Announcement> {
         let state = self.raft.state();
         let spec = state.spec.as_ref()?;
+
         let seen = AddressObservations {
             held: |ip: &FloatingIpName| {
                 self.ip_driver
@@ -166,8 +181,8 @@ struct AddressObservations<H, R> {
     cut_off: bool,
 }
 
-/// Returns the announcement for the instances of a node's site, based on current observations. Returns `None`
-/// if the observations are inconclusive.
+/// Returns the announcement for the instances of a node's site, based on current observations.
+/// Returns `None` if the observations are inconclusive.
 fn desired_announcement(
     state: &State,
     me: NodeId,
@@ -185,6 +200,7 @@ fn desired_announcement(
             seen,
         }
     });
+
     let address = decide(
         site.announce,
         site.announced_ip,
@@ -196,8 +212,8 @@ fn desired_announcement(
     })
 }
 
-/// Returns the observed location of an address. Ignores a response under a token older than the committed
-/// one, because that owner is about to stop.
+/// Returns the observed location of an address. Ignores a response under a token older than the
+/// committed one, because that owner is about to stop.
 fn observed_location(
     state: &State,
     spec: &ClusterSpec,
@@ -208,7 +224,8 @@ fn observed_location(
         impl Fn(&FloatingIpName) -> Option<NodeId>,
     >,
 ) -> ObservedLocation {
-    let (is_routed, ip) = (ip.provider.is_routed(), &ip.name);
+    let is_routed = ip.provider.is_routed();
+    let ip = &ip.name;
     let owner = state.owner(ip);
     let is_at = |node: NodeId| spec.node(node).is_some_and(|node| node.site == *here);
     let at = |is_here: bool| {
@@ -218,6 +235,7 @@ fn observed_location(
             ObservedLocation::Elsewhere
         }
     };
+
     let is_newest = |token: Token| {
         owner.is_none_or(|owner| token >= owner.token)
             || DisabledRules::for_thread().has(DisabledRule::OldAnswerCounts)
@@ -227,25 +245,30 @@ fn observed_location(
     {
         return at(is_at(owner.node));
     }
+
     let nowhere = ObservedLocation::Nowhere {
         expected_here: owner.is_some_and(|owner| is_at(owner.node)),
     };
     if is_routed {
-        // Every candidate has a routed address bound, so holding it or probing it locally proves no location.
-        // Packets go where the provider routes them. A site gives the address up as soon as another site owns it,
-        // because it notices the new route only after its participants have reconnected.
+        // Every candidate has a routed address bound, so holding it or probing it locally proves no
+        // location. Packets go where the provider routes them. A site gives the address up as soon
+        // as another site owns it, because it notices the new route only after its participants
+        // have reconnected.
         let stays = owner.is_none_or(|owner| is_at(owner.node));
         return (sight.routed_to)(ip).map_or(nowhere, |node| at(is_at(node) && stays));
     }
+
     match ((sight.held)(ip), sight.outside.get(ip)) {
         (Some(token), _) if is_newest(token) => ObservedLocation::Here,
         (None, Some(OutsideView::Answered { node, token })) if is_newest(*token) => {
             at(is_at(*node))
         }
-        // An owner needs a quorum to renew. The probe got no response and no quorum was seen for a whole
-        // lease, so this site is partitioned. It does not hold the address, whether or not another site does.
+        // An owner needs a quorum to renew. The probe got no response and no quorum was seen for a
+        // whole lease, so this site is partitioned. It does not hold the address, whether or not
+        // another site does.
         (None, Some(OutsideView::Silent { .. })) if sight.cut_off => ObservedLocation::Elsewhere,
-        // A node whose own public path is broken never reaches the address, so it uses the leader's observation.
+        // A node whose own public path is broken never reaches the address, so it uses the leader's
+        // observation.
         (None, Some(OutsideView::Silent { .. }))
             if observed_owner(state, ip).is_some_and(|node| !is_at(node)) =>
         {
@@ -280,7 +303,8 @@ mod tests {
         Epoch, Incarnation, Operation, OperationId, OperationKind, Reason, StepRecord, WallTime,
     };
 
-    /// Returns a specification with two addresses, `public` and `second`. Each site announces the address that it holds.
+    /// Returns a specification with two addresses, `public` and `second`. Each site announces the
+    /// address that it holds.
     fn spec() -> ClusterSpec {
         let text = include_str!("../../../../../deploy/example/cluster.toml");
         let mut spec = twinsite_model::spec::from_toml(text).unwrap();
@@ -315,6 +339,7 @@ mod tests {
                 };
                 (ip.name.clone(), entry)
             });
+
         State {
             spec: Some(Arc::new(spec.clone())),
             moves: Epoch(moves),
@@ -349,7 +374,8 @@ mod tests {
     fn responses_under_stale_tokens_are_ignored() {
         let spec = spec();
         let (here, far) = here_and_far(&spec);
-        let (site, ip) = (&spec.node(here).unwrap().site, &spec.floating_ips[0]);
+        let site = &spec.node(here).unwrap().site;
+        let ip = &spec.floating_ips[0];
         let state = owned(&spec, 4, &[(here, 4)]);
         let at = |site: &SiteName, held: Option<u64>, outside: Option<OutsideView>, cut_off| {
             let held = |_: &FloatingIpName| held.map(|epoch| Token::new(1, epoch));
@@ -357,6 +383,7 @@ mod tests {
                 .map(|outside| (ip.name.clone(), outside))
                 .into_iter()
                 .collect();
+
             observed_location(
                 &state,
                 &spec,
@@ -370,6 +397,7 @@ mod tests {
                 },
             )
         };
+
         let of = |held, outside, cut_off| at(site, held, outside, cut_off);
         let nowhere = ObservedLocation::Nowhere {
             expected_here: true,
@@ -384,6 +412,7 @@ mod tests {
             of(None, Some(answered(here, 4)), false),
             ObservedLocation::Here
         );
+
         assert_eq!(of(None, Some(answered(here, 3)), false), nowhere);
         assert_eq!(
             of(None, Some(answered(far, 5)), false),
@@ -398,6 +427,7 @@ mod tests {
             "an isolated site holds no address"
         );
         assert_eq!(of(None, None, true), nowhere, "never asked");
+
         let elsewhere = &spec.node(far).unwrap().site;
         assert_eq!(
             at(elsewhere, None, Some(silent()), false),
@@ -411,7 +441,9 @@ mod tests {
     fn a_node_with_a_broken_path_follows_the_leaders_observation() {
         let spec = spec();
         let (here, far) = here_and_far(&spec);
-        let (site, ip) = (&spec.node(here).unwrap().site, &spec.floating_ips[0]);
+        let site = &spec.node(here).unwrap().site;
+
+        let ip = &spec.floating_ips[0];
         let located = |owner, observed: Option<StepResult>, has_ended| {
             let now = WallTime::default();
             let finished = observed.map(|result| (now, result));
@@ -437,6 +469,7 @@ mod tests {
                 }],
                 ended: None,
             };
+
             let mut state = owned(&spec, 4, &[(owner, 4)]);
             if has_ended {
                 state.history = [Arc::new(made)].into_iter().collect();
@@ -450,8 +483,10 @@ mod tests {
                     },
                 );
             }
+
             let outside = BTreeMap::from([(ip.name.clone(), silent())]);
-            let (held, routed_to) = (|_: &FloatingIpName| None, |_: &FloatingIpName| None);
+            let held = |_: &FloatingIpName| None;
+            let routed_to = |_: &FloatingIpName| None;
             let sight = AddressObservations {
                 held,
                 outside,
@@ -460,6 +495,7 @@ mod tests {
             };
             observed_location(&state, &spec, site, ip, &sight)
         };
+
         let nowhere = |expected_here| ObservedLocation::Nowhere { expected_here };
         for has_ended in [false, true] {
             assert_eq!(
@@ -485,7 +521,8 @@ mod tests {
         spec.floating_ips[0].provider = ProviderKind::Ovh;
         spec.floating_ips[0].interface = None;
         let (here, far) = here_and_far(&spec);
-        let (site, ip) = (&spec.node(here).unwrap().site, &spec.floating_ips[0]);
+        let site = &spec.node(here).unwrap().site;
+        let ip = &spec.floating_ips[0];
         let owned_by = |owner: NodeId, to: Option<NodeId>| {
             let state = owned(&spec, 4, &[(owner, 4)]);
             let held = |_: &FloatingIpName| Some(Token::new(1, 4));
@@ -504,6 +541,7 @@ mod tests {
                 },
             )
         };
+
         let of = |to| owned_by(here, to);
         assert_eq!(
             owned_by(far, Some(here)),
@@ -524,7 +562,8 @@ mod tests {
         );
     }
 
-    /// Tokens of two addresses are not comparable. An address that rarely moved must not wait for one that moved often.
+    /// Tokens of two addresses are not comparable. An address that rarely moved must not wait for
+    /// one that moved often.
     #[test]
     fn announcements_are_ordered_across_addresses() {
         let spec = spec();
@@ -532,7 +571,8 @@ mod tests {
         let of = |state: &State, public: OutsideView, second: OutsideView| {
             let names = spec.floating_ips.iter().map(|ip| ip.name.clone());
             let outside = names.zip([public, second]).collect();
-            let (held, routed_to) = (|_: &FloatingIpName| None, |_: &FloatingIpName| None);
+            let held = |_: &FloatingIpName| None;
+            let routed_to = |_: &FloatingIpName| None;
             desired_announcement(
                 state,
                 here,

@@ -1,5 +1,6 @@
-//! Whether each address has arrived at its owner. A provider may change a route long after the move's step has timed
-//! out, so this is derived from the agreed state and the observed route, on every pass.
+//! Whether each address has arrived at its owner. A provider may change a route long after the
+//! move's step has timed out, so this is derived from the agreed state and the observed route, on
+//! every pass.
 
 use std::collections::BTreeMap;
 use twinsite_controller::RoutingView;
@@ -15,7 +16,8 @@ pub enum Arrival {
     Pending,
     /// The packets go to the owner.
     Observed,
-    /// This node has also done its part: it has kept, closed or reset the connections of earlier owners.
+    /// This node has also done its part: it has kept, closed or reset the connections of earlier
+    /// owners.
     Completed,
 }
 
@@ -37,7 +39,8 @@ impl Arrivals {
             .all(|(_, arrival)| *arrival == Arrival::Completed)
     }
 
-    /// Follows the owners, and the known readings of each provider. Returns whether any progress has changed.
+    /// Follows the owners, and the known readings of each provider. Returns whether any progress
+    /// has changed.
     pub(crate) fn update(
         &mut self,
         state: &State,
@@ -88,6 +91,7 @@ fn has_arrived(
     let Some(operation) = assignment(state, &ip.name) else {
         return true;
     };
+
     let observed = operation
         .step(Step::Observe)
         .and_then(|step| step.finished)
@@ -98,6 +102,7 @@ fn has_arrived(
     if observed == Some(StepResult::Done) {
         return true;
     }
+
     // An older reading may show the route of an earlier move to the same node.
     let last_call = state
         .floating_ips
@@ -118,7 +123,9 @@ mod tests {
     use twinsite_model::{NodeId, ProviderCallId};
 
     fn reading(to: u64, after: u64, busy: bool) -> RoutingView {
-        let (to, after, age) = (Some(NodeId(to)), ProviderCallId(after), Duration::ZERO);
+        let to = Some(NodeId(to));
+        let after = ProviderCallId(after);
+        let age = Duration::ZERO;
         RoutingView {
             to,
             busy,
@@ -131,7 +138,8 @@ mod tests {
 
     #[test]
     fn a_route_that_changes_after_the_timeout_is_an_arrival() {
-        let (state, mut arrivals) = (moved_state(StepResult::TimedOut), Arrivals::default());
+        let state = moved_state(StepResult::TimedOut);
+        let mut arrivals = Arrivals::default();
         let mut after = |view: RoutingView| {
             arrivals.update(&state, |_| vec![view.clone()]);
             arrivals.of(&ip())
@@ -141,6 +149,7 @@ mod tests {
             Arrival::Pending,
             "still at the former owner"
         );
+
         assert_eq!(
             after(reading(3, 1, false)),
             Arrival::Pending,
@@ -161,7 +170,8 @@ mod tests {
 
     #[test]
     fn a_node_that_missed_the_move_completes_it_once_for_each_token() {
-        let (mut state, mut arrivals) = (moved_state(StepResult::Done), Arrivals::default());
+        let mut state = moved_state(StepResult::Done);
+        let mut arrivals = Arrivals::default();
         assert!(arrivals.update(&state, |_| Vec::new()));
         assert_eq!(arrivals.of(&ip()), Arrival::Observed);
         arrivals.complete(&ip());

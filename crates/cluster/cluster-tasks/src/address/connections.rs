@@ -1,14 +1,15 @@
 //! Replicates the client connections of each floating IP to every node that may hold it next.
 //!
-//! When an owner crashes, its clients keep waiting. The next owner resets their connections, so it must know
-//! them. The owner therefore keeps a connection log per address and token, and sends changes directly to its
-//! peers, independently of Redis and the quorum. Each peer is updated at its own pace, one message at a time,
-//! and acknowledges its position in the log (`connections/connection_log.rs`).
+//! When an owner crashes, its clients keep waiting. The next owner resets their connections, so it
+//! must know them. The owner therefore keeps a connection log per address and token, and sends
+//! changes directly to its peers, independently of Redis and the quorum. Each peer is updated at
+//! its own pace, one message at a time, and acknowledges its position in the log
+//! (`connections/connection_log.rs`).
 //!
-//! All connections to a floating IP are tracked, not only tunnels. An idle keep-alive connection would notice
-//! the failure on its next request, but a pending request (a long poll, a download) would not. Only the
-//! request path knows which is which, and it must do no extra work for this. Connections that open and close
-//! between two polls of the proxy are never replicated.
+//! All connections to a floating IP are tracked, not only tunnels. An idle keep-alive connection
+//! would notice the failure on its next request, but a pending request (a long poll, a download)
+//! would not. Only the request path knows which is which, and it must do no extra work for this.
+//! Connections that open and close between two polls of the proxy are never replicated.
 
 mod connection_log;
 #[cfg(test)]
@@ -37,11 +38,11 @@ const SAY_AGAIN: Duration = Duration::from_secs(5);
 const TRY_AGAIN: Duration = Duration::from_millis(500);
 /// Timeout for one message to one peer.
 const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
-/// Retention of a log that is no longer updated. Clients of a failed owner time out long before that
-/// (Socket.IO: within 45 s).
+/// Retention of a log that is no longer updated. Clients of a failed owner time out long before
+/// that (Socket.IO: within 45 s).
 const KEPT: Duration = Duration::from_secs(120);
-/// Number of replicas kept per address; the newest tokens win. After more moves within the retention time,
-/// the oldest connections are not reset.
+/// Number of replicas kept per address; the newest tokens win. After more moves within the
+/// retention time, the oldest connections are not reset.
 const TOKENS_MAX: usize = 4;
 
 /// One replication message for one connection log.
@@ -158,7 +159,8 @@ impl Connections {
         self.0.lock()
     }
 
-    /// Returns all known connections, on any node, that were open at an address under tokens older than `token`.
+    /// Returns all known connections, on any node, that were open at an address under tokens older
+    /// than `token`.
     pub fn before(&self, ip: &FloatingIpName, token: Token) -> Vec<ConnectionTuple> {
         let known = self.lock();
         let older = (ip.clone(), Token::default())..(ip.clone(), token);
@@ -189,6 +191,7 @@ impl Connections {
         if !known.copies.contains_key(&key) {
             known.make_room(&key)?;
         }
+
         let copy = ConnectionReplica::default();
         let theirs = known.copies.entry(key).or_insert(PeerReplica {
             holder: from,
@@ -235,6 +238,7 @@ impl Connections {
         known
             .copies
             .retain(|_, theirs| now.since(theirs.heard_at) < KEPT);
+
         let own: usize = known
             .connection_logs
             .values()
@@ -258,8 +262,8 @@ impl Connections {
         all
     }
 
-    /// Returns the next update for a peer, for one of the addresses that it may hold. Picks the log that was
-    /// sent longest ago, so that a busy one cannot starve the others.
+    /// Returns the next update for a peer, for one of the addresses that it may hold. Picks the log
+    /// that was sent longest ago, so that a busy one cannot starve the others.
     fn next(
         &self,
         to: NodeId,
@@ -289,6 +293,7 @@ impl Connections {
         let ((ip, token), connection_log, listener) =
             due.min_by_key(|(.., listener)| listener.sent_at)?;
         listener.sent_at = now;
+
         Some(SyncMessage {
             ip: ip.clone(),
             token: *token,
@@ -305,6 +310,7 @@ impl Connections {
         let Some(listener) = own.and_then(|own| own.listeners.get_mut(&by)) else {
             return;
         };
+
         listener.silent = match has {
             Some(has) => !listener.cursor.record_ack(&call.piece, has),
             None => {
@@ -372,11 +378,13 @@ impl<S: OpenConnections, L: SyncTargets, W: ConnectionSync> ConnectionReplicator
                 of.entry(node).or_default().insert(ip.clone());
             }
         }
+
         for (node, ips) in of {
             let is_idle = busy.lock().insert(node);
             if is_idle {
-                let (connections, way, busy) =
-                    (self.connections.clone(), self.way.clone(), Arc::clone(busy));
+                let connections = self.connections.clone();
+                let way = self.way.clone();
+                let busy = Arc::clone(busy);
                 drop(M::spawn(async move {
                     send_updates::<M, W>(&connections, &way, node, &ips).await;
                     busy.lock().remove(&node);

@@ -1,7 +1,8 @@
-//! Driver that holds a floating IP on this node. It first notifies the guardian, then has the provider
-//! listen, and the proxy serves the connections. A release runs in reverse order.
+//! Driver that holds a floating IP on this node. It first notifies the guardian, then has the
+//! provider listen, and the proxy serves the connections. A release runs in reverse order.
 //!
-//! One task performs all operations on an address in sequence, so that a late grant can never overtake a stop.
+//! One task performs all operations on an address in sequence, so that a late grant can never
+//! overtake a stop.
 
 use super::lease_task::FloatingIpDriver;
 use crate::runtime::NodeRuntime;
@@ -25,14 +26,16 @@ use twinsite_model::{
 
 /// Retry delay after an incomplete release.
 const RELEASE_AGAIN: Duration = Duration::from_millis(20);
-/// Time in which a fenced holder must close at least one more connection. Otherwise it hangs, and its guardian kills it.
+/// Time in which a fenced holder must close at least one more connection. Otherwise it hangs, and
+/// its guardian kills it.
 const CLOSE_STALL_MAX: Duration = Duration::from_secs(2);
 /// Interval at which a fenced holder counts its remaining connections.
 const CLOSE_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Client for the guardian, which kills this process if it hangs while holding an address.
 pub trait GuardianApi: Send + Sync {
-    /// Registers that an address is held until `until`. An address must not be held without this registration.
+    /// Registers that an address is held until `until`. An address must not be held without this
+    /// registration.
     fn holding(
         &self,
         holding: HeldAddress,
@@ -46,8 +49,8 @@ pub trait GuardianApi: Send + Sync {
 
 /// Serves the connections that arrive at an address.
 pub trait DataPlane: Send + Sync {
-    /// Closes all connections of an address. Aborts those that do not end gracefully within `timeout`.
-    /// Completes when no socket is left.
+    /// Closes all connections of an address. Aborts those that do not end gracefully within
+    /// `timeout`. Completes when no socket is left.
     fn close<'a>(
         &'a self,
         ip: &'a FloatingIpName,
@@ -108,8 +111,8 @@ pub struct ServedPorts {
     pub to_be_free: Vec<SocketAddr>,
 }
 
-/// Pending commands for the worker. Only the latest grant is kept, and a stop cancels earlier grants. The
-/// queue therefore stays bounded however busy the worker is.
+/// Pending commands for the worker. Only the latest grant is kept, and a stop cancels earlier
+/// grants. The queue therefore stays bounded however busy the worker is.
 #[derive(Default)]
 struct CommandQueue {
     waiting: Mutex<PendingCommands>,
@@ -122,7 +125,8 @@ struct PendingCommands {
     ports: Option<ServedPorts>,
     /// The latest grant, received after any pending stop.
     hold: Option<(Token, BootTime)>,
-    /// Number of involuntary stops so far. A grant in progress is void if this has increased since it was taken.
+    /// Number of involuntary stops so far. A grant in progress is void if this has increased since
+    /// it was taken.
     void: u64,
     over: bool,
 }
@@ -168,6 +172,7 @@ impl CommandQueue {
         if why == LeaseStopReason::Involuntary {
             waiting.void += 1;
         }
+
         let stop = waiting.stop.get_or_insert_with(|| StopRequest {
             token,
             why,
@@ -193,6 +198,7 @@ impl CommandQueue {
                 void: waiting.void,
             });
         }
+
         if let Some((token, until)) = waiting.hold.take() {
             return Some(DriverCommand::Hold {
                 token,
@@ -200,6 +206,7 @@ impl CommandQueue {
                 void: waiting.void,
             });
         }
+
         waiting.over.then_some(DriverCommand::End)
     }
 
@@ -214,7 +221,8 @@ impl CommandQueue {
 }
 
 impl FloatingIpHandle {
-    /// Starts the driver without holding the address. `changed` is notified whenever the held state may have changed.
+    /// Starts the driver without holding the address. `changed` is notified whenever the held state
+    /// may have changed.
     pub fn start<M: NodeRuntime>(
         ip: FloatingIpName,
         ports: ServedPorts,
@@ -243,6 +251,7 @@ impl FloatingIpHandle {
         drop(M::spawn_urgent(
             supervisor.transient(name, worker.run::<M>()),
         ));
+
         Arc::new(Self {
             orders,
             provider,
@@ -258,7 +267,8 @@ impl FloatingIpHandle {
         self.timing.send_replace(timing);
     }
 
-    /// Changes the served ports. A held address stays held, and unchanged ports are not interrupted.
+    /// Changes the served ports. A held address stays held, and unchanged ports are not
+    /// interrupted.
     pub fn serve(&self, ports: ServedPorts) {
         self.orders.serve(ports);
     }
@@ -309,12 +319,15 @@ impl FloatingIpDriver for FloatingIpHandle {
             // Stop responding immediately, even if the worker is busy.
             self.provider.end(token);
         }
+
         if DisabledRules::for_thread().has(DisabledRule::StopNotWaitedFor) {
             return Box::pin(std::future::ready(()));
         }
+
         Box::pin(async move {
             if stopped.await.is_err() {
-                std::future::pending::<()>().await; // Never report a release that may not have happened.
+                // Never report a release that may not have happened.
+                std::future::pending::<()>().await;
             }
         })
     }
@@ -347,10 +360,16 @@ impl Worker {
                     self.handle_hold_result(M::boot_now(), token, held);
                 }
                 DriverCommand::Serve { ports, void } => {
-                    tracing::info!(ip = %self.ip, ports = ?ports.ports, "floating IP ports changed");
+                    tracing::info!(
+                        ip = %self.ip,
+                        ports = ?ports.ports,
+                        "floating IP ports changed"
+                    );
                     self.tools.provider.set_ports(&ports.ports);
                     self.ports = ports;
-                    // Repeats the current hold, as a grant does, so that the guardian learns the ports before they open.
+
+                    // Repeats the current hold, as a grant does, so that the guardian learns the
+                    // ports before they open.
                     let held = *self.held.lock();
                     let held =
                         held.and_then(|token| Some((token, self.tools.provider.until(token)?)));
@@ -371,17 +390,19 @@ impl Worker {
         }
     }
 
-    /// Holds the address. The guardian is notified first, because an unwatched owner that hangs could keep
-    /// responding indefinitely.
+    /// Holds the address. The guardian is notified first, because an unwatched owner that hangs
+    /// could keep responding indefinitely.
     async fn hold(&mut self, token: Token, until: BootTime, void: u64) -> Result<(), HoldError> {
         let overtaken = || self.orders.pending().void > void;
         if overtaken() {
             return Ok(());
         }
+
         let too_late = DisabledRules::for_thread().has(DisabledRule::HoldBeforeGuardian);
         if !too_late {
             self.notify_guardian(token, until)?;
         }
+
         let held = self.tools.provider.hold(token, until).await;
         if overtaken() {
             self.tools.provider.end(token);
@@ -398,7 +419,8 @@ impl Worker {
     }
 
     fn notify_guardian(&self, token: Token, until: BootTime) -> Result<(), GuardianError> {
-        let (addresses, interface) = (self.ports.to_be_free.clone(), self.tools.interface.clone());
+        let addresses = self.ports.to_be_free.clone();
+        let interface = self.tools.interface.clone();
         let holding = HeldAddress {
             ip: self.ip.clone(),
             addresses,
@@ -410,28 +432,39 @@ impl Worker {
         self.tools.guard.holding(holding, until, slack)
     }
 
-    /// Handles the result of a hold. After a failure the address is or will be unreachable, and no other node
-    /// may take it. Brief failures are tolerated, such as a restarting guardian or a previous holder being
-    /// killed. After that the token is given up while part of the lease remains.
+    /// Handles the result of a hold. After a failure the address is or will be unreachable, and no
+    /// other node may take it. Brief failures are tolerated, such as a restarting guardian or a
+    /// previous holder being killed. After that the token is given up while part of the lease
+    /// remains.
     fn handle_hold_result(&mut self, now: BootTime, token: Token, held: Result<(), HoldError>) {
         let Err(error) = held else {
             self.failing_since = None;
             return;
         };
+
         let since = match self.failing_since {
             Some((failing, since)) if failing == token => since,
             _ => {
                 // Log only once, because every renewal retries, many times a second.
                 tracing::warn!(
-                    ip = %self.ip, %token, %error,
-                    "cannot hold a floating IP: end whatever else listens there; the node retries automatically"
+                    ip = %self.ip,
+                    %token,
+                    %error,
+                    "cannot hold a floating IP: end whatever else listens there; the node \
+                     retries automatically"
                 );
                 now
             }
         };
         self.failing_since = Some((token, since));
+
         if now.since(since) >= self.timing.borrow().lease / 2 {
-            tracing::error!(ip = %self.ip, %token, %error, "giving up a floating IP that cannot be held");
+            tracing::error!(
+                ip = %self.ip,
+                %token,
+                %error,
+                "giving up a floating IP that cannot be held"
+            );
             self.failing_since = None;
             self.failing.send_replace(Some(token));
         }
@@ -446,13 +479,16 @@ impl Worker {
         }
 
         *self.held.lock() = None;
+
         if let Err(error) = self.tools.guard.released(&self.ip, token) {
-            // Harmless: the guardian checks the kernel's list when this process exits and reaches the same result.
+            // Harmless: the guardian checks the kernel's list when this process exits and reaches
+            // the same result.
             tracing::debug!(%error, "guardian release notification failed");
         }
     }
 
-    /// Closes the listeners and the connections, and then releases the address. The time grows with the connections.
+    /// Closes the listeners and the connections, and then releases the address. The time grows with
+    /// the connections.
     async fn close_and_release<M: NodeRuntime>(&self, token: Token, why: LeaseStopReason) {
         self.tools.provider.close().await;
 
@@ -469,10 +505,12 @@ impl Worker {
         }
     }
 
-    /// Fences the address when its lease ends, and then postpones the guardian's kill while connections keep closing.
+    /// Fences the address when its lease ends, and then postpones the guardian's kill while
+    /// connections keep closing.
     ///
-    /// Only the fence must meet the lease's deadline, and its time does not depend on the connections.
-    /// Returns if there is nothing to fence, or if the fence fails. The guardian's deadline then stands.
+    /// Only the fence must meet the lease's deadline, and its time does not depend on the
+    /// connections. Returns if there is nothing to fence, or if the fence fails. The guardian's
+    /// deadline then stands.
     async fn report_progress_after_lease<M: NodeRuntime>(&self) {
         let Some(token) = *self.held.lock() else {
             return;
@@ -501,8 +539,8 @@ impl Worker {
         }
     }
 
-    /// Returns the grace period for closing connections. It is half of the time left before the guardian
-    /// would act, which leaves time to abort the rest and release the address.
+    /// Returns the grace period for closing connections. It is half of the time left before the
+    /// guardian would act, which leaves time to abort the rest and release the address.
     fn grace_period(&self, now: BootTime, token: Token) -> Duration {
         let rest = self
             .tools
@@ -513,11 +551,13 @@ impl Worker {
     }
 }
 
-/// Returns the deadline and the slack by which the guardian judges the holder of a lease that ends at `until`.
+/// Returns the deadline and the slack by which the guardian judges the holder of a lease that ends
+/// at `until`.
 ///
-/// The guardian kills a holder one slack before the deadline, if it has been silent for half a slack.
-/// The owner of a routed address keeps serving after its lease, so a kill for a short stall would only cause an outage.
-/// Its slack is therefore a whole lease. If it is frozen, it is killed at the same time as any other holder.
+/// The guardian kills a holder one slack before the deadline, if it has been silent for half a
+/// slack. The owner of a routed address keeps serving after its lease, so a kill for a short stall
+/// would only cause an outage. Its slack is therefore a whole lease. If it is frozen, it is killed
+/// at the same time as any other holder.
 fn guardian_deadline(fencing: Fencing, until: BootTime, timing: &Timing) -> (BootTime, Duration) {
     match fencing {
         Fencing::KernelDeadline | Fencing::ExclusiveByGuardian => (until, timing.slack),

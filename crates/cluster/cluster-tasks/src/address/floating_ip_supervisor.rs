@@ -1,4 +1,5 @@
-//! Starts a lease task for each floating IP that this node may own, and withdraws its driver when the node no longer may.
+//! Starts a lease task for each floating IP that this node may own, and withdraws its driver when
+//! the node no longer may.
 
 use super::floating_ip_driver::{FloatingIpDeps, FloatingIpHandle, ServedPorts};
 use super::lease_task::{AssignedDriver, FloatingIpDriver, LeaseIdentity, LeaseTask};
@@ -27,8 +28,8 @@ pub(crate) struct FloatingIpSupervisor<M: NodeRuntime> {
     _orphans: DropGuard,
 }
 
-/// Returns the ports of an address. The ports of a routed address need not be free, because every candidate
-/// serves it all the time.
+/// Returns the ports of an address. The ports of a routed address need not be free, because every
+/// candidate serves it all the time.
 fn served_ports(ip: &FloatingIpSpec) -> ServedPorts {
     let exclusive = ip.ports.iter().filter(|_| !ip.provider.is_routed());
     let to_be_free = exclusive
@@ -103,7 +104,8 @@ impl<M: NodeRuntime> Default for FloatingIpSupervisor<M> {
 }
 
 impl<M: NodeRuntime> FloatingIpSupervisor<M> {
-    /// Ensures one lease task for each floating IP that this node may own and has driver dependencies for.
+    /// Ensures one lease task for each floating IP that this node may own and has driver
+    /// dependencies for.
     pub(crate) fn reconcile<P: PeerRpc>(
         &mut self,
         spec: &ClusterSpec,
@@ -119,7 +121,9 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
                 holds.ip_driver.set_timing(spec.timing());
                 continue;
             }
-            // Another address or interface under the same name: the old one is released before the new driver starts.
+
+            // Another address or interface under the same name: the old one is released before the
+            // new driver starts.
             if (holds.is_some() || spec.is_candidate(ip, node_context.me))
                 && let Some(tools) = tools(ip)
             {
@@ -128,8 +132,9 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
         }
     }
 
-    /// Withdraws the drivers of addresses that this node may not own, and returns whether there was one. A node at a site
-    /// that is no longer allowed serves an address as long as it `is_leaving`.
+    /// Withdraws the drivers of addresses that this node may not own, and returns whether there was
+    /// one. A node at a site that is no longer allowed serves an address as long as it
+    /// `is_leaving`.
     pub(crate) fn withdraw_others<P: PeerRpc>(
         &mut self,
         spec: &ClusterSpec,
@@ -146,6 +151,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             .filter(|ip| stays(ip))
             .map(|ip| &ip.name)
             .collect();
+
         let mut has_withdrawn = false;
         for (ip, task) in self
             .appointed
@@ -159,9 +165,9 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
         has_withdrawn
     }
 
-    /// Applies port changes from the specification without moving the address. Call this only after the proxy
-    /// knows the new ports, so that a TLS port is not mistaken for a plain one.
-    /// A `closed` entrance has no ports, so the kernel refuses its clients.
+    /// Applies port changes from the specification without moving the address. Call this only after
+    /// the proxy knows the new ports, so that a TLS port is not mistaken for a plain one. A
+    /// `closed` entrance has no ports, so the kernel refuses its clients.
     pub(crate) fn reconcile_ports(
         &mut self,
         spec: &ClusterSpec,
@@ -199,6 +205,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             report_soon,
             ..
         } = node_context;
+
         let ip_driver = FloatingIpHandle::start::<M>(
             ip.name.clone(),
             served_ports(ip),
@@ -208,6 +215,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             supervisor,
         );
         all.lock().insert(ip.name.clone(), Arc::clone(&ip_driver));
+
         let held: AssignedDriver = Some(Arc::clone(&ip_driver) as Arc<dyn FloatingIpDriver>);
         let owners = self.owners.get_or_insert_with(|| {
             let owners = OwnerWatches::default();
@@ -218,6 +226,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             ));
             owners
         });
+
         let agent = self.appointed.entry(ip.name.clone()).or_insert_with(|| {
             let assigned_driver = watch::Sender::new(held.clone());
             let is_reloading = Arc::clone(&node_context.is_reloading);
@@ -227,8 +236,10 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
                 incarnation: *incarnation,
                 is_reloading,
             };
-            let (raft, controller_task, peers) =
-                (raft.clone(), controller_task.clone(), peers.clone());
+
+            let raft = raft.clone();
+            let controller_task = controller_task.clone();
+            let peers = peers.clone();
             let agent = LeaseTask::new(
                 identity,
                 raft,
@@ -238,6 +249,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
                 spec.timing(),
                 node_context.margins.clone(),
             );
+
             let stop = CancellationToken::new();
             let span = tracing::debug_span!("lease", ip = %ip.name);
             let run = supervisor.transient(
@@ -246,6 +258,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
                     .run(owners.watch(&ip.name), stop.clone())
                     .instrument(span),
             );
+
             let orphaned = self.orphaned.clone();
             self.holding.push(M::spawn_urgent(async move {
                 let _orphaned = orphaned.run_until_cancelled(run).await;
@@ -256,6 +269,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
                 stop,
             }
         });
+
         if agent.holds.is_some() || agent.assigned_driver.borrow().is_none() {
             agent.assigned_driver.send_replace(held);
         }

@@ -1,5 +1,6 @@
-//! Lease task of one floating IP. It renews the lease with the leader, holds the address while the lease is
-//! valid, and releases it on expiry. The pure [`LeaseClient`] makes the decisions; this module executes them.
+//! Lease task of one floating IP. It renews the lease with the leader, holds the address while the
+//! lease is valid, and releases it on expiry. The pure [`LeaseClient`] makes the decisions; this
+//! module executes them.
 
 use super::owner_watches::OwnerWatch;
 use crate::leader::controller_task::ControllerHandle;
@@ -25,17 +26,19 @@ mod tests;
 
 /// Capacity of the lease client's input queue.
 const INPUTS_MAX: usize = 256;
-/// The longest wait of a stopping node for the next owner. It fits into the time for the whole shutdown.
+/// The longest wait of a stopping node for the next owner. It fits into the time for the whole
+/// shutdown.
 const REASSIGNMENT_MAX: Duration = Duration::from_secs(10);
-/// The same wait in a reload, once the leader knows the release. Perhaps only the successor can take the address.
+/// The same wait in a reload, once the leader knows the release. Perhaps only the successor can
+/// take the address.
 const RELOAD_REASSIGNMENT: Duration = Duration::from_millis(300);
 
 /// Driver that holds an address, using the provider, the guardian and the proxy.
 pub trait FloatingIpDriver: Send + Sync + 'static {
     /// Serves the address under this token, no longer than `until`. Called again for every grant.
     fn hold(&self, token: Token, until: BootTime);
-    /// Stops serving, as quickly as the reason requires. Completes when every socket of the token is closed
-    /// and verified to be gone.
+    /// Stops serving, as quickly as the reason requires. Completes when every socket of the token
+    /// is closed and verified to be gone.
     fn stop(&self, token: Token, why: LeaseStopReason) -> BoxFuture<'static, ()>;
     /// Watches the last granted token that could not be held.
     fn failed(&self) -> watch::Receiver<Option<Token>>;
@@ -55,16 +58,17 @@ pub(crate) struct LeaseIdentity {
     pub(crate) is_reloading: Arc<AtomicBool>,
 }
 
-/// Runs the lease client of one address until the node stops and the address is released. There is one task
-/// per name and incarnation, even if the address is removed and added again. An incarnation must never renew
-/// a token that it has given up.
+/// Runs the lease client of one address until the node stops and the address is released. There is
+/// one task per name and incarnation, even if the address is removed and added again. An
+/// incarnation must never renew a token that it has given up.
 pub(crate) struct LeaseTask<M: NodeRuntime, P: PeerRpc> {
     identity: LeaseIdentity,
     raft: Consensus<M>,
     controller_task: ControllerHandle,
     peers: P,
     assigned_driver: watch::Receiver<AssignedDriver>,
-    /// The current driver. It is replaced by `assigned_driver` once the old driver has released everything.
+    /// The current driver. It is replaced by `assigned_driver` once the old driver has released
+    /// everything.
     ip_driver: AssignedDriver,
     /// Watches the tokens that the current driver could not hold.
     failed: Option<watch::Receiver<Option<Token>>>,
@@ -110,11 +114,14 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         let mut holder = LeaseClient::new(ip, node, incarnation, self.timing);
         let (results, mut inputs) = mpsc::channel(INPUTS_MAX);
         self.switch_driver();
+
         let mut changing = false;
         let owner = watch.owner.borrow_and_update().clone();
         self.step(&mut holder, LeaseClientInput::State { owner }, &results);
+
         let mut shutting_down = false;
         let mut shutdown_at = M::boot_now();
+
         let mut stopping = None;
         loop {
             let now = M::boot_now();
@@ -125,6 +132,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                     None => std::future::pending().await,
                 }
             };
+
             let input = tokio::select! {
                 biased;
                 () = stop.cancelled(), if !shutting_down => {
@@ -162,6 +170,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 }
                 () = tick => LeaseClientInput::Tick,
             };
+
             self.follow_timing(&mut holder);
             if matches!(input, LeaseClientInput::Stopped { number, .. } if stopping == Some(number))
             {
@@ -174,6 +183,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                     .step(&mut holder, LeaseClientInput::Release, &results)
                     .or(stopping);
             }
+
             if changing && stopping.is_none() {
                 self.switch_driver();
                 changing = false;
@@ -191,8 +201,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         self.failed = self.ip_driver.as_ref().map(|ip_driver| ip_driver.failed());
     }
 
-    /// Whether this node may own the address again, and has no driver yet. A token can arrive before the driver.
-    /// It is then neither renewed nor given up.
+    /// Whether this node may own the address again, and has no driver yet. A token can arrive
+    /// before the driver. It is then neither renewed nor given up.
     fn awaits_driver(&self) -> bool {
         let LeaseIdentity { ip, node, .. } = &self.identity;
         let may_own = |spec: &ClusterSpec| {
@@ -202,8 +212,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         self.ip_driver.is_none() && self.raft.state().spec.as_deref().is_some_and(may_own)
     }
 
-    /// Whether the cluster has reassigned the address, or has had enough time to. Until then the lease client
-    /// repeats its release.
+    /// Whether the cluster has reassigned the address, or has had enough time to. Until then the
+    /// lease client repeats its release.
     fn is_release_settled(&self, shutdown_at: BootTime) -> bool {
         let state = self.raft.state();
         let owns = state.owner(&self.identity.ip).is_some_and(|owner| {
@@ -225,7 +235,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         }
     }
 
-    /// Steps the lease client and executes its actions. Returns the number of the stop that it started, if any.
+    /// Steps the lease client and executes its actions. Returns the number of the stop that it
+    /// started, if any.
     fn step(
         &self,
         holder: &mut LeaseClient,
@@ -244,11 +255,14 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 LeaseClientAction::Stop { token, number, why } => {
                     stop = Some(number);
                     tracing::info!(ip = %self.identity.ip, %token, ?why, "releasing a floating IP");
-                    // Without a driver the address was not held, and earlier drivers have verified their release.
+
+                    // Without a driver the address was not held, and earlier drivers have verified
+                    // their release.
                     let stopped = self
                         .ip_driver
                         .as_ref()
                         .map(|ip_driver| ip_driver.stop(token, why));
+
                     let results = results.clone();
                     drop(M::spawn(async move {
                         if let Some(stopped) = stopped {
@@ -264,19 +278,25 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 LeaseClientAction::SendReleased(release) => self.release(release, results.clone()),
             }
         }
+
         if let Some(delay) = holder.take_renewal_delay() {
             self.margins.record_renewal(M::boot_now(), delay);
         }
         stop
     }
 
-    /// Sends a renewal to the leader. A late response is dropped, because the next renewal is already in flight.
+    /// Sends a renewal to the leader. A late response is dropped, because the next renewal is
+    /// already in flight.
     fn renew(&self, renewal: Renewal, results: mpsc::Sender<LeaseClientInput>) {
-        let (controller_task, peers) = (self.controller_task.clone(), self.peers.clone());
+        let controller_task = self.controller_task.clone();
+        let peers = self.peers.clone();
         let leader = self.leader();
-        let (me, timeout) = (self.identity.node, self.timing.lease);
+        let me = self.identity.node;
+
+        let timeout = self.timing.lease;
         drop(M::spawn(async move {
-            let (token, seq) = (renewal.token, renewal.seq);
+            let token = renewal.token;
+            let seq = renewal.seq;
             let answer = match leader {
                 None => return,
                 Some(leader) if leader == me => {
@@ -293,6 +313,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                     }
                 },
             };
+
             let input = match answer {
                 RenewalAnswer::Granted { lease, .. } => {
                     LeaseClientInput::Granted { token, seq, lease }
@@ -308,14 +329,16 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         }));
     }
 
-    /// Sends a release to the leader. The lease client repeats it until the state shows another owner.
+    /// Sends a release to the leader. The lease client repeats it until the state shows another
+    /// owner.
     fn release(&self, mut release: Release, results: mpsc::Sender<LeaseClientInput>) {
-        let (controller_task, peers) = (self.controller_task.clone(), self.peers.clone());
-        let (me, leader, timeout) = (self.identity.node, self.leader(), self.timing.lease);
-        let (is_reloading, state) = (
-            self.identity.is_reloading.load(Ordering::Relaxed),
-            self.raft.state(),
-        );
+        let controller_task = self.controller_task.clone();
+        let peers = self.peers.clone();
+        let me = self.identity.node;
+        let leader = self.leader();
+        let timeout = self.timing.lease;
+        let is_reloading = self.identity.is_reloading.load(Ordering::Relaxed);
+        let state = self.raft.state();
         let ip = state
             .spec
             .as_ref()
@@ -324,6 +347,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         if stays_here {
             release.by = ReleaseSource::ReloadingHolder;
         }
+
         let is_settled = Arc::clone(&self.is_reload_settled);
         drop(M::spawn(async move {
             let is_known = match leader {
@@ -336,6 +360,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 }
                 None => false,
             };
+
             if is_reloading && is_known {
                 M::sleep(if stays_here {
                     Duration::ZERO
@@ -359,9 +384,11 @@ async fn cannot_hold(failed: &mut Option<watch::Receiver<Option<Token>>>) -> Tok
     let Some(failed) = failed else {
         return std::future::pending().await;
     };
+
     loop {
         if failed.changed().await.is_err() {
-            std::future::pending::<()>().await; // The driver task has ended, and the node will stop.
+            // The driver task has ended, and the node will stop.
+            std::future::pending::<()>().await;
         }
         if let Some(token) = *failed.borrow_and_update() {
             return token;

@@ -1,4 +1,5 @@
-//! Passes the owner of each floating IP, and the leader, to the lease tasks. A revision then wakes only the task of its address.
+//! Passes the owner of each floating IP, and the leader, to the lease tasks. A revision then wakes
+//! only the task of its address.
 
 use crate::runtime::NodeRuntime;
 use crate::supervise::record_success;
@@ -51,7 +52,8 @@ impl OwnerWatches {
 
     /// Follows the state and the leader until Raft has shut down.
     pub(crate) async fn run<M: NodeRuntime>(self, raft: Consensus<M>) {
-        let (mut status, (_, mut changes)) = (raft.status(), raft.subscribe());
+        let mut status = raft.status();
+        let (_, mut changes) = raft.subscribe();
         loop {
             let leader = status.borrow_and_update().leader;
             self.leader

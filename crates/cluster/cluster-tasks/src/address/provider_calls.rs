@@ -1,9 +1,10 @@
-//! Polls the provider of a routed address, and makes the provider calls that the leader assigns to this node.
+//! Polls the provider of a routed address, and makes the provider calls that the leader assigns to
+//! this node.
 //!
-//! Before each call, a quorum confirms that the call is still wanted. This node may have been partitioned or
-//! stalled, so its state may be stale. [`ProviderCall::timeout`] counts from before that check. After it, no call
-//! starts and a running one is abandoned. A leader that cancels the call and waits that long therefore knows
-//! that none is in flight.
+//! Before each call, a quorum confirms that the call is still wanted. This node may have been
+//! partitioned or stalled, so its state may be stale. [`ProviderCall::timeout`] counts from before
+//! that check. After it, no call starts and a running one is abandoned. A leader that cancels the
+//! call and waits that long therefore knows that none is in flight.
 
 mod schedule;
 mod status;
@@ -33,7 +34,8 @@ use twinsite_providers::{RoutedApi, RoutedError};
 
 /// Shortest idle polling interval, as a divisor of the provider call timeout.
 const LOOK_SHARE: u32 = 2;
-/// Shortest polling interval while a routing change is expected, as a divisor of the provider call timeout.
+/// Shortest polling interval while a routing change is expected, as a divisor of the provider call
+/// timeout.
 const LOOK_SOON_SHARE: u32 = 8;
 /// Time allowed for a read at a provider with a rate limit, before the next node takes over.
 const READ_ALLOWANCE: Duration = Duration::from_secs(1);
@@ -63,15 +65,22 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             attempt: None,
         };
         self.update_status(|_| {}); // only listed addresses adopt the other nodes' views
+
         loop {
             let state = self.raft.state();
             if let Some(call) = self.assigned_call(&state) {
                 let span = tracing::debug_span!("provider_call", ip = %self.ip, call = %call.id);
                 let end = self.make_call(&call).instrument(span).await;
-                tracing::info!(ip = %self.ip, errand = %call.id, end = end.as_str(), "provider call ended");
+                tracing::info!(
+                    ip = %self.ip,
+                    errand = %call.id,
+                    end = end.as_str(),
+                    "provider call ended"
+                );
                 self.update_status(|status| status.call = Some((call.id, end)));
                 continue;
             }
+
             let wait = self.poll_if_due(&state, &mut schedule).await;
             if self
                 .provider_statuses
@@ -81,6 +90,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             {
                 record_success();
             }
+
             let is_as_before = |now: &State| {
                 now.spec.is_some() == state.spec.is_some()
                     && self.call_state(now) == self.call_state(&state)
@@ -100,10 +110,13 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         // Another node's view may change the schedule at any time.
         let recheck = intervals.awaited.min(intervals.stagger);
         let (last_call, pending, owner) = self.call_state(state);
-        // Without a committed specification the timeout is unknown. A read during a call would not show its result.
+
+        // Without a committed specification the timeout is unknown. A read during a call would not
+        // show its result.
         if state.spec.is_none() || pending.is_some() {
             return recheck;
         }
+
         let is_at_owner =
             |view: &RoutingView| view.after >= last_call && view.to.is_some() && view.to == owner;
         self.update_status(|status| {
@@ -111,7 +124,9 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                 .call_error
                 .take_if(|_| status.routing.as_ref().is_some_and(is_at_owner));
         });
-        let (status, now) = (self.provider_statuses.of::<M>(&self.ip), M::boot_now());
+
+        let status = self.provider_statuses.of::<M>(&self.ip);
+        let now = M::boot_now();
         if schedule.last_call.0 != last_call {
             *schedule = PollSchedule {
                 last_call: (last_call, now),
@@ -122,9 +137,11 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                 .attempt
                 .take_if(|_| status.call.is_some_and(|(call, _)| call == last_call));
         }
+
         if let (Some((_, failures)), None) = (&mut schedule.attempt, &status.read_error) {
             *failures = 0;
         }
+
         let due = schedule.due(
             status.routing.as_ref(),
             self.rank(state, &status),
@@ -134,6 +151,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         if now < due {
             return due.since(now).min(recheck);
         }
+
         let has_failed = self
             .poll_routing(last_call, schedule.is_awaited(status.routing.as_ref()))
             .await;
@@ -151,7 +169,8 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
 
     fn intervals(&self) -> PollIntervals {
         let timing = timing(&self.raft);
-        let (idle, after_call) = (self.api.poll_interval(false), self.api.poll_interval(true));
+        let idle = self.api.poll_interval(false);
+        let after_call = self.api.poll_interval(true);
         let shortest = timing.provider_call / LOOK_SOON_SHARE;
         PollIntervals {
             idle: idle.max(timing.provider_call / LOOK_SHARE),
@@ -179,6 +198,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                 .flat_map(|spec| &spec.nodes)
                 .filter(move |node| node.kind.votes() == votes)
         });
+
         let earlier = voters_first.take_while(|node| node.id != self.me).count();
         let has_reader = status.routing.is_some() || last_call > ProviderCallId(0);
         if is_reader {
@@ -229,7 +249,9 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
 
     /// Reads the routing after the call `after`. Returns whether the provider failed.
     async fn poll_routing(&self, after: ProviderCallId, is_awaited: bool) -> bool {
-        let (timeout, started) = (timing(&self.raft).provider_call, M::boot_now());
+        let timeout = timing(&self.raft).provider_call;
+        let started = M::boot_now();
+
         // Time for this query, the pause, a call and the next query.
         let lifetime = 3 * timeout + self.intervals().idle;
         let read = async {
@@ -239,25 +261,44 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                 self.api.routing().await.map(Some)
             }
         };
+
         let late = || RoutedError::Unanswered(format!("within {} ms", timeout.as_millis()));
         let read = M::timeout(timeout, read)
             .await
             .unwrap_or_else(|_| Err(late()));
+
         self.update_status(|status| match &read {
             Ok(routing) => {
                 // During a move, the address stays at its last known server.
                 let last = status.routing.as_ref().and_then(|view| view.to);
-                let (to, busy) = routing.as_ref().map_or((last, true), |routing| (routing.to, routing.busy));
-                let view = RoutingView { to, busy, after, by: self.me, age: Duration::ZERO, lifetime };
-                (status.routing, status.routing_at, status.read_error) = (Some(view), started, None);
+                let (to, busy) = routing
+                    .as_ref()
+                    .map_or((last, true), |routing| (routing.to, routing.busy));
+                let view = RoutingView {
+                    to,
+                    busy,
+                    after,
+                    by: self.me,
+                    age: Duration::ZERO,
+                    lifetime,
+                };
+                (status.routing, status.routing_at, status.read_error) =
+                    (Some(view), started, None);
             }
             Err(error) => {
                 if status.call == Some((after, ProviderCallOutcome::Refused)) {
                     keep_routing(status, after);
                 }
+
                 // Log only the first failure, because the error text may differ each time.
-                if !matches!(error, RoutedError::Deferred(_)) && status.read_error.replace(error.to_string()).is_none() {
-                    tracing::warn!(ip = %self.ip, why = %error, "cannot read the route of a floating IP from its provider");
+                if !matches!(error, RoutedError::Deferred(_))
+                    && status.read_error.replace(error.to_string()).is_none()
+                {
+                    tracing::warn!(
+                        ip = %self.ip,
+                        why = %error,
+                        "cannot read the route of a floating IP from its provider"
+                    );
                 }
             }
         });
@@ -272,6 +313,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         {
             return self.skip(call);
         }
+
         let until = if DisabledRules::for_thread().has(DisabledRule::ProviderCallWithoutEnd) {
             until + 20 * call.timeout
         } else {
@@ -281,6 +323,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         if rest.is_zero() {
             return self.skip(call);
         }
+
         let late = || RoutedError::Unanswered(format!("within {} ms", call.timeout.as_millis()));
         let called = M::timeout(rest, self.api.route(call, until))
             .await
@@ -291,6 +334,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         self.update_status(|status| {
             status.call_error = called.as_ref().err().map(ToString::to_string)
         });
+
         match called {
             Ok(()) => ProviderCallOutcome::Accepted,
             Err(RoutedError::Refused(_)) => ProviderCallOutcome::Refused,
@@ -305,7 +349,8 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         ProviderCallOutcome::NotMade
     }
 
-    /// Checks through a fresh quorum round that the call is not cancelled and that its token is still the owner's.
+    /// Checks through a fresh quorum round that the call is not cancelled and that its token is
+    /// still the owner's.
     async fn is_still_wanted(&self, call: &ProviderCall, until: BootTime) -> bool {
         let timeout = until.since(M::boot_now());
         let Some(state) = confirmed_state(&self.raft, &self.peers, self.me, timeout).await else {
@@ -314,6 +359,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let Some(entry) = state.floating_ips.get(&self.ip) else {
             return false;
         };
+
         let known = entry
             .call
             .as_ref()

@@ -13,12 +13,13 @@ const TELL_TIMEOUT: Duration = Duration::from_millis(500);
 const AGAIN_MIN: Duration = Duration::from_millis(10);
 const AGAIN_MAX: Duration = Duration::from_secs(1);
 
-/// Sends releases to every node repeatedly, until one node knows a later token for each. Only the leader acts on
-/// them, and the leader may be changing. The guardian's own node is included, because it may have restarted. It
-/// may then be the leader, or forward the release to a leader that the guardian does not know yet.
+/// Sends releases to every node repeatedly, until one node knows a later token for each. Only the
+/// leader acts on them, and the leader may be changing. The guardian's own node is included,
+/// because it may have restarted. It may then be the leader, or forward the release to a leader
+/// that the guardian does not know yet.
 ///
-/// Nodes are contacted concurrently. An unresponsive one, such as a leader that died with the owner, does not
-/// delay the others.
+/// Nodes are contacted concurrently. An unresponsive one, such as a leader that died with the
+/// owner, does not delay the others.
 pub async fn broadcast_releases<M: NodeRuntime, P: PeerRpc>(peers: P, releases: Vec<Release>) {
     let nodes = peers.all_nodes().into_iter();
     let mut senders: FuturesUnordered<_> = nodes
@@ -47,8 +48,10 @@ async fn send_until_superseded<M: NodeRuntime, P: PeerRpc>(
         if releases.is_empty() {
             return;
         }
+
         M::sleep(pause).await;
-        // The delay is about an eighth of the elapsed time, which bounds how late a new leader receives the release.
+        // The delay is about an eighth of the elapsed time, which bounds how late a new leader
+        // receives the release.
         pause = (pause * 9 / 8).min(AGAIN_MAX);
     }
 }
@@ -122,7 +125,8 @@ mod tests {
                 REFUSING => Err(NoPeersError),
                 _ => {
                     let attempt = self.next_leader_attempts.fetch_add(1, Ordering::Relaxed);
-                    // It is the leader from the third attempt, and has acted on the release by the fifth.
+                    // It is the leader from the third attempt, and has acted on the release by the
+                    // fifth.
                     let current = if attempt < 4 {
                         release.token
                     } else {

@@ -1,5 +1,5 @@
-//! Provider routing for nodes that cannot query the provider. The provider may be reachable from one site
-//! only, but every site's announcement depends on the routing.
+//! Provider routing for nodes that cannot query the provider. The provider may be reachable from
+//! one site only, but every site's announcement depends on the routing.
 
 use crate::runtime::NodeRuntime;
 use std::collections::BTreeMap;
@@ -20,7 +20,8 @@ struct RoutingSnapshot {
 }
 
 impl Routes {
-    /// Stores the leader's response. Its age counts from the request, because this node may have been suspended in between.
+    /// Stores the leader's response. Its age counts from the request, because this node may have
+    /// been suspended in between.
     pub(crate) fn update(&self, requested: BootTime, digest: ProviderDigest) {
         self.0.send_if_modified(|snapshot| {
             snapshot.at = requested;
@@ -58,7 +59,8 @@ mod tests {
 
     #[test]
     fn routes_expire_and_only_changes_notify() {
-        let (routes, ip): (_, FloatingIpName) = (Routes::default(), "public".parse().unwrap());
+        let routes = Routes::default();
+        let ip: FloatingIpName = "public".parse().unwrap();
         let known = |ago| routes.of::<TokioRuntime>(&ip, ago);
         let routed = || ProviderDigest {
             routes: [(ip.clone(), NodeId(3))].into(),

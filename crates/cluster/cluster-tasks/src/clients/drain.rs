@@ -22,7 +22,8 @@ impl ClientTraffic {
         &self,
         ip: &FloatingIpSpec,
     ) -> BoxFuture<'static, ()> {
-        // The clients of a routed address would reconnect to this same node until the provider has changed its routes.
+        // The clients of a routed address would reconnect to this same node until the provider has
+        // changed its routes.
         if ip.provider.is_routed() {
             self.handover_is_ready(&ip.name).map(drop).boxed()
         } else {
@@ -30,13 +31,15 @@ impl ClientTraffic {
         }
     }
 
-    /// Starts a drain. The result completes when the running requests have ended, and their clients have all data. It
-    /// does not wait for the connections that a handover keeps.
+    /// Starts a drain. The result completes when the running requests have ended, and their clients
+    /// have all data. It does not wait for the connections that a handover keeps.
     pub(super) fn drain<M: NodeRuntime>(&self, ip: &FloatingIpSpec) -> BoxFuture<'static, ()> {
-        let (connections, name, address) =
-            (Arc::clone(&self.connections), ip.name.clone(), ip.address);
+        let connections = Arc::clone(&self.connections);
+        let name = ip.name.clone();
+        let address = ip.address;
         tracing::debug!(ip = %name, "draining");
         connections.set_draining(&name, true);
+
         let is_ready = self.handover_is_ready(&name);
         async move {
             let keeps = is_ready.await;
@@ -45,7 +48,9 @@ impl ClientTraffic {
                 all.retain(|connection| !(keeps && connection.is_bound));
                 all
             };
-            // For the proxy, a response ends when the kernel has it. A slow client needs seconds for the kernel's megabytes.
+
+            // For the proxy, a response ends when the kernel has it. A slow client needs seconds
+            // for the kernel's megabytes.
             let mut backlog = Backlog::of(&not_kept(connections.sending(address).await));
             while !backlog.0.is_empty() {
                 M::sleep(POLL_INTERVAL).await;
@@ -56,7 +61,8 @@ impl ClientTraffic {
         .boxed()
     }
 
-    /// Waits until a handover has bound the sockets of an address. Returns false if it has failed, or there is none.
+    /// Waits until a handover has bound the sockets of an address. Returns false if it has failed,
+    /// or there is none.
     fn handover_is_ready(&self, ip: &FloatingIpName) -> BoxFuture<'static, bool> {
         match &self.relay {
             Ok(relay) => relay
@@ -68,7 +74,8 @@ impl ClientTraffic {
     }
 }
 
-/// The number of bytes that each client must acknowledge. Later data does not count, because a tunnel may never pause.
+/// The number of bytes that each client must acknowledge. Later data does not count, because a
+/// tunnel may never pause.
 #[derive(Debug)]
 struct Backlog(BTreeMap<(SocketAddr, SocketAddr), u64>);
 
@@ -119,11 +126,17 @@ mod tests {
 
     #[test]
     fn endless_streams_and_silent_clients_delay_no_drain() {
-        let (slow, endless, dying, closed, dead, later) = (1, 2, 3, 4, 5, 6);
+        let slow = 1;
+        let endless = 2;
+        let dying = 3;
+        let closed = 4;
+        let dead = 5;
+        let later = 6;
         let mut first = [slow, endless, dying, closed]
             .map(|port| connection(port, 0, 0))
             .to_vec();
         first.push(connection(dead, 0, 3));
+
         let mut backlog = Backlog::of(&first);
         assert_eq!(backlog.0.len(), 4);
         backlog.update(&[
@@ -132,6 +145,7 @@ mod tests {
             connection(dying, 0, 3),
             connection(later, 0, 0),
         ]);
+
         assert_eq!(
             backlog
                 .0

@@ -22,12 +22,14 @@ pub enum ReloadRefusal {
     #[error("floating IP `{0}` is moving; try again when it has moved")]
     Moving(FloatingIpName),
     #[error(
-        "the connections of floating IP `{ip}` cannot be kept ({why}): nothing has changed; a restart works, but closes the connections"
+        "the connections of floating IP `{ip}` cannot be kept ({why}): nothing has changed; a \
+         restart works, but closes the connections"
     )]
     NotKept { ip: FloatingIpName, why: String },
 }
 
-/// Checks that a reload harms no client, and binds the connections to the relay. Returns the state that it has checked.
+/// Checks that a reload harms no client, and binds the connections to the relay. Returns the state
+/// that it has checked.
 pub async fn admit_reload<M: NodeRuntime, P: PeerRpc>(
     context: &NodeContext<M, P>,
     traffic: Option<&ClientTraffic>,
@@ -36,7 +38,9 @@ pub async fn admit_reload<M: NodeRuntime, P: PeerRpc>(
     while moving_address(&context.raft.state()).is_some() && M::boot_now() < deadline {
         M::sleep(MOVE_POLL).await;
     }
-    let (state, reachable) = (context.raft.state(), context.reachable_nodes());
+
+    let state = context.raft.state();
+    let reachable = context.reachable_nodes();
     let voters: Vec<_> = context.raft.status().borrow().voters().collect();
     if quorum_needs(context.me, &voters, |node| reachable.contains(&node)) {
         let missing = voters
@@ -47,9 +51,11 @@ pub async fn admit_reload<M: NodeRuntime, P: PeerRpc>(
             missing: missing.collect::<Vec<_>>().join(", "),
         });
     }
+
     if let Some(ip) = moving_address(&state) {
         return Err(ReloadRefusal::Moving(ip.clone()));
     }
+
     if let Some(traffic) = traffic {
         let others: Vec<_> = reachable
             .into_iter()
@@ -59,6 +65,7 @@ pub async fn admit_reload<M: NodeRuntime, P: PeerRpc>(
             .hand_over_all::<M>(&state, context.me, &others)
             .await?;
     }
+
     Ok(state)
 }
 
@@ -70,7 +77,8 @@ fn moving_address(state: &State) -> Option<&FloatingIpName> {
 }
 
 impl ClientTraffic {
-    /// Binds the connections of all own addresses, once their candidates among `others` divert them.
+    /// Binds the connections of all own addresses, once their candidates among `others` divert
+    /// them.
     async fn hand_over_all<M: NodeRuntime>(
         &self,
         state: &State,
@@ -80,6 +88,7 @@ impl ClientTraffic {
         let Some(spec) = &state.spec else {
             return Ok(());
         };
+
         let is_own =
             |ip: &&FloatingIpSpec| state.owner(&ip.name).is_some_and(|owner| owner.node == me);
         let owned: Vec<_> = spec.floating_ips.iter().filter(is_own).collect();
@@ -90,9 +99,11 @@ impl ClientTraffic {
         if let Some(ip) = owned.iter().find(|ip| !can_keep(ip)) {
             return Err(not_kept(ip, "it is a loopback address"));
         }
+
         let Some(first) = owned.first() else {
             return Ok(());
         };
+
         let relay = self.relay.as_ref().map_err(|why| not_kept(first, why))?;
         for ip in &owned {
             let targets = spec
@@ -101,6 +112,7 @@ impl ClientTraffic {
                 .filter(|node| others.contains(node));
             relay.begin_handover::<M>(ip, targets.collect());
         }
+
         for ip in &owned {
             let why = match relay.prepared(&ip.name).await {
                 Some(Ok(())) => continue,
@@ -116,6 +128,7 @@ impl ClientTraffic {
             relay.cancel_handovers();
             return Err(not_kept(ip, &why));
         }
+
         Ok(())
     }
 }

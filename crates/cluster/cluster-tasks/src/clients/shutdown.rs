@@ -28,8 +28,8 @@ pub enum ShutdownCause {
     Failure,
 }
 
-/// Shuts down in order: the leadership, the floating IPs, the connections, the primary Redis, and the log.
-/// `stop_reconciler` gives the addresses up. A witness has no `traffic`.
+/// Shuts down in order: the leadership, the floating IPs, the connections, the primary Redis, and
+/// the log. `stop_reconciler` gives the addresses up. A witness has no `traffic`.
 pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
     context: &NodeContext<M, P>,
     traffic: Option<&ClientTraffic>,
@@ -44,14 +44,17 @@ pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
         traffic.connections.drain_own_addresses();
     }
     transfer_leadership(context.me, &context.raft, &context.controller_task).await;
+
     if let Some(traffic) = traffic.filter(|_| cause != ShutdownCause::Failure) {
         if let Some(spec) = context.raft.state().spec.clone() {
             traffic.drain_all::<M>(&spec, keeps).await;
         }
         if !keeps {
-            traffic.connections.close_kept().await; // while this node may still be the owner that relays them
+            // while this node may still be the owner that relays them
+            traffic.connections.close_kept().await;
         }
     }
+
     stop_reconciler.await;
     if let Some(traffic) = traffic {
         traffic.end::<M>(keeps).await;
@@ -82,12 +85,14 @@ impl ClientTraffic {
         let _late = M::timeout(timeout, join(drains, kept_requests)).await;
     }
 
-    /// Keeps or closes what no lease covers. Traffic that a provider routes here still arrives, and was served until now.
+    /// Keeps or closes what no lease covers. Traffic that a provider routes here still arrives, and
+    /// was served until now.
     async fn end<M: NodeRuntime>(&self, keeps: bool) {
         self.connections.stop_accepting_routed(keeps);
         if keeps && !self.connections.served().is_empty() {
             M::sleep(ADMISSION_DELAY).await;
         }
+
         for ip in self.connections.served() {
             if keeps {
                 self.finish_handover::<M>(&ip, GRACE).await;
@@ -96,6 +101,7 @@ impl ClientTraffic {
                 .close(&ip, LeaseStopReason::Planned, GRACE)
                 .await;
         }
+
         if !keeps {
             self.connections.close_kept().await;
         }

@@ -98,6 +98,7 @@ impl<'a> AlarmFields<'a> {
                 format!("meeting instances with a wrong media address: {instances}"),
             ),
         };
+
         Self {
             node: node.map(|node| node.to_string()),
             detail: Some(detail),
@@ -161,6 +162,7 @@ mod tests {
             AlarmFields::of(&alarm).detail.as_deref(),
             Some("until 2026-12-22T05:03:25.070Z")
         );
+
         let alarm = Alarm::RedundancyLost {
             missing: vec![NodeId(2), NodeId(5)],
             tolerated: 0,

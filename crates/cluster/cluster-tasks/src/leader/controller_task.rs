@@ -1,7 +1,8 @@
 //! Task that runs the controller: feeds it messages and clock ticks, and executes its effects.
 //!
-//! The controller is pure and runs on every node, but acts only while its node is the leader. Leadership is
-//! only a hint: decisions take effect through the log and through fresh quorum rounds.
+//! The controller is pure and runs on every node, but acts only while its node is the leader.
+//! Leadership is only a hint: decisions take effect through the log and through fresh quorum
+//! rounds.
 
 use super::move_spans::MoveSpans;
 use super::notices;
@@ -22,7 +23,8 @@ use twinsite_controller::{
 };
 use twinsite_model::{NodeId, Proposal, WallTime};
 
-/// Capacity of each input queue. Reports and renewals are rejected when it is full, and their senders retry.
+/// Capacity of each input queue. Reports and renewals are rejected when it is full, and their
+/// senders retry.
 const INPUTS_MAX: usize = 1_024;
 /// Maximum number of reports and requests in one step. Renewals wait for the step to end.
 const ORDINARY_BATCH_MAX: usize = 16;
@@ -45,7 +47,8 @@ enum Message {
 /// Handle to the controller task.
 #[derive(Clone)]
 pub struct ControllerHandle {
-    /// Queue for renewals and releases, so that they never wait behind reports or operator requests.
+    /// Queue for renewals and releases, so that they never wait behind reports or operator
+    /// requests.
     urgent: mpsc::Sender<Message>,
     messages: mpsc::Sender<Message>,
     notices: broadcast::Sender<Notice>,
@@ -73,6 +76,7 @@ impl ControllerHandle {
             urgent: urgent_inbox,
             ordinary: inbox,
         };
+
         let (notices, _) = broadcast::channel(NOTICES_MAX);
         let health = watch::Sender::default();
         let driver = ControllerTask {
@@ -90,11 +94,13 @@ impl ControllerHandle {
             term: None,
             move_spans: MoveSpans::default(),
         };
+
         let (results, done) = mpsc::channel(INPUTS_MAX);
         drop(M::spawn_urgent(supervisor.permanent(
             "the controller",
             driver.run(inboxes, results, done, stop),
         )));
+
         Self {
             urgent,
             messages,
@@ -113,8 +119,8 @@ impl ControllerHandle {
         self.health.send_replace(digest);
     }
 
-    /// Subscribes to the notices that the controller emits while this node is the leader. A slow subscriber
-    /// misses the oldest ones.
+    /// Subscribes to the notices that the controller emits while this node is the leader. A slow
+    /// subscriber misses the oldest ones.
     pub fn notices(&self) -> broadcast::Receiver<Notice> {
         self.notices.subscribe()
     }
@@ -156,7 +162,8 @@ impl ControllerHandle {
         answered.await.map_err(|_| ControllerBusy)
     }
 
-    /// Runs a read-only query. A query that needs missing reports waits for them, as an operator's request does.
+    /// Runs a read-only query. A query that needs missing reports waits for them, as an operator's
+    /// request does.
     pub async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Controller) -> Result<T, OperatorRefusal> + Clone + Send + 'static,
@@ -178,8 +185,8 @@ impl ControllerHandle {
         self.inspect(query).await
     }
 
-    /// Returns the node to which each routed address points, according to all reports. Empty while another
-    /// node is the leader.
+    /// Returns the node to which each routed address points, according to all reports. Empty while
+    /// another node is the leader.
     pub async fn provider_digest<M: NodeRuntime>(
         &self,
         raft: &Consensus<M>,
@@ -195,8 +202,8 @@ impl ControllerHandle {
         .await
     }
 
-    /// Returns the time for a proposal that bypasses the controller. The wall clock itself could have stepped,
-    /// and would then end pauses early.
+    /// Returns the time for a proposal that bypasses the controller. The wall clock itself could
+    /// have stepped, and would then end pauses early.
     pub async fn proposal_time<M: NodeRuntime>(&self) -> WallTime {
         let time =
             self.inspect(|controller| controller.proposal_time(M::boot_now(), M::wall_now()));
@@ -254,10 +261,13 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
     ) {
         let mut status = self.raft.status();
         let (_, mut changes) = self.raft.subscribe();
+
         // The controller's estimate of the cluster's time begins with the stored state.
         self.step(Input::Applied, &results);
+
         // A new receiver treats the current value as seen, and this node may already be the leader.
         self.follow_status(&mut status, &results);
+
         loop {
             let now = M::boot_now();
             let wake = self.controller.next_wake(now, &self.raft.state());
@@ -267,6 +277,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
                     None => std::future::pending().await,
                 }
             };
+
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
@@ -299,13 +310,15 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
                 }
                 () = sleep => self.inputs.push(Input::Tick),
             }
+
             self.process_inputs(&results);
             record_success();
         }
     }
 
-    /// Returns the term in which this node is the leader, if any. After a forced recovery it returns `None`
-    /// until the new generation is committed, because earlier decisions would carry old tokens.
+    /// Returns the term in which this node is the leader, if any. After a forced recovery it
+    /// returns `None` until the new generation is committed, because earlier decisions would carry
+    /// old tokens.
     fn leader_term(&self, status: &RaftStatus) -> Option<u64> {
         (status.is_leader && self.raft.state().generation >= self.raft.generation())
             .then_some(status.term)
@@ -325,6 +338,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         if self.term == term {
             return;
         }
+
         if self.term.is_some() {
             self.step(Input::LostLeadership, results);
         }
@@ -387,7 +401,9 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         if self.inputs.is_empty() {
             return;
         }
-        let (state, inputs) = (self.raft.state(), std::mem::take(&mut self.inputs));
+
+        let state = self.raft.state();
+        let inputs = std::mem::take(&mut self.inputs);
         let mut proposals = Vec::new();
         for effect in self
             .controller
@@ -404,9 +420,11 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
                 other => self.perform(other, results),
             }
         }
+
         if !proposals.is_empty() {
             self.propose(proposals, results.clone());
         }
+
         let digest = self.controller.health_digest();
         if digest.alarms != self.alarm_counts {
             notices::set_alarms(&digest.alarms);
@@ -419,7 +437,8 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
 
     fn perform(&mut self, effect: ControllerEffect, results: &mpsc::Sender<Input>) {
         match effect {
-            ControllerEffect::Propose { .. } => {} // `process_inputs` proposes all of one decision together
+            // `process_inputs` proposes all of one decision together
+            ControllerEffect::Propose { .. } => {}
             ControllerEffect::StartRound { round } => self.start_round(round, results.clone()),
             ControllerEffect::AnswerRenewal { call, answer } => {
                 if let Some(waiting) = self.renewals.remove(&call) {
@@ -432,7 +451,8 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
                 }
             }
             ControllerEffect::TransferLeadership { to } => {
-                let (raft, peers) = (self.raft.clone(), self.peers.clone());
+                let raft = self.raft.clone();
+                let peers = self.peers.clone();
                 drop(M::spawn(async move {
                     match transfer_leadership_to(&raft, &peers, to).await {
                         Ok(()) => tracing::info!(%to, "leadership transferred"),
@@ -448,13 +468,14 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         }
     }
 
-    /// Proposes the commands of one decision in order, from a single task. Separate tasks would race to the
-    /// log, and a move could be aborted before its fence was complete.
+    /// Proposes the commands of one decision in order, from a single task. Separate tasks would
+    /// race to the log, and a move could be aborted before its fence was complete.
     fn propose(&self, proposals: Vec<(ProposalId, u64, Proposal)>, results: mpsc::Sender<Input>) {
         let raft = self.raft.clone();
         drop(M::spawn(self.supervisor.step("a proposal", async move {
             let begun = proposals.into_iter().map(|(ticket, term, proposal)| {
-                let (raft, results) = (&raft, &results);
+                let raft = &raft;
+                let results = &results;
                 async move {
                     let outcome = raft
                         .propose_in_term(term, &proposal)

@@ -1,5 +1,5 @@
-//! Leader duties outside the controller: the initial specification, the generation after a forced recovery,
-//! the exclusions after a restore, and the Raft membership.
+//! Leader duties outside the controller: the initial specification, the generation after a forced
+//! recovery, the exclusions after a restore, and the Raft membership.
 
 mod membership;
 mod recovery;
@@ -67,6 +67,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             } else {
                 record_success();
             }
+
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
@@ -77,8 +78,8 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         }
     }
 
-    /// Waits until the nodes in the specification change, because a caller that removes a node waits for the
-    /// Raft membership to follow.
+    /// Waits until the nodes in the specification change, because a caller that removes a node
+    /// waits for the Raft membership to follow.
     async fn members_change(&self, changes: &mut StateSubscription) {
         loop {
             match changes.next().await {
@@ -105,6 +106,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             .await?;
             return Ok(());
         }
+
         self.finish_recovery().await?;
         self.record_exclusions().await?;
         let state = self.raft.state();

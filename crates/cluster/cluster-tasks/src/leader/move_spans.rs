@@ -1,4 +1,5 @@
-//! Tracing spans for moves. A move is a series of log entries and not a task, so its span follows the replicated state.
+//! Tracing spans for moves. A move is a series of log entries and not a task, so its span follows
+//! the replicated state.
 
 use std::collections::BTreeMap;
 use tracing::Span;
@@ -18,14 +19,26 @@ impl MoveSpans {
             .filter_map(|entry| entry.operation.as_ref())
         {
             let (span, logged) = ended.remove(&operation.id).unwrap_or_else(|| {
-                let (kind, target) = (operation.kind.as_str(), operation.target);
-                (tracing::debug_span!("move", ip = %operation.ip, id = %operation.id, kind, %target), None)
+                let kind = operation.kind.as_str();
+                let target = operation.target;
+                (
+                    tracing::debug_span!(
+                        "move",
+                        ip = %operation.ip,
+                        id = %operation.id,
+                        kind,
+                        %target
+                    ),
+                    None,
+                )
             });
+
             if let Some(step) = operation.current().filter(|step| Some(*step) != logged) {
                 tracing::debug!(parent: &span, step = step.as_str(), "move step started");
             }
             self.0.insert(operation.id, (span, operation.current()));
         }
+
         for (span, _) in ended.into_values() {
             tracing::debug!(parent: &span, "move ended");
         }

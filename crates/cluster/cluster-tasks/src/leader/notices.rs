@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use twinsite_controller::{Alarm, Decision, Notice};
 use twinsite_model::OperationKind;
 
-/// Registers the metrics at zero, because Prometheus cannot see an increase in a series that did not exist before.
+/// Registers the metrics at zero, because Prometheus cannot see an increase in a series that did
+/// not exist before.
 pub(crate) fn register_metrics() {
     set_alarms(&BTreeMap::new());
     near_failovers().increment(0);
@@ -48,8 +49,12 @@ pub(crate) fn log(notice: &Notice) {
             );
         }
         Notice::WouldHave(decision) => tracing::warn!(
-            ip = %decision.ip, kind = decision.kind.as_str(), reason = decision.reason.as_str(),
-            target = %decision.target, evidence = %evidence(decision), "would have moved a floating IP (observe-only)"
+            ip = %decision.ip,
+            kind = decision.kind.as_str(),
+            reason = decision.reason.as_str(),
+            target = %decision.target,
+            evidence = %evidence(decision),
+            "would have moved a floating IP (observe-only)"
         ),
         Notice::Blocked {
             ip,
@@ -72,7 +77,12 @@ pub(crate) fn log(notice: &Notice) {
         } => {
             near_failovers().increment(1);
             tracing::warn!(
-                %ip, %owner, %token, ?silent_for, ?lease, "the owner of a floating IP was silent but renewed in time"
+                %ip,
+                %owner,
+                %token,
+                ?silent_for,
+                ?lease,
+                "the owner of a floating IP was silent but renewed in time"
             );
         }
         Notice::LeadershipMoves { to, why } => tracing::info!(%to, %why, "transferring leadership"),

@@ -1,4 +1,5 @@
-//! Remaining steps of a forced recovery: the generation to announce, and the operator's attestation.
+//! Remaining steps of a forced recovery: the generation to announce, and the operator's
+//! attestation.
 
 use serde::{Deserialize, Serialize};
 use twinsite_model::{FloatingIpName, Generation, NodeId, State};
@@ -26,7 +27,8 @@ pub struct RecoveryNote {
 /// Steps of a forced recovery that are not committed yet. Each may fail and be retried.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PendingRecovery {
-    /// The generation to announce, and the statement for the history. It must be committed before any other decision.
+    /// The generation to announce, and the statement for the history. It must be committed before
+    /// any other decision.
     pub generation: Option<(Generation, String)>,
     /// Addresses that have not moved yet and whose owner was attested to be powered off.
     pub moves: Vec<FloatingIpName>,
@@ -67,6 +69,7 @@ pub fn pending_recovery(
             || "a forced recovery whose note is gone: what was lost is not known".to_owned();
         left.generation = Some((disk, note.map_or_else(unknown, RecoveryNote::statement)));
     }
+
     let Some(note) = note else { return left };
     let Some(spec) = &state.spec else { return left };
     if note.attested {
@@ -78,6 +81,7 @@ pub fn pending_recovery(
         });
         left.moves = waiting.map(|(ip, _)| ip.clone()).collect();
     }
+
     left.retire = spec
         .nodes
         .iter()

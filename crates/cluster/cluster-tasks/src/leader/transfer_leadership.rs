@@ -10,11 +10,12 @@ use std::time::Duration;
 use twinsite_consensus::{Consensus, TransferError};
 use twinsite_model::{NodeId, RedisMode, State};
 
-/// Time that two Redis servers need to swap roles after the fence. A replica acknowledges at least once a second.
+/// Time that two Redis servers need to swap roles after the fence. A replica acknowledges at least
+/// once a second.
 const ROLE_SWAP: Duration = Duration::from_millis(1_500);
 
-/// Transfers the leadership of a node that could keep it. The target must first exchange a large message, because
-/// heartbeats also pass a path that drops log entries and TLS handshakes.
+/// Transfers the leadership of a node that could keep it. The target must first exchange a large
+/// message, because heartbeats also pass a path that drops log entries and TLS handshakes.
 pub async fn transfer_leadership_to<M: NodeRuntime, P: PeerRpc>(
     raft: &Consensus<M>,
     peers: &P,
@@ -27,8 +28,8 @@ pub async fn transfer_leadership_to<M: NodeRuntime, P: PeerRpc>(
     raft.transfer_leadership(to).await
 }
 
-/// Transfers the leadership of a leaving node, so that the cluster is not leaderless during an election. Voters with a
-/// fault come last.
+/// Transfers the leadership of a leaving node, so that the cluster is not leaderless during an
+/// election. Voters with a fault come last.
 pub async fn transfer_leadership<M: NodeRuntime>(
     me: NodeId,
     raft: &Consensus<M>,
@@ -38,6 +39,7 @@ pub async fn transfer_leadership<M: NodeRuntime>(
     if !status.is_leader {
         return;
     }
+
     let faulty = faulty_nodes(raft, controller).await;
     let state = raft.state();
     let owner_sites: BTreeSet<_> = state
@@ -51,6 +53,7 @@ pub async fn transfer_leadership<M: NodeRuntime>(
             .as_ref()
             .and_then(|spec| Some(spec.node(*node)?.site.clone()))
     };
+
     let is_leaving = |node: &NodeId| state.retired_nodes.contains(node);
     let mut successors: Vec<_> = status
         .voters()
@@ -70,6 +73,7 @@ pub async fn transfer_leadership<M: NodeRuntime>(
             *node,
         )
     });
+
     let mut distant = None;
     for successor in successors {
         match raft.transfer_leadership(successor).await {
@@ -78,6 +82,7 @@ pub async fn transfer_leadership<M: NodeRuntime>(
             Err(_) => {}
         }
     }
+
     // Over such distances, an election can take longer than the owner's lease.
     if let Some(successor) = distant
         && let Err(error) = raft.transfer_leadership_to_distant(successor).await
@@ -105,8 +110,9 @@ async fn faulty_nodes<M: NodeRuntime>(
     faulty.map(|report| report.node).collect()
 }
 
-/// Waits until no planned change of the primary Redis needs this node. The leader starts one when the primary's node reports that
-/// it is stopping. Without this node, the change would be a failover, which may lose writes.
+/// Waits until no planned change of the primary Redis needs this node. The leader starts one when
+/// the primary's node reports that it is stopping. Without this node, the change would be a
+/// failover, which may lose writes.
 pub async fn wait_for_redis_handover<M: NodeRuntime>(me: NodeId, raft: &Consensus<M>) {
     let is_needed = |state: &State| match (&state.redis.switch, &state.redis.primary) {
         (Some(switch), _) => switch.to.is_some(),
@@ -115,7 +121,9 @@ pub async fn wait_for_redis_handover<M: NodeRuntime>(me: NodeId, raft: &Consensu
         }
         (None, None) => false,
     };
-    let (timing, (_, mut changes)) = (timing(raft), raft.subscribe());
+
+    let timing = timing(raft);
+    let (_, mut changes) = raft.subscribe();
     let timeout = timing.outlast(timing.permit()) + ROLE_SWAP;
     if is_needed(&raft.state())
         && M::timeout(timeout, wait_for_change(raft, &mut changes, is_needed))

@@ -1,4 +1,5 @@
-//! The lesser faults that this node's tasks have found. The reporter sends them to the leader, which raises the alarms.
+//! The lesser faults that this node's tasks have found. The reporter sends them to the leader,
+//! which raises the alarms.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
@@ -9,7 +10,8 @@ use twinsite_controller::{FaultKind, NodeFaults};
 pub struct Faults(Arc<Mutex<NodeFaults>>);
 
 impl Faults {
-    /// Sets or clears a fault, and logs a change. `why` has the cause and the remedy, and stays the same while the fault lasts.
+    /// Sets or clears a fault, and logs a change. `why` has the cause and the remedy, and stays the
+    /// same while the fault lasts.
     pub fn set(&self, kind: FaultKind, why: Option<String>) {
         let mut faults = self.lock();
         match why {

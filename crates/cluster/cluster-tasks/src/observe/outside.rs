@@ -1,4 +1,5 @@
-//! Probes of the floating IPs from outside. Their result is authoritative, because they take the same path as clients.
+//! Probes of the floating IPs from outside. Their result is authoritative, because they take the
+//! same path as clients.
 
 mod pace;
 mod ports;
@@ -26,7 +27,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{ClusterSpec, FloatingIpName};
 
-/// Time after which the probes of a silent address return to the normal pace, because the cause of a lasting silence may be a rate limit.
+/// Time after which the probes of a silent address return to the normal pace, because the cause of
+/// a lasting silence may be a rate limit.
 const FAST_FOR: Duration = Duration::from_secs(10);
 /// The shortest pause between probes.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -68,8 +70,8 @@ impl ExternalProber {
         }
     }
 
-    /// Chooses the targets and the timing. It skips a routed address that `is_pointless` to probe, because it is bound
-    /// here or closed.
+    /// Chooses the targets and the timing. It skips a routed address that `is_pointless` to probe,
+    /// because it is bound here or closed.
     pub(crate) fn configure<M: NodeRuntime>(
         &self,
         spec: &ClusterSpec,
@@ -86,6 +88,7 @@ impl ExternalProber {
                 .copied()
                 .filter(|port| is_direct && *port != address.port())
                 .collect();
+
             Some((
                 ip.name.clone(),
                 ProbeConfig {
@@ -95,6 +98,7 @@ impl ExternalProber {
                 },
             ))
         };
+
         let remote = spec
             .floating_ips
             .iter()
@@ -109,10 +113,12 @@ impl ExternalProber {
             }
             outdated
         });
+
         for (ip, config) in wanted {
             if running.contains_key(&ip) {
                 continue;
             }
+
             let probe = Arc::new(AddressProbe {
                 ip: ip.clone(),
                 config,
@@ -123,7 +129,9 @@ impl ExternalProber {
                 history: Mutex::default(),
             });
             probe.history.lock().is_local = self.local.lock().get(&ip) == Some(&true);
-            let (stop, work) = (CancellationToken::new(), Arc::clone(&probe));
+
+            let stop = CancellationToken::new();
+            let work = Arc::clone(&probe);
             drop(M::spawn(stop.clone().run_until_cancelled_owned(
                 async move {
                     join(work.follow_identity::<M>(), work.follow_other_ports::<M>()).await;
@@ -195,7 +203,9 @@ struct AddressProbe {
 
 impl AddressProbe {
     async fn follow_identity<M: NodeRuntime>(&self) {
-        let (pace, mut fast_until) = (self.config.pace, M::boot_now() + FAST_FOR);
+        let pace = self.config.pace;
+        let mut fast_until = M::boot_now() + FAST_FOR;
+
         loop {
             let began = M::boot_now();
             let identity = match self
@@ -210,6 +220,7 @@ impl AddressProbe {
                 },
             };
             let silent = matches!(identity, ExternalProbeResult::Silent { .. });
+
             // The results of another owner must not verify a move.
             let is_new = !silent && self.history.lock().identity().as_ref() != Some(&identity);
             let others = if is_new {
@@ -224,6 +235,7 @@ impl AddressProbe {
             if !silent {
                 fast_until = began + FAST_FOR;
             }
+
             let every = if silent && began < fast_until {
                 pace.silent_interval
             } else {
@@ -239,6 +251,7 @@ impl AddressProbe {
                     }
                 }
             }
+
             if !silent && !pace.gap.is_zero() {
                 wait_for_slot::<M>(&self.slots, pace.gap).await;
             }
@@ -279,6 +292,7 @@ impl AddressProbe {
         let Some(answer) = history.conclude(M::boot_now()) else {
             return;
         };
+
         drop(history);
         self.answers.send_if_modified(|answers| {
             let changed = answers.get(&self.ip) != Some(&answer);

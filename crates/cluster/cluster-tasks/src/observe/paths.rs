@@ -1,4 +1,5 @@
-//! Measures the network path between clients and each floating IP, as a candidate and as an outside observer.
+//! Measures the network path between clients and each floating IP, as a candidate and as an outside
+//! observer.
 
 mod own_path;
 pub(crate) mod quality;
@@ -122,6 +123,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
                 self
             });
             let Some(this) = measured.await else { return };
+
             self = this;
             record_success();
             let pause = if self.observers.is_empty() {
@@ -134,8 +136,10 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
     }
 
     fn measure(&mut self) {
-        let (state, now) = (self.context.raft.state(), M::boot_now());
+        let state = self.context.raft.state();
+        let now = M::boot_now();
         let Some(spec) = &state.spec else { return };
+
         if self
             .surveyed_at
             .is_none_or(|at| now.since(at) >= SURVEY_INTERVAL)
@@ -143,6 +147,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             self.surveyed_at = Some(now);
             self.survey(&state, spec);
         }
+
         let found = PathFindings {
             own: self.own_paths(spec, now),
             observed: self.observed(),
@@ -156,6 +161,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             }
             changed
         });
+
         let is_owned = |ip: &&FloatingIpSpec| {
             state
                 .owner(&ip.name)
@@ -166,6 +172,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             .iter()
             .filter(is_owned)
             .filter(|ip| self.observers.contains_key(&ip.name));
+
         let ports = owned
             .flat_map(|ip| {
                 ip.ports
@@ -178,10 +185,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
 
     /// Announces the held addresses whose path has just returned, or whose observers fail.
     fn announce_again(&self, found: &PathFindings) {
-        let (before, unreached) = (
-            Arc::clone(&self.found.borrow()),
-            self.context.controller_task.health_digest().unreached,
-        );
+        let before = Arc::clone(&self.found.borrow());
+        let unreached = self.context.controller_task.health_digest().unreached;
         let returned = found
             .own
             .iter()
@@ -208,6 +213,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             .collect();
         let survey = self.network.survey(spec, !measured.is_empty());
         self.is_busy = survey.is_busy;
+
         let public_addresses = |node: NodeId| {
             let addresses = self.network.public_addresses(node).into_iter();
             (
@@ -217,6 +223,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
                     .collect(),
             )
         };
+
         let running = self.context.peers_heard.lock().clone();
         let hosts = running.into_iter().map(public_addresses).collect();
         let before = std::mem::take(&mut self.observers);
@@ -226,6 +233,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
                 .network
                 .is_beyond_router(address)
                 .or_else(|| before.get(&ip.name)?.beyond_router);
+
             let owner = state
                 .owner(&ip.name)
                 .filter(|_| state.closure(&ip.name).is_none());
@@ -238,6 +246,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
                 },
             );
         }
+
         self.probes.configure::<M>(
             &self
                 .observers
@@ -257,7 +266,9 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         };
         let ips: Vec<_> = spec.floating_ips.iter().filter(is_measured).collect();
         let mut before = std::mem::take(&mut self.own);
-        let (mut views, mut silent_target) = (BTreeMap::new(), None);
+        let mut views = BTreeMap::new();
+
+        let mut silent_target = None;
         for (ip, local) in ips.iter().zip(self.network.client_paths(&ips)) {
             let probed = self.observers[&ip.name].targets.probe_target;
             let target = ip
@@ -265,7 +276,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
                 .zip(probed.map(|target| self.probes.quality(target)));
             let mut path = before.remove(&ip.name).unwrap_or_default();
             let view = match path.judge(local, target, now) {
-                // No standby can make the same probe, so a dead target looks alike. It only raises the alarm.
+                // No standby can make the same probe, so a dead target looks alike. It only raises
+                // the alarm.
                 PathView::Broken {
                     fault: PathFault::TargetSilent,
                     ..
@@ -276,6 +288,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             silent_target = silent_target.or_else(|| path.silent_target(target, now));
             self.own.insert(ip.name.clone(), path);
         }
+
         self.context
             .faults
             .set(FaultKind::ProbeTarget, silent_target);
@@ -302,6 +315,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
                 .collect(),
             ..ObserverView::default()
         };
+
         self.observers
             .iter()
             .map(|(ip, observer)| (ip.clone(), view(observer)))

@@ -50,7 +50,8 @@ pub struct HostFacts {
     /// A witness has none.
     pub proxy: Option<ProxyFacts>,
     pub obstacles: Arc<PreflightFailures>,
-    /// The address of each responding instance. The error is its invalid text, or `None` if it reports no address.
+    /// The address of each responding instance. The error is its invalid text, or `None` if it
+    /// reports no address.
     pub announced: BTreeMap<UpstreamName, Result<IpAddr, Option<String>>>,
     pub redis: RedisView,
     pub certificate: Option<CertificateView>,
@@ -114,11 +115,13 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
     }
 
     fn report(&self, state: &State, seq: u64, with_rooms: bool) -> NodeReport {
-        let (context, facts) = (&self.context, self.host.facts(state));
+        let context = &self.context;
+        let facts = self.host.facts(state);
         let not_ready = facts
             .proxy
             .as_ref()
             .and_then(|_| self.not_ready(state, &facts));
+
         let proxy = facts.proxy.unwrap_or_default();
         let is_embedded = state
             .spec
@@ -129,8 +132,10 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
         } else {
             0
         };
+
         let peers_heard = context.peers_heard.lock().clone();
         let is_busy = self.paths.borrow().is_busy;
+
         let mut report = NodeReport {
             format_max: facts.format_max,
             version: facts.version.to_owned(),
@@ -162,6 +167,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
             rooms_in_use: proxy.rooms.into_iter().take(rooms_max).collect(),
             ..NodeReport::empty(context.me, context.incarnation, seq)
         };
+
         let token = *context.announced_token.lock();
         for (upstream, seen) in facts.announced {
             match seen {
@@ -214,6 +220,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
         {
             return Some("no upstream has been probed yet".to_owned());
         }
+
         // An older leader has no reasons for single addresses.
         let for_all = state
             .spec
@@ -276,8 +283,10 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
             Arc::clone(&self.outside.borrow()),
             Arc::clone(&self.paths.borrow()),
         );
+
         let mut providers = self.context.provider_statuses.each::<M>();
         let mut views = BTreeMap::new();
+
         for ip in &spec.floating_ips {
             let mut view = FloatingIpView {
                 outside: outside
@@ -288,15 +297,18 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
                 observer: paths.observed.get(&ip.name).cloned().unwrap_or_default(),
                 ..FloatingIpView::default()
             };
+
             let driver = self.context.ip_driver.of(&ip.name);
             if let Some(driver) = &driver {
-                let (seen, clients) = (driver.observe(), self.host.clients(ip));
+                let seen = driver.observe();
+                let clients = self.host.clients(ip);
                 (view.held, view.foreign_host, view.drained) =
                     (seen.attached, seen.foreign_host, driver.drained());
                 (view.last_clients, view.last_routed_clients) =
                     (clients.connected, clients.connected_routed);
                 view.last_traffic = clients.acknowledged;
             }
+
             if let Some(status) = providers
                 .remove(&ip.name)
                 .filter(|_| ip.provider.needs_calls())
@@ -308,6 +320,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
                 (view.routing, view.call, view.provider) =
                     (status.routing, status.call, Some(provider));
             }
+
             let ports = self.prober.ports(&ip.name);
             view.observer.has_reached = ports
                 .states
@@ -315,6 +328,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
                 .any(|state| *state != PathQuality::Unreached);
             view.observer.silent_for = ports.silent_since.map(|since| M::boot_now().since(since));
             view.observer.ports = ports.states;
+
             // The holder cannot observe traffic from outside.
             view.media = self.host.media(&ip.name).filter(|_| view.held.is_none());
             if driver.is_some() || view != FloatingIpView::default() {
@@ -336,6 +350,7 @@ mod tests {
         second.name = "second".parse().unwrap();
         let names = [spec.floating_ips[0].name.clone(), second.name.clone()];
         spec.floating_ips = vec![spec.floating_ips[0].clone(), second];
+
         let me = spec.candidates(&spec.floating_ips[0]).next().unwrap().id;
         let state = State {
             spec: Some(Arc::new(spec)),
@@ -344,6 +359,7 @@ mod tests {
         let why = "port 80 is taken".to_owned();
         let mut obstacles = PreflightFailures::from([(names[0].clone(), why.clone())]);
         assert_eq!(unable_to_serve(&state, me, &obstacles), None);
+
         obstacles.insert(names[1].clone(), why);
         assert!(
             unable_to_serve(&state, me, &obstacles)

@@ -33,7 +33,8 @@ pub enum ProbeTarget {
 
 /// Sends one probe at a time. An error is one line, and equal causes have equal text.
 pub trait ProbeSender: Send + Sync {
-    /// Returns the address that a connection is really made to, which differs in a translating network.
+    /// Returns the address that a connection is really made to, which differs in a translating
+    /// network.
     fn resolve(&self, address: SocketAddr) -> SocketAddr;
     /// Asks which node answers at an address.
     fn identify(
@@ -43,6 +44,7 @@ pub trait ProbeSender: Send + Sync {
     ) -> BoxFuture<'_, Result<Responder, String>>;
     /// Opens a connection, and closes it.
     fn connect(&self, address: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<(), String>>;
-    /// Probes a path, for at most [`PATH_PROBE_TIMEOUT`](super::paths::quality::PATH_PROBE_TIMEOUT).
+    /// Probes a path, for at most
+    /// [`PATH_PROBE_TIMEOUT`](super::paths::quality::PATH_PROBE_TIMEOUT).
     fn probe_path(&self, target: ProbeTarget, size: ProbeSize) -> BoxFuture<'_, ProbeOutcome>;
 }

@@ -12,7 +12,9 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Follows the specification. Never returns.
 pub(crate) async fn follow_election_timing<M: NodeRuntime>(raft: Consensus<M>, margins: Margins) {
-    let (mut status, mut refused) = (raft.status(), None);
+    let mut status = raft.status();
+    let mut refused = None;
+
     loop {
         let differs = |_: &_| wanted(&raft).is_some();
         let Ok(is_leader) = status
@@ -25,17 +27,22 @@ pub(crate) async fn follow_election_timing<M: NodeRuntime>(raft: Consensus<M>, m
         let Some(timing) = wanted(&raft) else {
             continue;
         };
+
         M::sleep(delay(&raft.timing(), &timing, is_leader)).await;
         if wanted(&raft) != Some(timing) {
             continue;
         }
+
         match adopt(&raft, &margins, timing) {
             Ok(()) => {
                 tracing::info!(heartbeat = ?timing.heartbeat, "the election timings change");
                 record_success();
             }
             Err(why) if refused.replace(timing) != Some(timing) => {
-                tracing::warn!(%why, "the former election timings stay; apply a profile with longer ones");
+                tracing::warn!(
+                    %why,
+                    "the former election timings stay; apply a profile with longer ones"
+                );
             }
             Err(_) => {}
         }
@@ -49,14 +56,16 @@ fn wanted<M: NodeRuntime>(raft: &Consensus<M>) -> Option<Timing> {
     (!timing.has_elections_of(&raft.timing())).then_some(timing)
 }
 
-/// Returns the time until this node changes. All nodes learn of the specification within it, and the owners hold the longer
-/// of the two leases. A follower must never expect heartbeats more often than its leader sends them, so one waits for the other.
+/// Returns the time until this node changes. All nodes learn of the specification within it, and
+/// the owners hold the longer of the two leases. A follower must never expect heartbeats more often
+/// than its leader sends them, so one waits for the other.
 fn delay(running: &Timing, wanted: &Timing, is_leader: bool) -> Duration {
     let goes_first = is_leader == (wanted.election_max < running.election_max);
     running.election_max.max(wanted.election_max) * if goes_first { 1 } else { 2 }
 }
 
-/// Changes the timing, unless no node could lead with it. Without a leader, the specification could not be corrected.
+/// Changes the timing, unless no node could lead with it. Without a leader, the specification could
+/// not be corrected.
 fn adopt<M: NodeRuntime>(
     raft: &Consensus<M>,
     margins: &Margins,

@@ -1,4 +1,5 @@
-//! Measures how much of its timings a node needs: the delays of its renewals, and its round trips to the voters.
+//! Measures how much of its timings a node needs: the delays of its renewals, and its round trips
+//! to the voters.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -6,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::{BootTime, NodeId};
 
-/// Upper ends of the histogram's buckets, in milliseconds. They include the limits of each profile. The last one is open.
+/// Upper ends of the histogram's buckets, in milliseconds. They include the limits of each profile.
+/// The last one is open.
 const BUCKETS_MS: [u32; 18] = [
     5,
     10,
@@ -52,7 +54,8 @@ struct Samples {
 pub struct MeasuredMargins {
     /// Time from the first to the last renewal in `renewal_delays`.
     pub period: Duration,
-    /// The upper end of each bucket that is not empty, in milliseconds, and the number of renewals with such a delay.
+    /// The upper end of each bucket that is not empty, in milliseconds, and the number of renewals
+    /// with such a delay.
     pub renewal_delays: Vec<(u32, u64)>,
     /// The most distant voter, and the median round trip to it.
     pub farthest_voter: Option<(NodeId, Duration)>,
@@ -77,6 +80,7 @@ impl Margins {
         {
             samples.days.push_back((now, [0; BUCKETS_MS.len()]));
         }
+
         let bucket = BUCKETS_MS.partition_point(|ms| Duration::from_millis((*ms).into()) < delay);
         if let Some((_, counts)) = samples.days.back_mut() {
             counts[bucket.min(BUCKETS_MS.len() - 1)] += 1;
@@ -109,6 +113,7 @@ impl Margins {
             sorted.sort_unstable();
             (*voter, sorted[(sorted.len() - 1) / 2])
         });
+
         MeasuredMargins {
             period: samples
                 .days
@@ -134,13 +139,14 @@ mod tests {
 
     #[test]
     fn a_late_renewal_counts_for_a_week() {
-        let (margins, ms, day) = (Margins::default(), Duration::from_millis, |day| {
-            BootTime(DAY * day)
-        });
+        let margins = Margins::default();
+        let ms = Duration::from_millis;
+        let day = |day| BootTime(DAY * day);
         margins.record_renewal(day(0), ms(351));
         for number in 1..=7 {
             margins.record_renewal(day(number), ms(10));
         }
+
         let measured = margins.measured(day(7));
         assert_eq!(
             (measured.period, measured.renewal_delays),
@@ -152,7 +158,8 @@ mod tests {
 
     #[test]
     fn a_few_slow_pings_do_not_count_as_distance() {
-        let (margins, ms) = (Margins::default(), Duration::from_millis);
+        let margins = Margins::default();
+        let ms = Duration::from_millis;
         for ping in 0..100 {
             margins.record_round_trip(NodeId(1), ms(if ping % 3 == 0 { 400 } else { 1 }));
             margins.record_round_trip(NodeId(2), ms(if ping < 90 { 200 } else { 12 }));
@@ -161,6 +168,7 @@ mod tests {
             margins.measured(BootTime::default()).farthest_voter,
             Some((NodeId(2), ms(12)))
         );
+
         margins.retain_voters(|node| node == NodeId(1));
         assert_eq!(
             margins.measured(BootTime::default()).farthest_voter,

@@ -49,6 +49,7 @@ impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
         } else {
             ProviderDigest::default()
         };
+
         Ok(ReportAck {
             health: self.controller_task.health_digest(),
             leads,
@@ -86,8 +87,8 @@ impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
         })
     }
 
-    /// Forwards a release from this node's guardian to the leader. The guardian knows only the nodes in its
-    /// file, but its restarted node knows the leader.
+    /// Forwards a release from this node's guardian to the leader. The guardian knows only the
+    /// nodes in its file, but its restarted node knows the leader.
     fn forward_to_leader(&self, release: Release) {
         let leader = self
             .raft

@@ -57,7 +57,8 @@ pub trait PeerRpc: Clone + Send + Sync + 'static {
         timeout: Duration,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Checks whether a message of several packets passes in both directions. The default suits a network without packets.
+    /// Checks whether a message of several packets passes in both directions. The default suits a
+    /// network without packets.
     fn ping_large(
         &self,
         to: NodeId,
@@ -74,8 +75,8 @@ pub trait PeerRpc: Clone + Send + Sync + 'static {
         timeout: Duration,
     ) -> impl Future<Output = Result<RenewalAnswer, Self::Error>> + Send;
 
-    /// Requests a quorum-confirmed read index from the leader. A node that has applied the log up to it sees
-    /// every write acknowledged before the request.
+    /// Requests a quorum-confirmed read index from the leader. A node that has applied the log up
+    /// to it sees every write acknowledged before the request.
     fn read_index(
         &self,
         to: NodeId,

@@ -13,7 +13,8 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
 use twinsite_model::{NodeId, State, Timing};
 
-/// Number of other edge nodes that an edge node pings in each round. Otherwise the pings grow with the square of the nodes.
+/// Number of other edge nodes that an edge node pings in each round. Otherwise the pings grow with
+/// the square of the nodes.
 const EDGES_IN_TURN: usize = 4;
 
 /// Returns the interval between pings, which is also their timeout.
@@ -21,7 +22,8 @@ pub fn ping_interval(timing: &Timing) -> Duration {
     (timing.lease / 2).clamp(Duration::from_millis(100), Duration::from_secs(1))
 }
 
-/// Pings the other nodes periodically, so that each node knows which peers it could reach as leader, and how distant the voters are.
+/// Pings the other nodes periodically, so that each node knows which peers it could reach as
+/// leader, and how distant the voters are.
 pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
     raft: Consensus<M>,
     peers: P,
@@ -32,13 +34,14 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
     let mut last_edge = NodeId(0);
     loop {
         let every = ping_interval(&timing(&raft));
-        let (others, voters) = (
-            peers.others(),
-            raft.status().borrow().voters().collect::<Vec<_>>(),
-        );
+        let others = peers.others();
+        let voters = raft.status().borrow().voters().collect::<Vec<_>>();
         margins.retain_voters(|node| voters.contains(&node));
+
         for node in &due(&raft.state(), raft.node(), &others, &mut last_edge) {
-            let (peers, heard, node) = (peers.clone(), Arc::clone(&heard), *node);
+            let peers = peers.clone();
+            let heard = Arc::clone(&heard);
+            let node = *node;
             let margins = voters.contains(&node).then(|| margins.clone());
             drop(M::spawn(async move {
                 let sent_at = M::boot_now();
@@ -54,6 +57,7 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
                 }
             }));
         }
+
         record_success();
         tokio::select! {
             biased;
@@ -90,31 +94,33 @@ mod tests {
     fn an_edge_node_pings_every_voter_and_the_other_edges_in_turn() {
         let mut spec =
             from_toml(include_str!("../../../../../deploy/example/cluster.toml")).unwrap();
-        let (voters, template) = (spec.nodes.len(), spec.nodes[0].clone());
+        let voters = spec.nodes.len();
+        let template = spec.nodes[0].clone();
         spec.nodes.extend((100..113).map(|id| NodeSpec {
             id: NodeId(id),
             kind: NodeKind::Edge,
             ..template.clone()
         }));
+
         let others: Vec<_> = spec
             .nodes
             .iter()
             .map(|node| node.id)
             .filter(|id| id.0 != 100)
             .collect();
-        let (state, mut last) = (
-            State {
-                spec: Some(Arc::new(spec)),
-                ..State::default()
-            },
-            NodeId(0),
-        );
+        let state = State {
+            spec: Some(Arc::new(spec)),
+            ..State::default()
+        };
+
+        let mut last = NodeId(0);
         let rounds = [(); 3].map(|()| due(&state, NodeId(100), &others, &mut last));
         assert!(
             rounds
                 .iter()
                 .all(|round| round.len() == voters + EDGES_IN_TURN)
         );
+
         assert_eq!(
             rounds.into_iter().flatten().collect::<BTreeSet<_>>().len(),
             others.len()

@@ -1,5 +1,5 @@
-//! Tracks whether a quorum is known to exist, either confirmed to this node or reported by the leader. See
-//! `docs/explanation/safety.md`.
+//! Tracks whether a quorum is known to exist, either confirmed to this node or reported by the
+//! leader. See `docs/explanation/safety.md`.
 
 use super::peers::PeerRpc;
 use super::quorum_gaps::QuorumGaps;
@@ -17,7 +17,8 @@ use twinsite_rooms::{ClusterView, Quorum};
 /// Tracks the time of the last known quorum. Clones share it.
 #[derive(Clone, Default)]
 pub struct QuorumWatch {
-    /// Time at which a quorum last confirmed a leader, in milliseconds of the boot clock; 0 for never.
+    /// Time at which a quorum last confirmed a leader, in milliseconds of the boot clock; 0 for
+    /// never.
     heard: Arc<AtomicU64>,
     view: watch::Sender<ClusterView>,
     gaps: Arc<Mutex<QuorumGaps>>,
@@ -48,7 +49,8 @@ impl QuorumWatch {
             .is_some_and(|age| age < quorum_timeout(timing))
     }
 
-    /// Returns this node's running or recent time without a quorum. Serving an address without one does not count.
+    /// Returns this node's running or recent time without a quorum. Serving an address without one
+    /// does not count.
     pub(crate) fn gap<M: NodeRuntime>(
         &self,
         timing: &Timing,
@@ -64,7 +66,8 @@ impl QuorumWatch {
         self.gaps.lock().observe(now, active, timing.lease)
     }
 
-    /// Returns the last time at which this process knew of a quorum, or served an address without one.
+    /// Returns the last time at which this process knew of a quorum, or served an address without
+    /// one.
     pub fn active_at(&self) -> Option<BootTime> {
         self.gaps.lock().active_at()
     }
@@ -81,6 +84,7 @@ impl QuorumWatch {
         {
             self.record_quorum::<M>(age);
         }
+
         let quorum = if self.is_known::<M>(timing) {
             Quorum::Known
         } else {
@@ -120,7 +124,8 @@ pub(crate) async fn wait_for_change<M: NodeRuntime>(
     }
 }
 
-/// Returns the state after a fresh quorum round (a linearizable read), or `None` on failure or timeout.
+/// Returns the state after a fresh quorum round (a linearizable read), or `None` on failure or
+/// timeout.
 pub(crate) async fn confirmed_state<M: NodeRuntime, P: PeerRpc>(
     raft: &Consensus<M>,
     peers: &P,
@@ -139,8 +144,8 @@ pub(crate) async fn confirmed_state<M: NodeRuntime, P: PeerRpc>(
     Some(raft.state())
 }
 
-/// Returns the time since a quorum last confirmed this leader. A sole voter, such as the survivor of a forced
-/// recovery, is its own quorum and receives no acknowledgements.
+/// Returns the time since a quorum last confirmed this leader. A sole voter, such as the survivor
+/// of a forced recovery, is its own quorum and receives no acknowledgements.
 pub(crate) fn confirmed_ago<M: NodeRuntime>(raft: &Consensus<M>) -> Option<Duration> {
     let alone = {
         let status = raft.status();
@@ -172,10 +177,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_sole_voter_has_a_quorum_while_it_leads() {
-        let (lead, timing) = (
-            SingleNode::start(Incarnation(1), |_| {}).await,
-            Timing::of(Profile::Lan),
-        );
+        let lead = SingleNode::start(Incarnation(1), |_| {}).await;
+        let timing = Timing::of(Profile::Lan);
         // No proposal is made meanwhile, so no acknowledgement refreshes the quorum.
         tokio::time::sleep(quorum_timeout(&timing) + Duration::from_millis(100)).await;
         let quorum = QuorumWatch::default();

@@ -1,4 +1,5 @@
-//! Remembers this node's last time without a quorum. The next leader needs it to tell how long an outage has lasted.
+//! Remembers this node's last time without a quorum. The next leader needs it to tell how long an
+//! outage has lasted.
 
 use std::time::Duration;
 use twinsite_controller::QuorumGap;
@@ -12,7 +13,8 @@ const REPORTED_FOR: Duration = Duration::from_mins(1);
 pub(super) struct QuorumGaps {
     /// The last time at which this process was active, or else its start.
     active_at: Option<BootTime>,
-    /// Until this process is first active: the time from its predecessor's last activity to `active_at`.
+    /// Until this process is first active: the time from its predecessor's last activity to
+    /// `active_at`.
     before_start: Option<Duration>,
     /// The end and the length of the last gap.
     last: Option<(BootTime, Duration)>,
@@ -24,7 +26,8 @@ impl QuorumGaps {
         self.before_start = Some(time);
     }
 
-    /// Takes the newest time of activity, and returns the gap to report. The start of a process is a gap of any length.
+    /// Takes the newest time of activity, and returns the gap to report. The start of a process is
+    /// a gap of any length.
     pub(super) fn observe(
         &mut self,
         now: BootTime,
@@ -34,11 +37,10 @@ impl QuorumGaps {
         if self.active_at.is_none() {
             self.before_start.get_or_insert_default();
         }
+
         let known = *self.active_at.get_or_insert(now);
-        let (earlier, is_starting) = (
-            self.before_start.unwrap_or_default(),
-            self.before_start.is_some(),
-        );
+        let earlier = self.before_start.unwrap_or_default();
+        let is_starting = self.before_start.is_some();
         if let Some(active) = active.filter(|active| is_starting || *active > known) {
             if is_starting || active.since(known) > length_min {
                 self.last = Some((active, active.since(known) + earlier));
@@ -50,6 +52,7 @@ impl QuorumGaps {
                 ended: Duration::ZERO,
             });
         }
+
         let (until, length) = self
             .last
             .filter(|(until, _)| now.since(*until) < REPORTED_FOR)?;
@@ -82,6 +85,7 @@ mod tests {
             [at(10, None), at(12, None), at(15, Some(14))],
             [Some((500, 0)), Some((502, 0)), Some((505, 1))]
         );
+
         assert!(
             (16..90)
                 .map(|now| at(now, Some(now)))

@@ -1,4 +1,5 @@
-//! Sends this node's observations to the leader: periodically, and immediately after a change that a failover waits for.
+//! Sends this node's observations to the leader: periodically, and immediately after a change that
+//! a failover waits for.
 
 mod votes;
 
@@ -26,12 +27,14 @@ use votes::{Recipient, VoteTracker};
 
 /// Every n-th report repeats unchanged votes, and lists the rooms in use.
 const REPEAT_EVERY: u64 = 10;
-/// Pause after a report with votes, for each vote that this node has. Changes in that time share a report and a log entry.
+/// Pause after a report with votes, for each vote that this node has. Changes in that time share a
+/// report and a log entry.
 const PAUSE_PER_VOTE: Duration = Duration::from_micros(50);
-/// Pause after a report, for each further floating IP in it. A takeover changes them all, and would cause a report for each.
+/// Pause after a report, for each further floating IP in it. A takeover changes them all, and would
+/// cause a report for each.
 const PAUSE_PER_ADDRESS: Duration = Duration::from_micros(500);
-/// Time without a change before an early report, for each ten floating IPs. The last steps of the first moves then do not
-/// compete with the takeover of the other addresses.
+/// Time without a change before an early report, for each ten floating IPs. The last steps of the
+/// first moves then do not compete with the takeover of the other addresses.
 const QUIET_PER_TEN_ADDRESSES: Duration = Duration::from_millis(10);
 
 /// Source of a node's observations.
@@ -94,16 +97,20 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut status = self.raft.status();
         let mut seq = 0;
-        let (mut tracker, acknowledged) = (VoteTracker::default(), Arc::new(AtomicU64::new(0)));
+        let mut tracker = VoteTracker::default();
+        let acknowledged = Arc::new(AtomicU64::new(0));
         let mut next_votes = BootTime::default();
+
         let resends = !DisabledRules::for_thread().has(DisabledRule::OpinionsToldOnce);
         loop {
-            let (timing, state) = (timing(&self.raft), self.raft.state());
+            let timing = timing(&self.raft);
+            let state = self.raft.state();
             seq += 1;
             let (leader, term) = {
                 let status = status.borrow_and_update();
                 (status.leader, status.term)
             };
+
             for upstream in self.observations.take_changed_votes(&state) {
                 let has_vote = self.observations.vote(&upstream).is_some();
                 tracker.changed(upstream, has_vote);
@@ -116,13 +123,16 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                     generation: state.generation,
                 });
             }
+
             let repeats = seq % REPEAT_EVERY == 0;
             let mut report = self.observations.report(&state, seq, repeats);
             *report.provider_requests = self.provider_statuses.requests::<M>();
             report.quorum_gap = self
                 .quorum
                 .gap::<M>(&timing, serves_without_quorum(&state, &report));
-            let (now, interval) = (M::boot_now(), report_interval(&timing));
+
+            let now = M::boot_now();
+            let interval = report_interval(&timing);
             let mut next = now + interval;
             let mut through = 0;
             if now < next_votes && tracker.has_pending() {
@@ -142,9 +152,11 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                         pause.min(interval / 4)
                     };
             }
+
             if !resends {
                 tracker.acknowledged(through);
             }
+
             let addresses =
                 u32::try_from(report.floating_ips.len().saturating_sub(1)).unwrap_or(u32::MAX);
             let earliest = now + PAUSE_PER_ADDRESS.saturating_mul(addresses).min(interval);
@@ -160,7 +172,9 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             );
             self.quorum.refresh(&self.raft, &timing);
             record_success();
-            let (quiet, mut due) = (QUIET_PER_TEN_ADDRESSES.saturating_mul(addresses / 10), next);
+
+            let quiet = QUIET_PER_TEN_ADDRESSES.saturating_mul(addresses / 10);
+            let mut due = next;
             while M::boot_now() < next {
                 tokio::select! {
                     biased;
@@ -198,6 +212,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             );
             return all.through;
         }
+
         let selection = tracker.select_changes(repeats);
         for upstream in selection.upstreams {
             match self.observations.vote(&upstream) {
@@ -205,11 +220,13 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 None => report.vote_changes.withdrawn.push(upstream),
             }
         }
+
         selection.through
     }
 
-    /// Sends a faulty node's report to the other voters while no leader confirms a quorum. With a blocked disk or without
-    /// descriptors, a node does not learn of a new leader, which must name that fault.
+    /// Sends a faulty node's report to the other voters while no leader confirms a quorum. With a
+    /// blocked disk or without descriptors, a node does not learn of a new leader, which must name
+    /// that fault.
     fn spread_fault(
         &self,
         leader: Option<NodeId>,
@@ -225,6 +242,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         {
             return;
         }
+
         let not_ready = Some("it does not follow the leader".to_owned());
         let report = NodeReport {
             not_ready,
@@ -235,11 +253,14 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             .iter()
             .flat_map(|spec| &spec.nodes)
             .filter(|node| node.kind.votes());
+
         for voter in voters
             .map(|node| node.id)
             .filter(|node| *node != self.me && Some(*node) != leader)
         {
-            let (peers, report, timeout) = (self.peers.clone(), report.clone(), timing.lease);
+            let peers = self.peers.clone();
+            let report = report.clone();
+            let timeout = timing.lease;
             drop(M::spawn(async move {
                 drop(peers.report(voter, report, timeout).await)
             }));
@@ -255,11 +276,9 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         timing: &Timing,
     ) {
         let Some(leader) = leader else { return };
-        let (routes, statuses, requested) = (
-            self.routes.clone(),
-            self.provider_statuses.clone(),
-            M::boot_now(),
-        );
+        let routes = self.routes.clone();
+        let statuses = self.provider_statuses.clone();
+        let requested = M::boot_now();
         let adopt = move |digest: ProviderDigest| {
             statuses.adopt(requested, &digest);
             routes.update(requested, digest);
@@ -268,7 +287,8 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             if self.controller_task.report(report).is_ok() {
                 votes.taken();
             }
-            let (controller_task, raft) = (self.controller_task.clone(), self.raft.clone());
+            let controller_task = self.controller_task.clone();
+            let raft = self.raft.clone();
             drop(M::spawn(async move {
                 if let Ok(digest) = controller_task.provider_digest(&raft).await {
                     adopt(digest);
@@ -276,7 +296,10 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             }));
             return;
         }
-        let (peers, quorum, timeout) = (self.peers.clone(), self.quorum.clone(), timing.lease);
+
+        let peers = self.peers.clone();
+        let quorum = self.quorum.clone();
+        let timeout = timing.lease;
         let controller_task = self.controller_task.clone();
         drop(M::spawn(async move {
             let Ok(heard) = peers.report(leader, report, timeout).await else {

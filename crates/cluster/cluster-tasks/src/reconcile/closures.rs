@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::{FloatingIpName, State};
 
-/// Time without a quorum after which a closed entrance opens. The first may be lost, and no leader could order it.
+/// Time without a quorum after which a closed entrance opens. The first may be lost, and no leader
+/// could order it.
 const CLOSED_WITHOUT_QUORUM: Duration = Duration::from_mins(1);
 
 /// Whether the state has a running closure.
@@ -15,7 +16,8 @@ pub(super) fn has_closure(state: &State) -> bool {
         .any(|ip| state.closure(ip).is_some())
 }
 
-/// Returns the entrances that refuse clients. `quorum_age` is the time since this node last knew of a quorum.
+/// Returns the entrances that refuse clients. `quorum_age` is the time since this node last knew of
+/// a quorum.
 pub(super) fn closed_entrances(state: &State, quorum_age: Duration) -> BTreeSet<FloatingIpName> {
     let ordered = state
         .floating_ips

@@ -39,19 +39,19 @@ impl Drains {
             }
             goes_on
         });
+
         for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
             let due = due_drain(state, &ip.name, me).filter(|_| !self.0.contains_key(&ip.name));
             let (Some((operation, token)), Some(ip_driver)) = (due, context.ip_driver.of(&ip.name))
             else {
                 continue;
             };
+
             let stop = CancellationToken::new();
             self.0
                 .insert(ip.name.clone(), ((operation, token), stop.clone()));
-            let (empty, report_soon) = (
-                traffic.drain_for_move::<M>(ip),
-                Arc::clone(&context.report_soon),
-            );
+            let empty = traffic.drain_for_move::<M>(ip);
+            let report_soon = Arc::clone(&context.report_soon);
             let drain = drain(ip.name.clone(), token, ip_driver, empty, report_soon, stop);
             drop(M::spawn(
                 context
@@ -62,8 +62,8 @@ impl Drains {
     }
 }
 
-/// Returns the move and the token for which this incarnation must drain an address. Draining lasts from the drain
-/// step until the owner changes or the move is aborted.
+/// Returns the move and the token for which this incarnation must drain an address. Draining lasts
+/// from the drain step until the owner changes or the move is aborted.
 fn due_drain(
     state: &State,
     ip: &FloatingIpName,
@@ -74,6 +74,7 @@ fn due_drain(
         .owner
         .as_ref()
         .filter(|owner| (owner.node, owner.incarnation) == me)?;
+
     // The new owner must not report a drain. The next move would take that report for its own.
     let is_former = |operation: &&Operation| {
         operation.token.is_none() || DisabledRules::for_thread().has(DisabledRule::NewOwnerDrains)
@@ -115,11 +116,9 @@ mod tests {
 
     #[test]
     fn draining_lasts_until_the_owner_changes_or_the_move_ends() {
-        let (ip, me, token) = (
-            FloatingIpName::new("public").unwrap(),
-            (NodeId(1), Incarnation(7)),
-            Token::new(1, 4),
-        );
+        let ip = FloatingIpName::new("public").unwrap();
+        let me = (NodeId(1), Incarnation(7));
+        let token = Token::new(1, 4);
         let of = |owner: (NodeId, Incarnation), operation: Option<Operation>| {
             let (node, incarnation) = owner;
             let owner = Owner {
@@ -129,6 +128,7 @@ mod tests {
                 since: WallTime::default(),
                 revoked: false,
             };
+
             let entry = FloatingIpState {
                 epoch: Epoch(4),
                 owner: Some(owner),
@@ -141,6 +141,7 @@ mod tests {
             };
             due_drain(&state, &ip, me).map(|(_, token)| token)
         };
+
         let planned = |steps: &[Step]| Some(moving(OperationKind::Switchover, steps));
         assert_eq!(of(me, planned(&[Step::Decide])), None, "not yet");
         assert_eq!(of(me, planned(&[Step::Decide, Step::Drain])), Some(token));
@@ -149,6 +150,7 @@ mod tests {
             Some(token),
             "goes on"
         );
+
         assert_eq!(of(me, None), None, "called off, or over");
         assert_eq!(
             of(
@@ -160,6 +162,7 @@ mod tests {
             ),
             None
         );
+
         let drains = || planned(&[Step::Decide, Step::Drain]);
         assert_eq!(
             of((NodeId(2), Incarnation(7)), drains()),
@@ -171,6 +174,7 @@ mod tests {
             None,
             "an earlier incarnation's"
         );
+
         let assigned = drains().map(|operation| Operation {
             token: Some(token),
             ..operation

@@ -1,5 +1,5 @@
-//! Finds the connections that a lost owner has left at this host's meeting instances. An instance that keeps them would
-//! take a returning participant for an intruder.
+//! Finds the connections that a lost owner has left at this host's meeting instances. An instance
+//! that keeps them would take a returning participant for an intruder.
 
 use crate::address::arrivals::assignment;
 use std::collections::BTreeSet;
@@ -13,16 +13,18 @@ pub struct StaleConnections {
     pub clients: Vec<IpAddr>,
 }
 
-/// Returns the connections of the silent node from which an address has moved. A node that responds, or that still has
-/// an address, is spared.
+/// Returns the connections of the silent node from which an address has moved. A node that
+/// responds, or that still has an address, is spared.
 pub(super) fn stale_connections(
     state: &State,
     ip: &FloatingIpName,
     reachable: &BTreeSet<NodeId>,
 ) -> Option<StaleConnections> {
     let spec = state.spec.as_ref()?;
-    // The calls that entered through a lost second entrance still have media, and an abort would end them.
+    // The calls that entered through a lost second entrance still have media, and an abort would
+    // end them.
     spec.floating_ip(ip).filter(|ip| ip.joins.is_none())?;
+
     let operation =
         assignment(state, ip).filter(|operation| operation.reason == Reason::OwnerSilent)?;
     let lost = spec.node(operation.from.as_ref()?.node)?;
@@ -32,6 +34,7 @@ pub(super) fn stale_connections(
     if reachable.contains(&lost.id) || owners.any(|owner| owner.node == lost.id) {
         return None;
     }
+
     let is_shared = |host: &IpAddr| {
         host.is_loopback()
             || spec
@@ -46,6 +49,7 @@ pub(super) fn stale_connections(
         .map(SocketAddr::ip)
         .filter(|host| !is_shared(host))
         .collect();
+
     let servers = spec
         .upstreams
         .iter()
@@ -73,6 +77,7 @@ mod tests {
             .map(|stale| stale.clients)
         };
         assert_eq!(clients(&state, &[3]), None, "a planned move");
+
         Arc::make_mut(&mut state.history[0]).reason = Reason::OwnerSilent;
         let lost = state.spec.as_ref().unwrap().nodes[0].peer.ip();
         assert!(clients(&state, &[3]).unwrap().contains(&lost));

@@ -1,8 +1,9 @@
 //! Derives the condition of the local Redis server from a series of observations.
 //!
-//! A replica's last contact with its primary does not show the age of its data, because it may be reading old bytes.
-//! So its progress is measured by offsets: this node records the primary's offset with its own clock, and
-//! compares the replica's offset with those records. The result survives the loss of the primary and the leader.
+//! A replica's last contact with its primary does not show the age of its data, because it may be
+//! reading old bytes. So its progress is measured by offsets: this node records the primary's
+//! offset with its own clock, and compares the replica's offset with those records. The result
+//! survives the loss of the primary and the leader.
 
 use super::control::RedisObservation;
 use std::collections::VecDeque;
@@ -11,16 +12,19 @@ use twinsite_controller::report::{RedisCondition, RedisMemory, RedisProgress};
 use twinsite_controller::{RedisRole, RedisServerView};
 use twinsite_model::{BootTime, DisabledRule, DisabledRules, RedisIncarnation, Token};
 
-/// A replica stops counting when it lacks a write of this age, and counts again below the second age.
+/// A replica stops counting when it lacks a write of this age, and counts again below the second
+/// age.
 const FAR_BEHIND: Duration = Duration::from_secs(5);
 const CAUGHT_UP: Duration = Duration::from_secs(3);
-/// Maximum age of the writes that are not on the disk. With `appendfsync everysec`, Redis postpones a write for
-/// up to two seconds while the last sync is still running.
+/// Maximum age of the writes that are not on the disk. With `appendfsync everysec`, Redis postpones
+/// a write for up to two seconds while the last sync is still running.
 const UNSAVED_MAX: Duration = Duration::from_secs(2);
-/// Memory counts as low from this percentage of `maxmemory`, and as sufficient again below the second one.
+/// Memory counts as low from this percentage of `maxmemory`, and as sufficient again below the
+/// second one.
 const MEMORY_LOW: u64 = 90;
 const MEMORY_SUFFICIENT: u64 = 85;
-/// Time for which memory counts as exhausted after a rejected write. Keys expire, so some writes succeed.
+/// Time for which memory counts as exhausted after a rejected write. Keys expire, so some writes
+/// succeed.
 const EXHAUSTED_FOR: Duration = Duration::from_secs(10);
 /// Maximum number of recorded offsets of the primary.
 const SAMPLES_MAX: usize = 600;
@@ -70,8 +74,8 @@ impl ConditionTracker {
         self.primary_offsets.push_back(OffsetSample { at, offset });
     }
 
-    /// Returns the server's status with its condition. `at` is a time before the inspection, and `token` is set if
-    /// this incarnation is the primary.
+    /// Returns the server's status with its condition. `at` is a time before the inspection, and
+    /// `token` is set if this incarnation is the primary.
     pub(super) fn observe(
         &mut self,
         at: BootTime,
@@ -85,8 +89,10 @@ impl ConditionTracker {
             {
                 *replicas = 0;
             }
+
             if let Some(token) = token.filter(|_| seen.persistent && !seen.disk_fails) {
-                let (incarnation, had_keys) = (server.incarnation, server.keys > 0);
+                let incarnation = server.incarnation;
+                let had_keys = server.keys > 0;
                 self.checkpoint = Some(DiskCheckpoint {
                     token,
                     incarnation,
@@ -95,6 +101,7 @@ impl ConditionTracker {
                 });
             }
         }
+
         self.disk_failing_since = seen
             .disk_fails
             .then(|| self.disk_failing_since.unwrap_or(at));
@@ -124,6 +131,7 @@ impl ConditionTracker {
         {
             samples.pop_front();
         }
+
         let limit = if self.replica_lags {
             CAUGHT_UP
         } else {
@@ -136,7 +144,8 @@ impl ConditionTracker {
         self.replica_lags
     }
 
-    /// Returns the progress of a replica. Offsets are comparable only within one replication history.
+    /// Returns the progress of a replica. Offsets are comparable only within one replication
+    /// history.
     fn replicated(&mut self, at: BootTime, seen: &RedisObservation) -> Option<RedisProgress> {
         let (token, _) = self
             .primary
@@ -152,7 +161,8 @@ impl ConditionTracker {
         })
     }
 
-    /// Returns the progress of a primary that has restarted from its disk. An empty server has lost that disk.
+    /// Returns the progress of a primary that has restarted from its disk. An empty server has lost
+    /// that disk.
     fn restored(&self, at: BootTime, seen: &RedisObservation) -> Option<RedisProgress> {
         let saved = self
             .checkpoint
@@ -170,6 +180,7 @@ impl ConditionTracker {
             } else {
                 MEMORY_LOW
             };
+
         if seen.out_of_memory {
             self.exhausted_at = Some(at);
         }
@@ -249,6 +260,7 @@ mod tests {
                 assert_eq!(seconds_behind(&mut tracker, now, &replica(350)), Some(1));
             }
         }
+
         assert_eq!(tracker.primary_offsets.len(), SAMPLES_MAX);
         assert_eq!(
             seconds_behind(&mut tracker, 2_000, &replica(360)),
@@ -293,6 +305,7 @@ mod tests {
         };
         tracker.observe(second(9), &volatile, Some(token()));
         assert_eq!(seconds_behind(&mut tracker, 9, &restarted(1)), None);
+
         tracker.observe(second(10), &primary(0, 0), Some(token()));
         tracker.observe(
             second(60),
@@ -326,6 +339,7 @@ mod tests {
     #[test]
     fn the_memory_state_is_steady_near_its_limits() {
         use RedisMemory::{Exhausted, Low, Sufficient};
+
         let mut tracker = ConditionTracker::default();
         for (now, memory_percent, out_of_memory, expected) in [
             (1, 89, false, Sufficient),

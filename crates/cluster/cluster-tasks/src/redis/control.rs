@@ -9,7 +9,8 @@ use twinsite_model::RedisIncarnation;
 /// The observed state of a Redis server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RedisObservation {
-    /// The part that is reported to the leader. Its condition is derived later, from several observations.
+    /// The part that is reported to the leader. Its condition is derived later, from several
+    /// observations.
     pub server: RedisServerView,
     /// The primary that the server replicates from, or tries to.
     pub follows: Option<SocketAddr>,
@@ -62,7 +63,8 @@ pub enum RedisRoleChange {
 
 /// Client for the Redis servers and the local endpoint.
 pub trait RedisControl: Send + Sync + 'static {
-    /// Inspects the local server. Returns `None` if it does not respond or has not loaded all of its data.
+    /// Inspects the local server. Returns `None` if it does not respond or has not loaded all of
+    /// its data.
     fn inspect(&self, at: SocketAddr) -> impl Future<Output = Option<RedisObservation>> + Send;
 
     /// Requests a role change. The next inspection shows whether it succeeded.

@@ -1,7 +1,9 @@
-//! The permit of one endpoint. The node of its host normally renews it. When that node does not, the endpoint asks the others.
+//! The permit of one endpoint. The node of its host normally renews it. When that node does not,
+//! the endpoint asks the others.
 //!
-//! Clocks of different hosts cannot be compared. So another node sends only a duration, and the endpoint counts it from before its
-//! own request. That node starts its quorum round after the request has arrived.
+//! Clocks of different hosts cannot be compared. So another node sends only a duration, and the
+//! endpoint counts it from before its own request. That node starts its quorum round after the
+//! request has arrived.
 
 use super::permits::{RENEWALS, RedisRouteUpdate};
 use crate::runtime::NodeRuntime;
@@ -97,12 +99,15 @@ pub trait PermitClient {
     fn apply(&self, route_update: &RedisRouteUpdate);
 }
 
-/// Requests a permit from one node after another while the renewal is overdue. Requests overlap, so a dead
-/// node does not delay the others.
+/// Requests a permit from one node after another while the renewal is overdue. Requests overlap, so
+/// a dead node does not delay the others.
 pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
-    let (mut requests, mut turn) = (FuturesUnordered::new(), 0_usize);
+    let mut requests = FuturesUnordered::new();
+    let mut turn = 0_usize;
+
     loop {
-        let (duration, sent) = (client.permit_duration(), M::boot_now());
+        let duration = client.permit_duration();
+        let sent = M::boot_now();
         let is_overdue = client
             .permit()
             .is_none_or(|permit| permit.until < sent + duration / 4 * 3);
@@ -111,6 +116,7 @@ pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
         } else {
             Vec::new()
         };
+
         if let Some(index) = turn.checked_rem(nodes.len()) {
             let node = nodes[index];
             turn = index + 1;
@@ -123,6 +129,7 @@ pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
                 else {
                     return;
                 };
+
                 let start = if DisabledRules::for_thread().has(DisabledRule::PermitFromReceipt) {
                     M::boot_now()
                 } else {
@@ -135,6 +142,7 @@ pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
                 });
             });
         }
+
         let mut pause = pin!(M::sleep(duration / RENEWALS));
         loop {
             tokio::select! {
@@ -151,10 +159,8 @@ mod tests {
     use super::*;
 
     fn grant(epoch: u64, until: u64) -> RedisRouteUpdate {
-        let (server, until) = (
-            ([10, 0, 0, 1], 6_380).into(),
-            BootTime(Duration::from_secs(until)),
-        );
+        let server = ([10, 0, 0, 1], 6_380).into();
+        let until = BootTime(Duration::from_secs(until));
         RedisRouteUpdate::Use {
             server,
             token: Token::new(1, epoch),

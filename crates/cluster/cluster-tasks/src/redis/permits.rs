@@ -1,6 +1,6 @@
-//! Permits to use the primary Redis. Each permit follows a quorum round that confirmed the primary after the
-//! request. It therefore expires a known time after the primary is revoked, even if a node is partitioned or
-//! stalled.
+//! Permits to use the primary Redis. Each permit follows a quorum round that confirmed the primary
+//! after the request. It therefore expires a known time after the primary is revoked, even if a
+//! node is partitioned or stalled.
 
 use super::holder::PermitGrant;
 use crate::peer::peers::PeerRpc;
@@ -90,7 +90,8 @@ impl PermitIssuer {
         self.0.changed.notify_one();
     }
 
-    /// State for the leader. Only the endpoint's confirmation counts, because other nodes grant permits too.
+    /// State for the leader. Only the endpoint's confirmation counts, because other nodes grant
+    /// permits too.
     pub fn view(&self) -> EndpointView {
         let known = self.stopped_tokens();
         let stopped = if DisabledRules::for_thread().has(DisabledRule::EndpointNotWaitedFor) {
@@ -114,7 +115,8 @@ impl PermitIssuer {
 
     fn issue(&self, server: SocketAddr, primary: &RedisPrimary, requested_at: BootTime) {
         let known = self.stopped_tokens();
-        let (token, until) = (primary.token, requested_at + primary.permit);
+        let token = primary.token;
+        let until = requested_at + primary.permit;
         if known.stopped.is_some_and(|stopped| token <= stopped) {
             return;
         }
@@ -133,7 +135,8 @@ impl PermitIssuer {
         });
     }
 
-    /// Renews permits while there is a primary, until cancelled. `me` is this node and its incarnation.
+    /// Renews permits while there is a primary, until cancelled. `me` is this node and its
+    /// incarnation.
     pub async fn run<M: NodeRuntime, P: PeerRpc>(
         self,
         me: (NodeId, Incarnation),
@@ -156,6 +159,7 @@ impl PermitIssuer {
                 record_success();
                 M::sleep(again).await;
             };
+
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
@@ -176,13 +180,15 @@ impl PermitIssuer {
         let Some(state) = confirmed_state(raft, peers, me, primary.permit).await else {
             return;
         };
+
         let requested_at = if DisabledRules::for_thread().has(DisabledRule::PermitFromReceipt) {
             M::boot_now()
         } else {
             requested_at
         };
-        // Until this incarnation is committed, the leader may still rely on the previous incarnation's report
-        // about the endpoint.
+
+        // Until this incarnation is committed, the leader may still rely on the previous
+        // incarnation's report about the endpoint.
         let is_known = state
             .nodes
             .get(&me)
@@ -271,6 +277,7 @@ mod tests {
                 upto: Some(Token::new(1, 1))
             }
         );
+
         permits.issue(server(), &primary(2, long), M::boot_now());
         assert!(matches!(
             *permits.subscribe().borrow(),

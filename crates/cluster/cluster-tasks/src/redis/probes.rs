@@ -1,5 +1,6 @@
-//! Probes every server of the managed Redis from this host. An endpoint connects only to the primary, so only these
-//! probes show whether it could use a replica. They also sample the primary's offset for the local replica.
+//! Probes every server of the managed Redis from this host. An endpoint connects only to the
+//! primary, so only these probes show whether it could use a replica. They also sample the
+//! primary's offset for the local replica.
 
 use super::control::{RedisControl, RedisEndpointStatus};
 use super::status::LocalRedisStatus;
@@ -18,7 +19,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// Probes the servers until the future is dropped. A host without a server and an endpoint probes none.
+/// Probes the servers until the future is dropped. A host without a server and an endpoint probes
+/// none.
 pub(super) async fn run<M: NodeRuntime>(
     me: NodeId,
     raft: &Consensus<M>,
@@ -34,6 +36,7 @@ pub(super) async fn run<M: NodeRuntime>(
             servers.clear();
         }
         status.retain_access(|probed| servers.iter().any(|(node, _)| *node == probed));
+
         let primary = state
             .redis
             .primary

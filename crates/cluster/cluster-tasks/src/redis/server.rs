@@ -62,6 +62,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
                 self.beside.record(M::boot_now(), None, None);
             }
             record_success();
+
             // Commands wait until the leader has seen both new roles.
             let is_swapping = state
                 .redis
@@ -73,6 +74,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             } else {
                 (timing(&self.raft).renew * 2).clamp(INTERVAL_MIN, INTERVAL_MAX)
             };
+
             tokio::select! {
                 biased;
                 () = wait_for_change(&self.raft, &mut changes, |now| now.redis == state.redis) => {}
@@ -90,6 +92,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
         let Some(order) = seen.and_then(|seen| permitted(state, self.me, &seen, is_current)) else {
             return;
         };
+
         tracing::info!(?order, "this node is changing the role of its local Redis");
         if M::timeout(2 * ANSWER_TIMEOUT, self.control.change_role(at, order))
             .await
@@ -112,6 +115,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             .primary
             .as_ref()
             .filter(|primary| Some((primary.node, primary.incarnation)) == inspected);
+
         if self
             .beside
             .record(looked, seen.as_ref(), primary.map(|primary| primary.token))
@@ -131,8 +135,9 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
     }
 }
 
-/// Returns the role change to make now. `is_current` is whether the state is newer than this node's start.
-/// An older state may name a former primary, whose stale data would replace that of the real one.
+/// Returns the role change to make now. `is_current` is whether the state is newer than this node's
+/// start. An older state may name a former primary, whose stale data would replace that of the real
+/// one.
 fn permitted(
     state: &State,
     me: NodeId,
@@ -158,17 +163,19 @@ fn wanted(state: &State, me: NodeId, seen: &RedisObservation) -> Option<RedisRol
     let is_last =
         last.node == me && (last.incarnation == seen.server.incarnation || ignores_incarnation);
     if let Some(switch) = &state.redis.switch {
-        // Until the next primary is chosen, all roles stay as they are, so that the replicas keep receiving
-        // the old primary's data.
+        // Until the next primary is chosen, all roles stay as they are, so that the replicas keep
+        // receiving the old primary's data.
         let to = switch
             .to
             .filter(|to| switch.fenced && *to != me && is_last && leads)?;
         return address(to).map(RedisRoleChange::HandOver);
     }
+
     if is_last {
         let paired = last.mode == RedisMode::Paired;
         return (!leads || seen.paired != paired).then_some(RedisRoleChange::Lead { paired });
     }
+
     if last.node == me {
         return None; // The server has restarted; the leader decides on its role.
     }
@@ -197,6 +204,7 @@ mod tests {
             address: at(node),
         };
         spec.redis.servers = vec![server(0, 1), server(2, 3)];
+
         let mut state = State {
             spec: Some(Arc::new(spec)),
             ..State::default()
@@ -244,6 +252,7 @@ mod tests {
             wanted(3, &seen(3, LEADS, None)),
             Some(RedisRoleChange::Follow(at(1)))
         );
+
         assert_eq!(
             wanted(3, &seen(3, FOLLOWS, Some(at(9)))),
             Some(RedisRoleChange::Follow(at(1)))
@@ -288,6 +297,7 @@ mod tests {
             None,
             "a host may still write"
         );
+
         switch.fenced = true;
         state.redis.switch = Some(switch.clone());
         assert_eq!(
@@ -300,6 +310,7 @@ mod tests {
             "it has"
         );
         assert_eq!(wanted(&state, NodeId(3), &seen(3, LEADS, None)), None);
+
         switch.to = None;
         state.redis.switch = Some(switch);
         assert_eq!(wanted(&state, NodeId(1), &seen(1, LEADS, None)), None);

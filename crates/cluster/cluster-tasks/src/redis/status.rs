@@ -10,7 +10,8 @@ use twinsite_controller::report::{RedisAccess, RedisAccessFailure};
 use twinsite_controller::{RedisServerView, RedisView};
 use twinsite_model::{BootTime, NodeId, Token};
 
-/// Latest observations of the local Redis server, the local endpoint and the paths to all servers. Clones share them.
+/// Latest observations of the local Redis server, the local endpoint and the paths to all servers.
+/// Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct LocalRedisStatus(Arc<Mutex<RedisObservations>>);
 
@@ -37,7 +38,8 @@ impl LocalRedisStatus {
         })
     }
 
-    /// Returns these observations as part of a report. Paths matter only on a host with an endpoint.
+    /// Returns these observations as part of a report. Paths matter only on a host with an
+    /// endpoint.
     pub fn view<M: NodeRuntime>(&self) -> RedisView {
         let server = self.latest::<M>();
         let known = self.known();
@@ -54,8 +56,8 @@ impl LocalRedisStatus {
         }
     }
 
-    /// Stores the result of an inspection that started at `looked`. Returns whether it must be reported immediately.
-    /// `token` is set if the inspected incarnation is the primary.
+    /// Stores the result of an inspection that started at `looked`. Returns whether it must be
+    /// reported immediately. `token` is set if the inspected incarnation is the primary.
     pub(super) fn record(
         &self,
         looked: BootTime,

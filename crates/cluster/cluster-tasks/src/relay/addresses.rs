@@ -10,7 +10,8 @@ use std::sync::{Arc, Weak};
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{BootTime, NodeId, State};
 
-/// Whether the connections of an address can be kept. A loopback address belongs to a cluster on one machine.
+/// Whether the connections of an address can be kept. A loopback address belongs to a cluster on
+/// one machine.
 pub const fn can_keep(ip: &FloatingIpSpec) -> bool {
     !matches!(ip.provider, ProviderKind::Loopback) && !ip.address.is_loopback()
 }
@@ -48,6 +49,7 @@ impl AddressRoles {
             .floating_ips
             .iter()
             .filter(|ip| can_keep(ip) && spec.candidates(ip).any(|node| node.id == me));
+
         let roles = own.map(|ip| {
             let role = if ip.provider.is_routed() {
                 let is_owner = state.owner(&ip.name).is_some_and(|owner| owner.node == me);
@@ -86,7 +88,8 @@ impl AddressRoles {
         self.0.lock().renewed_at = Some(now);
     }
 
-    /// Whether a link that began at this time may use an earlier certificate of this process. A local link has no time.
+    /// Whether a link that began at this time may use an earlier certificate of this process. A
+    /// local link has no time.
     pub(super) fn is_outdated(&self, began: Option<BootTime>) -> bool {
         began.is_some() && began <= self.0.lock().renewed_at
     }

@@ -1,11 +1,13 @@
-//! Notices that an owner's own firewall drops relayed packets. To a keeper, that can look like clients that are asleep.
+//! Notices that an owner's own firewall drops relayed packets. To a keeper, that can look like
+//! clients that are asleep.
 
 use std::time::Duration;
 use twinsite_model::BootTime;
 
 /// Time for which all packets of one direction must be dropped.
 const BLOCKED_TIME: Duration = Duration::from_millis(2_500);
-/// Time without a packet after which the earlier ones no longer count. A keeper's probes are closer together.
+/// Time without a packet after which the earlier ones no longer count. A keeper's probes are closer
+/// together.
 const GAP_MAX: Duration = Duration::from_secs(2);
 
 /// The packets of one direction.

@@ -1,14 +1,17 @@
-//! Finds the participants whose forwarded media does not follow a move. They must reconnect, or would stay silent.
+//! Finds the participants whose forwarded media does not follow a move. They must reconnect, or
+//! would stay silent.
 //!
-//! Media follows only if a repeated check nominates the new path. Firefox's checks do not, and the instance keeps
-//! answering them, so the browser never notices. A check and a tunnel share no name but the client's address.
+//! Media follows only if a repeated check nominates the new path. Firefox's checks do not, and the
+//! instance keeps answering them, so the browser never notices. A check and a tunnel share no name
+//! but the client's address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use twinsite_floating_ip::IceCheck;
 
-/// Time from the opening of a tunnel until its call has certainly sent a check that this host has seen.
+/// Time from the opening of a tunnel until its call has certainly sent a check that this host has
+/// seen.
 const FIRST_CHECK: Duration = Duration::from_secs(10);
 
 /// The addresses from which one instance gets forwarded media.
@@ -35,6 +38,7 @@ impl CallClients {
                 .or_default()
                 .push(check);
         }
+
         let mut this = Self::default();
         for checks in transports.into_values() {
             let clients = if checks.iter().any(|check| check.nominates()) {
@@ -44,6 +48,7 @@ impl CallClients {
             };
             clients.extend(checks.iter().map(|check| check.flow.tuple.client));
         }
+
         this
     }
 
@@ -52,7 +57,9 @@ impl CallClients {
         // Media may come through a TURN server, or from the client's address in the other family.
         let known: BTreeSet<_> = tunnels.iter().filter_map(|tunnel| tunnel.client).collect();
         let has_stranger = !self.stranded.is_subset(&known);
-        // Following calls from other addresses explain the tunnels without a check, if there are enough of them.
+
+        // Following calls from other addresses explain the tunnels without a check, if there are
+        // enough of them.
         let are_explained =
             self.following.difference(&known).count() >= known.difference(&self.following).count();
         let may_be_unseen = |tunnel: &CallTunnel| tunnel.age < FIRST_CHECK && !are_explained;
@@ -88,7 +95,8 @@ mod tests {
         }
     }
 
-    /// Returns the verdicts on tunnels from three addresses, on a new one from a fourth, and on a former process's.
+    /// Returns the verdicts on tunnels from three addresses, on a new one from a fourth, and on a
+    /// former process's.
     fn verdicts(checks: &[IceCheck]) -> Vec<bool> {
         let tunnel = |(host, seconds): (Option<u8>, u64)| CallTunnel {
             client: host.map(address),
@@ -107,7 +115,8 @@ mod tests {
 
     #[test]
     fn only_participants_whose_media_may_not_follow_reconnect() {
-        let (chromium, spare_path) = (check(1, 1, true), check(9, 1, false));
+        let chromium = check(1, 1, true);
+        let spare_path = check(9, 1, false);
         assert_eq!(
             verdicts(&[chromium.clone(), spare_path]),
             [false, false, false, true, false]
@@ -117,6 +126,7 @@ mod tests {
             [false; 5],
             "a new call whose check is known"
         );
+
         let elsewhere = [1, 2, 3, 9].map(|host| check(host, host, true));
         assert_eq!(
             verdicts(&elsewhere),
@@ -127,6 +137,7 @@ mod tests {
             verdicts(&[chromium.clone(), check(2, 2, false)]),
             [false, true, false, true, true]
         );
+
         assert_eq!(
             verdicts(&[chromium.clone(), check(1, 2, false)]),
             [true, false, false, true, true],

@@ -1,7 +1,8 @@
 //! Judges whether the packets of kept connections arrive. A living link does not prove that.
 //!
-//! Silence alone is no evidence, because a client may be asleep. The keeper therefore probes quiet clients, whose kernels
-//! answer even if their programs read nothing. It gives connections up only for one of these findings:
+//! Silence alone is no evidence, because a client may be asleep. The keeper therefore probes quiet
+//! clients, whose kernels answer even if their programs read nothing. It gives connections up only
+//! for one of these findings:
 //!
 //! | finding | given up |
 //! |---|---|
@@ -22,17 +23,20 @@ const REPEATS_MAX: u32 = 4;
 const EVIDENCE_TIME: Duration = Duration::from_millis(2_500);
 /// Time after a move in which answers to the former owner's packets still arrive.
 const LATE_ANSWERS: Duration = Duration::from_millis(250);
-/// Time without an answer until the first probe, and until a verdict. The latter precedes a client's fifth repetition.
+/// Time without an answer until the first probe, and until a verdict. The latter precedes a
+/// client's fifth repetition.
 const PROBE_AFTER: Duration = Duration::from_secs(2);
 const VERDICT_AFTER: Duration = Duration::from_millis(4_500);
 /// Linux answers one probe in half a second.
 const PROBE_INTERVAL: Duration = Duration::from_millis(600);
 /// The connections in one round of probes.
 pub(super) const SAMPLE: usize = 32;
-/// Time in which repetitions cause at most one round of probes. More would add to an overload that delays all packets.
+/// Time in which repetitions cause at most one round of probes. More would add to an overload that
+/// delays all packets.
 const REPEAT_ROUND: Duration = Duration::from_millis(50);
-/// Silence after which all connections end, if clients at this many addresses were heard in the time before.
-/// It exceeds the time in which the cluster replaces an owner that has lost its uplink.
+/// Silence after which all connections end, if clients at this many addresses were heard in the
+/// time before. It exceeds the time in which the cluster replaces an owner that has lost its
+/// uplink.
 const SILENCE_MAX: Duration = Duration::from_secs(12);
 const SILENT_ADDRESSES: usize = 3;
 const HEARD_LATELY: Duration = Duration::from_mins(1);
@@ -59,16 +63,19 @@ struct Sender {
 }
 
 impl Sender {
-    /// Records a packet. If it repeats the last segment, returns the time at which that was last sent.
+    /// Records a packet. If it repeats the last segment, returns the time at which that was last
+    /// sent.
     fn record(&mut self, header: &TcpHeader, now: BootTime) -> Option<BootTime> {
         (self.sent_at, self.is_full) = (Some(now), header.window == 0);
         if !self.has_acknowledged(header.acknowledged) {
             self.acknowledged = Some(header.acknowledged);
         }
+
         // Some systems probe with one byte.
         if header.data_bytes <= 1 {
             return None;
         }
+
         let repeated = self
             .segment
             .replace((header.sequence, now))
@@ -90,9 +97,11 @@ impl Sender {
             .is_some_and(|known| known.wrapping_sub(sequence).cast_signed() > 0)
     }
 
-    /// If this end repeats a segment in vain, returns since when, and whether `receiver` has acknowledged it.
+    /// If this end repeats a segment in vain, returns since when, and whether `receiver` has
+    /// acknowledged it.
     fn stall(&self, receiver: &Self) -> Option<(BootTime, bool)> {
-        let ((sequence, last), (count, since)) = (self.segment?, self.repeats?);
+        let (sequence, last) = self.segment?;
+        let (count, since) = self.repeats?;
         (count >= REPEATS_MAX && last.since(since) >= EVIDENCE_TIME)
             .then(|| (since, receiver.has_acknowledged(sequence)))
     }
@@ -106,7 +115,8 @@ pub(super) struct FlowDelivery {
 }
 
 impl FlowDelivery {
-    /// Records a socket's packet. Returns whether a probe must ask for the client, as it does after a repetition.
+    /// Records a socket's packet. Returns whether a probe must ask for the client, as it does after
+    /// a repetition.
     pub(super) fn record_reply(
         &mut self,
         header: &TcpHeader,
@@ -136,10 +146,12 @@ impl FlowDelivery {
             path.repeated_at = Some(now);
             self.client.count_repeat(now, path.steady_since);
         }
+
         let has_new_data = before.is_some() && before != self.client.acknowledged;
         if has_new_data {
             self.client.repeats = None;
         }
+
         let was_asked = self
             .socket
             .sent_at
@@ -163,6 +175,7 @@ impl FlowDelivery {
             .socket
             .stall(&self.client)
             .map(|(since, has_arrived)| (since, end(has_arrived)));
+
         replies.or_else(|| {
             self.client
                 .stall(&self.socket)
@@ -253,7 +266,8 @@ impl PathDelivery {
         self.unsent_since = self.unsent_since.or(Some(now)).filter(|_| is_sent);
     }
 
-    /// Returns whether a stuck connection blames a host. One that stalls alone, long after the move, may have a bad line.
+    /// Returns whether a stuck connection blames a host. One that stalls alone, long after the
+    /// move, may have a bad line.
     pub(super) fn record_stall(&mut self, since: BootTime, end: RelayEnd, is_shared: bool) -> bool {
         let is_blamed =
             end == RelayEnd::Keeper || since < self.moved_at + VERDICT_AFTER || is_shared;
@@ -287,7 +301,8 @@ impl PathDelivery {
         }
     }
 
-    /// Returns a new conclusion. `heard_addresses` counts the addresses of the clients that were heard lately.
+    /// Returns a new conclusion. `heard_addresses` counts the addresses of the clients that were
+    /// heard lately.
     pub(super) fn judge(
         &mut self,
         now: BootTime,
@@ -302,6 +317,7 @@ impl PathDelivery {
                 has_lasted && self.fault.is_none() && !std::mem::replace(&mut self.is_proven, true);
             return is_new.then_some(Verdict::Proven);
         }
+
         let fault = if self
             .unsent_since
             .is_some_and(|since| now.since(since) >= EVIDENCE_TIME)

@@ -1,5 +1,5 @@
-//! The forwarder runs on every possible owner. It passes the clients' packets of kept connections to their keepers.
-//! It sends the replies only while this node may answer for the address.
+//! The forwarder runs on every possible owner. It passes the clients' packets of kept connections
+//! to their keepers. It sends the replies only while this node may answer for the address.
 
 use super::addresses::AddressRoles;
 use super::blockage::Blockage;
@@ -16,14 +16,16 @@ use std::time::Duration;
 use twinsite_floating_ip::{ConnectionTuple, Flow, IceCheck};
 use twinsite_model::{BootTime, NodeId};
 
-/// Time for which the clients of a lost keeper are remembered, in case this node gets the address. They time out earlier.
+/// Time for which the clients of a lost keeper are remembered, in case this node gets the address.
+/// They time out earlier.
 const ORPHAN_TIME: Duration = Duration::from_secs(120);
 /// Maximum number of connections of one keeper.
 const FLOWS_MAX: usize = 250_000;
 
 /// The host's kernel, as the relay uses it.
 pub trait RelayKernel: Send + Sync {
-    /// Adds the rules that an address needs. It is repeated each second while the address has kept connections.
+    /// Adds the rules that an address needs. It is repeated each second while the address has kept
+    /// connections.
     fn prepare(&self, address: IpAddr) -> io::Result<()>;
     /// Removes all rules.
     fn release(&self);
@@ -31,7 +33,8 @@ pub trait RelayKernel: Send + Sync {
     fn divert(&self, flows: &[Flow], is_diverted: bool) -> io::Result<()>;
     /// Passes a client's packet to its socket on this host.
     fn deliver(&self, packet: &[u8]);
-    /// Returns the number of packets that the rules have diverted, whether or not they have reached the relay.
+    /// Returns the number of packets that the rules have diverted, whether or not they have reached
+    /// the relay.
     fn diverted_packets(&self) -> u64;
     /// Sends a reply to its client. Returns false if a firewall rule forbids it.
     fn transmit(&self, flow: Flow, packet: &[u8]) -> bool;
@@ -42,7 +45,8 @@ pub trait RelayKernel: Send + Sync {
         clients: Vec<ConnectionTuple>,
         may: Box<dyn Fn() -> bool + Send>,
     );
-    /// Sends connectivity checks to their instances, as if their clients had sent them to this host.
+    /// Sends connectivity checks to their instances, as if their clients had sent them to this
+    /// host.
     fn repeat(&self, checks: Vec<IceCheck>);
 }
 
@@ -52,7 +56,8 @@ struct Link {
     began: Option<BootTime>,
     grants: Arc<Grants>,
     outbox: Arc<Outbox>,
-    /// The keeper's list. Only the granted part has an effect, but this node may learn of a grant after the keeper.
+    /// The keeper's list. Only the granted part has an effect, but this node may learn of a grant
+    /// after the keeper.
     flows: BTreeMap<IpAddr, BTreeSet<ConnectionTuple>>,
     /// The version of the keeper's list; `None` before its first message.
     version: Option<u64>,
@@ -89,6 +94,7 @@ impl Link {
         let Some(confirmed) = self.version.filter(|_| roles.are_known()) else {
             return;
         };
+
         let held = self
             .granted_addresses()
             .filter(|address| roles.holds(*address))
@@ -169,7 +175,8 @@ impl Forwarder {
         keeper: NodeId,
         began: Option<BootTime>,
     ) -> (u64, Arc<Outbox>) {
-        let (grants, outbox) = (self.roles.grants(), Arc::<Outbox>::default());
+        let grants = self.roles.grants();
+        let outbox = Arc::<Outbox>::default();
         let link = Link {
             keeper,
             began,
@@ -185,7 +192,8 @@ impl Forwarder {
         (self.next_link, outbox)
     }
 
-    /// Closes a link. Its clients will be reset after `until`, unless another link lists them by then.
+    /// Closes a link. Its clients will be reset after `until`, unless another link lists them by
+    /// then.
     pub(super) fn disconnect(&mut self, id: u64, until: BootTime) {
         if let Some(link) = self.links.get_mut(&id) {
             let is_empty = link.flows.values().all(BTreeSet::is_empty);
@@ -221,10 +229,12 @@ impl Forwarder {
         {
             return Ok(());
         }
+
         let before: BTreeSet<_> = self.links.values().flat_map(Link::granted_flows).collect();
         self.links
             .values_mut()
             .for_each(|link| link.grants = Arc::clone(&grants));
+
         let is_gained =
             |flow: &Flow| self.prepared.contains(&flow.address) && !before.contains(flow);
         let gained: Vec<_> = self
@@ -242,10 +252,12 @@ impl Forwarder {
     pub(super) fn forward(&mut self, header: &TcpHeader, packet: &[u8], now: BootTime) {
         let flow = header.as_request();
         self.requests.record(true);
+
         // This packet shows a provider's new route before the cluster has confirmed it.
         if self.awaits_calls() && self.roles.may_send(flow.address) {
             self.repeat_checks(flow.address, now);
         }
+
         if let Some(link) = self
             .links
             .values_mut()
@@ -276,6 +288,7 @@ impl Forwarder {
         let Some(link) = self.links.get_mut(&id) else {
             return Ok(());
         };
+
         for check in message.ice_checks {
             if self.roles.is_known(check.flow.address)
                 && link.grants.allow_check(link.keeper, &check)
@@ -283,6 +296,7 @@ impl Forwarder {
                 self.inherited_checks.insert(check, now);
             }
         }
+
         link.version = message.version.or(link.version);
         for packet in &message.packets {
             let flow = TcpHeader::parse(packet).map(|header| header.as_reply());
@@ -301,6 +315,7 @@ impl Forwarder {
         let Some(link) = self.links.get_mut(&id).filter(|_| !changes.is_empty()) else {
             return Ok(());
         };
+
         let mut touched = Vec::new();
         for (flow, change) in changes {
             if flow.address.is_ipv4() != flow.tuple.client.is_ipv4() {
@@ -308,32 +323,38 @@ impl Forwarder {
                     "a connection has addresses of two families",
                 ));
             }
+
             let tuples = link.flows.entry(flow.address).or_default();
             match change {
                 FlowChange::Added => tuples.insert(flow.tuple),
                 FlowChange::Closed | FlowChange::Aborted => tuples.remove(&flow.tuple),
             };
+
             if !link.grants.allow_flow(link.keeper, *flow) {
                 continue;
             }
+
             match change {
                 FlowChange::Aborted => self.orphans.insert(*flow, now),
                 FlowChange::Added | FlowChange::Closed => self.orphans.remove(flow),
             };
             touched.extend(Some(*flow).filter(|flow| self.prepared.contains(&flow.address)));
         }
+
         if link.flows.values().map(BTreeSet::len).sum::<usize>() > FLOWS_MAX {
             return Err(io::Error::other(format!(
                 "a node lists more than {FLOWS_MAX} connections"
             )));
         }
+
         let (listed, unlisted): (Vec<_>, Vec<_>) =
             touched.into_iter().partition(|flow| self.diverts(*flow));
         self.kernel.divert(&listed, true)?;
         self.kernel.divert(&unlisted, false)
     }
 
-    /// Begins to divert each listed address for which this node is a candidate. A starting node learns that late.
+    /// Begins to divert each listed address for which this node is a candidate. A starting node
+    /// learns that late.
     fn prepare_addresses(&mut self) -> io::Result<()> {
         let listed = self.links.values().flat_map(Link::granted_addresses);
         let is_due =
@@ -351,7 +372,8 @@ impl Forwarder {
         Ok(())
     }
 
-    /// Updates the keepers, and resets the clients of lost connections at the addresses that this node holds.
+    /// Updates the keepers, and resets the clients of lost connections at the addresses that this
+    /// node holds.
     pub(super) fn tick(&mut self, now: BootTime) {
         let is_over = |link: &Link| link.closed_until.is_some_and(|until| now >= until);
         for id in self
@@ -363,6 +385,7 @@ impl Forwarder {
         {
             self.remove(id, now);
         }
+
         // After an error, the next message of a link repeats this, and closes the link.
         if self
             .follow_grants(now)
@@ -373,6 +396,7 @@ impl Forwarder {
                 .values_mut()
                 .for_each(|link| link.update_status(&self.roles));
         }
+
         self.inherited_checks.expire(now);
         let held = self
             .inherited_checks
@@ -381,6 +405,7 @@ impl Forwarder {
         for address in held.collect::<Vec<_>>() {
             self.repeat_checks(address, now);
         }
+
         let mut due: BTreeMap<IpAddr, Option<Vec<_>>> = BTreeMap::new();
         self.orphans.retain(|flow, lost_at| {
             let clients = due
@@ -392,6 +417,7 @@ impl Forwarder {
                 .is_none()
                 && now.since(*lost_at) < ORPHAN_TIME
         });
+
         for (address, clients) in due
             .into_iter()
             .filter_map(|(address, clients)| Some((address, clients?)))
@@ -413,7 +439,8 @@ impl Forwarder {
         }
     }
 
-    /// Returns whether this host drops the relayed packets. It then tells the keepers, which give their connections up.
+    /// Returns whether this host drops the relayed packets. It then tells the keepers, which give
+    /// their connections up.
     pub(super) fn review_blockage(&mut self, now: BootTime) -> bool {
         let diverted = self.kernel.diverted_packets();
         if diverted > std::mem::replace(&mut self.diverted_packets, diverted) {

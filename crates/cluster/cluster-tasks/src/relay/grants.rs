@@ -1,4 +1,5 @@
-//! The permissions of a relay link: only a candidate of an address relays for it, and only at the address's own ports.
+//! The permissions of a relay link: only a candidate of an address relays for it, and only at the
+//! address's own ports.
 
 use super::addresses::can_keep;
 use super::link::RelayMessage;
@@ -32,6 +33,7 @@ impl Grants {
                 .map(|route| route.ports)
                 .collect(),
         };
+
         Self(
             spec.floating_ips
                 .iter()
@@ -78,13 +80,15 @@ impl Grants {
                 .is_some_and(is_forwarded)
     }
 
-    /// Removes the claims and packets of a forwarder for addresses that it cannot own. Replies would follow them.
+    /// Removes the claims and packets of a forwarder for addresses that it cannot own. Replies
+    /// would follow them.
     pub(super) fn restrict_forwarder(&self, node: NodeId, message: &mut RelayMessage) {
         if let Some(status) = &mut message.status {
             status
                 .held
                 .retain(|address| self.allow_address(node, *address));
         }
+
         if !self
             .0
             .values()

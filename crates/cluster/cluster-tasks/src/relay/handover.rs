@@ -1,9 +1,13 @@
 //! Hands the connections of an address to the relay, before a planned move.
 //!
-//! 1. The next owner confirms that it diverts the connections. Until then, the sockets are unchanged.
-//! 2. Their sockets are bound. The owner now relays for itself, and repeats this for each new connection.
-//! 3. When the address leaves, the data plane detaches the connections from the lease. It does so only if all are bound.
-//! 4. The address stays until the next owner has confirmed the last connections too. Its kernel would reset them.
+//! 1. The next owner confirms that it diverts the connections. Until then, the sockets are
+//!    unchanged.
+//! 2. Their sockets are bound. The owner now relays for itself, and repeats this for each new
+//!    connection.
+//! 3. When the address leaves, the data plane detaches the connections from the lease. It does so
+//!    only if all are bound.
+//! 4. The address stays until the next owner has confirmed the last connections too. Its kernel
+//!    would reset them.
 
 use super::Relay;
 use super::keeper::{KeptSocket, Peer};
@@ -25,16 +29,19 @@ use twinsite_model::{
 
 /// Interval at which new connections are bound. A provider's switch resets those that are newer.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
-/// Each sweep visits all unbound sockets. With more of them it waits longer, or it would starve the link that confirms them.
+/// Each sweep visits all unbound sockets. With more of them it waits longer, or it would starve the
+/// link that confirms them.
 const SOCKETS_PER_INTERVAL: usize = 500;
-/// Pause while a connection is between its accept and its first read, or between its close and its end.
+/// Pause while a connection is between its accept and its first read, or between its close and its
+/// end.
 const DETACH_RETRY: Duration = Duration::from_millis(1);
 
 /// The data plane, as a handover uses it.
 pub trait ClientSockets: Send + Sync {
     /// Returns the open sockets of an address that are not bound to the relay.
     fn unbound(&self, ip: &FloatingIpName) -> Vec<Arc<dyn KeptSocket>>;
-    /// Lets the connections of an address outlive its lease, if all their sockets are bound. Returns whether it did.
+    /// Lets the connections of an address outlive its lease, if all their sockets are bound.
+    /// Returns whether it did.
     fn detach(&self, ip: &FloatingIpName) -> bool;
 }
 
@@ -92,6 +99,7 @@ impl Relay {
             }
             next.is_some()
         });
+
         for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
             let is_kept = |operation: &&Operation| {
                 let from = operation
@@ -101,7 +109,8 @@ impl Relay {
                 let is_planned = keeps_connections(operation.kind, operation.reason);
                 from.is_some_and(|from| match from.incarnation.cmp(&incarnation) {
                     Ordering::Equal => is_planned,
-                    // After a reload or a restart, this process accepts clients until the provider has changed the route.
+                    // After a reload or a restart, this process accepts clients until the provider
+                    // has changed the route.
                     Ordering::Less => {
                         ip.provider.is_routed()
                             && (is_planned || operation.reason == Reason::OwnerStopped)
@@ -109,6 +118,7 @@ impl Relay {
                     Ordering::Greater => false,
                 })
             };
+
             if let Some(operation) = move_to_prepare(state, ip, arrivals).filter(is_kept)
                 && self.0.roles.is_known(ip.address)
             {
@@ -144,8 +154,11 @@ impl Relay {
             is_routed: ip.provider.is_routed(),
             targets,
         };
-        let ((ready, readiness), stop) = (watch::channel(None), CancellationToken::new());
-        let (relay, own) = (self.clone(), sweep.clone());
+
+        let (ready, readiness) = watch::channel(None);
+        let stop = CancellationToken::new();
+        let relay = self.clone();
+        let own = sweep.clone();
         drop(M::spawn(stop.clone().run_until_cancelled_owned(
             async move {
                 let Err(error) = relay.keep_binding::<M>(&own, &ready).await;
@@ -153,6 +166,7 @@ impl Relay {
                 ready.send_replace(Some(Err(error)));
             },
         )));
+
         Handover {
             operation,
             sweep,
@@ -171,7 +185,9 @@ impl Relay {
         let sockets = self.0.sockets.unbound(&sweep.ip);
         let interval =
             SWEEP_INTERVAL * (1 + u32::try_from(sockets.len() / SOCKETS_PER_INTERVAL).unwrap_or(0));
-        // A quick provider may switch before the targets would learn of the connections that open during this wait.
+
+        // A quick provider may switch before the targets would learn of the connections that open
+        // during this wait.
         let list_newer = async {
             loop {
                 M::sleep(interval).await;
@@ -182,6 +198,7 @@ impl Relay {
                     .list(sweep.address, sweep.is_routed, &sockets, M::boot_now());
             }
         };
+
         tokio::select! {
             biased;
             bound = self.bind::<M>(sweep, sockets, &sweep.targets) => bound?,
@@ -193,6 +210,7 @@ impl Relay {
             .probe_before_move(sweep.address, M::boot_now());
         ready.send_replace(Some(Ok(())));
         self.0.forwarder.lock().own_checks.expire(M::boot_now());
+
         let mut cursor = 0;
         loop {
             let checks = self
@@ -208,8 +226,8 @@ impl Relay {
         }
     }
 
-    /// Binds sockets once this host and `targets` divert them. A packet that missed its bound socket would cause a reset.
-    /// Returns the version of the list.
+    /// Binds sockets once this host and `targets` divert them. A packet that missed its bound
+    /// socket would cause a reset. Returns the version of the list.
     async fn bind<M: NodeRuntime>(
         &self,
         sweep: &Sweep,
@@ -223,6 +241,7 @@ impl Relay {
                 .list(sweep.address, sweep.is_routed, &sockets, M::boot_now());
         self.0.busy.notify_one();
         self.confirmed::<M>(version, targets).await?;
+
         let bound = sockets
             .iter()
             .try_for_each(|socket| self.0.keeper.lock().bind(socket.flow()));
@@ -282,7 +301,10 @@ impl Relay {
             .lock()
             .remove(ip)
             .filter(|it| *it.readiness.borrow() == Some(Ok(())));
-        let (relay, sweep) = (self.clone(), handover.map(|handover| handover.sweep));
+
+        let relay = self.clone();
+        let sweep = handover.map(|handover| handover.sweep);
+
         async move {
             let Some(sweep) = sweep else { return false };
             let mut is_kept = false;
@@ -294,15 +316,24 @@ impl Relay {
                 }
                 relay.confirmed::<M>(version, &sweep.targets).await
             };
+
             let ended = M::timeout(timeout, finish)
                 .await
                 .unwrap_or(Err(HandoverError::TimedOut));
             match ended {
                 Ok(()) => {
-                    tracing::info!(ip = %sweep.ip, connections = relay.carried(), "connections are kept");
+                    tracing::info!(
+                        ip = %sweep.ip,
+                        connections = relay.carried(),
+                        "connections are kept"
+                    );
                 }
                 Err(error) if is_kept => {
-                    tracing::warn!(ip = %sweep.ip, %error, "connections are kept, but the newest may be reset");
+                    tracing::warn!(
+                        ip = %sweep.ip,
+                        %error,
+                        "connections are kept, but the newest may be reset"
+                    );
                 }
                 Err(error) => warn_not_kept(&sweep.ip, &error),
             }
@@ -310,13 +341,15 @@ impl Relay {
         }
     }
 
-    /// Binds the last sockets, and detaches all connections from the lease. Returns the version of the list.
+    /// Binds the last sockets, and detaches all connections from the lease. Returns the version of
+    /// the list.
     async fn detach<M: NodeRuntime>(&self, sweep: &Sweep) -> Result<u64, HandoverError> {
         // Without the next owner, a close frame serves the clients better.
         let is_linked = |node| self.0.keeper.lock().is_confirmed(Peer::Node(node), 0);
         if let Some(node) = sweep.targets.iter().find(|node| !is_linked(**node)) {
             return Err(HandoverError::Refused(*node));
         }
+
         loop {
             let version = self
                 .bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &[])
@@ -344,8 +377,8 @@ fn move_to_prepare<'a>(
         .then(|| assignment(state, &ip.name))?
 }
 
-/// Returns the node that gets the connections of a handover; `None` if its move is over. A move of a routed address
-/// lasts while the provider may still route it here, also after its timeout.
+/// Returns the node that gets the connections of a handover; `None` if its move is over. A move of
+/// a routed address lasts while the provider may still route it here, also after its timeout.
 fn next_owner(
     state: &State,
     ip: &FloatingIpName,

@@ -1,4 +1,5 @@
-//! The newest connectivity check of each forwarded call. The next owner repeats them, so that the calls continue immediately.
+//! The newest connectivity check of each forwarded call. The next owner repeats them, so that the
+//! calls continue immediately.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,7 +12,8 @@ const LIFETIME: Duration = Duration::from_secs(10);
 /// Maximum number of flows to one address. A participant has two.
 const FLOWS_MAX: usize = 20_000;
 
-/// Checks in the order of their arrival. An instance sends its media to the source of the last one that nominates.
+/// Checks in the order of their arrival. An instance sends its media to the source of the last one
+/// that nominates.
 #[derive(Default)]
 pub(super) struct IceChecks {
     by_number: BTreeMap<u64, (BootTime, IceCheck)>,
@@ -20,7 +22,8 @@ pub(super) struct IceChecks {
 }
 
 impl IceChecks {
-    /// Replaces the check of a flow. At the limit a new flow is ignored, so that a flood displaces no running call.
+    /// Replaces the check of a flow. At the limit a new flow is ignored, so that a flood displaces
+    /// no running call.
     pub(super) fn insert(&mut self, check: IceCheck, now: BootTime) {
         self.expire(now);
         let numbers = self.numbers.entry(check.flow.address).or_default();
@@ -105,9 +108,12 @@ mod tests {
 
     #[test]
     fn a_flood_displaces_no_call_and_the_newest_check_comes_last() {
-        let (mut checks, address, mut cursor) = (IceChecks::default(), check(0, 0).flow.address, 0);
+        let mut checks = IceChecks::default();
+        let address = check(0, 0).flow.address;
+        let mut cursor = 0;
         (0..30_000).for_each(|port| checks.insert(check(port, 0), BootTime::default()));
         assert_eq!(checks.since(address, &mut cursor).len(), FLOWS_MAX);
+
         for port in [2, 1, 29_999] {
             checks.insert(check(port, 1), BootTime(LIFETIME));
         }
@@ -115,6 +121,7 @@ mod tests {
             checks.since(address, &mut cursor),
             [check(2, 1), check(1, 1)]
         );
+
         checks.expire(BootTime(2 * LIFETIME));
         assert_eq!(checks.take(address), [check(2, 1), check(1, 1)]);
         assert_eq!(checks.addresses().count(), 0);

@@ -1,5 +1,5 @@
-//! The keeper has the sockets of kept connections. It lists them at every possible owner, and sends their replies
-//! through the one that serves the address.
+//! The keeper has the sockets of kept connections. It lists them at every possible owner, and sends
+//! their replies through the one that serves the address.
 
 mod watch;
 
@@ -15,12 +15,15 @@ use std::time::Duration;
 use twinsite_floating_ip::{Flow, IceCheck};
 use twinsite_model::{BootTime, NodeId};
 
-/// Time for which an ended connection stays listed after its last packet, because that packet may be repeated.
+/// Time for which an ended connection stays listed after its last packet, because that packet may
+/// be repeated.
 const LINGER: Duration = Duration::from_secs(5);
-/// The same, while the kernel still has data for a client that does not read. Its probes are at most this far apart.
+/// The same, while the kernel still has data for a client that does not read. Its probes are at
+/// most this far apart.
 const UNSENT_LINGER: Duration = Duration::from_secs(125);
 
-/// Timeouts for which connections wait after their owner has released the address. That covers an election.
+/// Timeouts for which connections wait after their owner has released the address. That covers an
+/// election.
 const VACANCY_TIMEOUTS: u32 = 5;
 
 /// The socket of a client's connection.
@@ -30,7 +33,8 @@ pub trait KeptSocket: Send + Sync {
     fn is_open(&self) -> bool;
     /// Binds the socket to the relay for good. Returns false if it has closed, or was reset.
     fn bind(&self) -> io::Result<bool>;
-    /// Makes the kernel send a packet that the client must acknowledge. Returns false if it sends none.
+    /// Makes the kernel send a packet that the client must acknowledge. Returns false if it sends
+    /// none.
     fn probe(&self) -> bool;
     /// Makes every further read and write fail.
     fn abort(&self);
@@ -86,7 +90,8 @@ impl KeptFlow {
 
     /// Returns the change that removes the connection from the list, if that is due.
     fn removal(&self, now: BootTime, timeout: Duration) -> Option<FlowChange> {
-        let (quiet, is_open) = (now.since(self.active_at), self.socket.is_open());
+        let quiet = now.since(self.active_at);
+        let is_open = self.socket.is_open();
         let is_over = match self.state {
             // TCP does not repeat a reset, so the owner does.
             FlowState::Reset => return Some(FlowChange::Aborted),
@@ -106,7 +111,8 @@ struct Link {
     outbox: Arc<Outbox>,
     status: Option<ForwarderStatus>,
     heard_at: Option<BootTime>,
-    /// Whether a new link should replace it. TCP would wait longer and longer before it tries again.
+    /// Whether a new link should replace it. TCP would wait longer and longer before it tries
+    /// again.
     is_silent: bool,
 }
 
@@ -126,14 +132,16 @@ enum PathState {
     Unserved,
     /// The forwarder at this link sends them.
     Served(u64),
-    /// The last owner has reported its release. No owner has then reset the clients, so they can wait longer.
+    /// The last owner has reported its release. No owner has then reset the clients, so they can
+    /// wait longer.
     Vacant,
 }
 
 /// The way of an address's replies.
 #[derive(Default)]
 struct ReplyPath {
-    /// Whether a provider routes the address. Its route may be ahead of the agreed owner, or behind.
+    /// Whether a provider routes the address. Its route may be ahead of the agreed owner, or
+    /// behind.
     is_routed: bool,
     state: PathState,
     /// Time of the last message on that link.
@@ -202,7 +210,8 @@ impl Keeper {
             .count()
     }
 
-    /// Lists connections at all forwarders. Returns the version that they must confirm before the sockets are bound.
+    /// Lists connections at all forwarders. Returns the version that they must confirm before the
+    /// sockets are bound.
     pub(super) fn list(
         &mut self,
         address: IpAddr,
@@ -216,6 +225,7 @@ impl Keeper {
             ..ReplyPath::default()
         };
         self.paths.entry(address).or_insert_with(new).listed_at = now;
+
         let mut changes = Vec::new();
         for socket in sockets {
             // A concurrent sweep may have listed or bound this socket meanwhile.
@@ -227,6 +237,7 @@ impl Keeper {
                 kept.active_at = now;
                 continue;
             }
+
             let socket = Arc::clone(socket);
             changes.push((socket.flow(), FlowChange::Added));
             let kept = KeptFlow {
@@ -262,11 +273,13 @@ impl Keeper {
         {
             return Err(io::Error::other("its packets do not pass this host"));
         }
+
         if let Some(kept) = self.flows.get_mut(&flow).filter(|kept| !kept.is_bound())
             && kept.socket.bind()?
         {
             kept.state = FlowState::Bound;
         }
+
         Ok(())
     }
 
@@ -294,6 +307,7 @@ impl Keeper {
             message.version = Some(self.version);
         });
         self.next_link += 1;
+
         let link = Link {
             peer,
             began,
@@ -318,7 +332,8 @@ impl Keeper {
             .for_each(|path| path.state = next);
     }
 
-    /// Whether a peer has a working link to its current process, with the current certificates of both ends.
+    /// Whether a peer has a working link to its current process, with the current certificates of
+    /// both ends.
     pub(super) fn is_linked(&self, peer: Peer, roles: &AddressRoles) -> bool {
         let is_retiring = |link: &Link| {
             peer != Peer::Local && link.status.as_ref().is_some_and(|it| it.is_retiring)
@@ -346,7 +361,8 @@ impl Keeper {
             .map(|(id, _)| *id)
     }
 
-    /// Takes a packet from this host's kernel. Returns false if it is no reply of a kept connection.
+    /// Takes a packet from this host's kernel. Returns false if it is no reply of a kept
+    /// connection.
     pub(super) fn send(&mut self, header: &TcpHeader, packet: &[u8], now: BootTime) -> bool {
         let flow = header.as_reply();
         let (Some(kept), Some(path)) =
@@ -354,12 +370,14 @@ impl Keeper {
         else {
             return false;
         };
+
         kept.active_at = now;
         if header.is_reset() {
             kept.state = FlowState::Reset;
         } else if header.is_fin() {
             kept.begin_end();
         }
+
         match path.link().and_then(|id| self.links.get(&id)) {
             Some(link) => link.outbox.push(flow, packet.to_vec()),
             None => path.waiting.push(flow, packet.to_vec()),
@@ -378,11 +396,13 @@ impl Keeper {
         now: BootTime,
         timeout: Duration,
     ) -> Vec<Vec<u8>> {
-        // This process may have been frozen. The owner has then reset the clients, and the message is old.
+        // This process may have been frozen. The owner has then reset the clients, and the message
+        // is old.
         self.abort_unserved(now, timeout);
         let Some(link) = self.links.get_mut(&id) else {
             return Vec::new();
         };
+
         link.heard_at = link.heard_at.map(|_| now);
         let held_before = message
             .status
@@ -399,9 +419,11 @@ impl Keeper {
                 path.state = PathState::Vacant;
             }
         }
+
         if message.delivers.get(&RelayEnd::Owner) == Some(&false) {
             self.abort_served_by(id);
         }
+
         let mut packets = message.packets;
         packets.retain(|packet| {
             TcpHeader::parse(packet).is_some_and(|header| self.accept(id, &header, now))
@@ -416,18 +438,20 @@ impl Keeper {
             return false;
         };
         if header.is_syn() {
-            // The client reuses its port. An open socket answers with a challenge ACK, at which the client resets it.
-            // The owner then accepts the repeated SYN; this host must not.
+            // The client reuses its port. An open socket answers with a challenge ACK, at which the
+            // client resets it. The owner then accepts the repeated SYN; this host must not.
             if kept.socket.is_open() {
                 return kept.state == FlowState::Bound;
             }
             self.unlist(&[(flow, FlowChange::Closed)]);
             return false;
         }
+
         kept.active_at = now;
         if header.is_reset() {
             kept.begin_end();
         }
+
         if let (Some(path), Some(link)) = (self.paths.get_mut(&flow.address), self.links.get(&id)) {
             if path.link() != Some(id) && (path.is_routed || link.holds(flow.address)) {
                 path.switch_to(id, link, now);
@@ -436,6 +460,7 @@ impl Keeper {
                 .record_request(header, &mut path.delivery, now);
             path.last_heard = Some(flow);
         }
+
         kept.state != FlowState::Reset
     }
 
@@ -465,6 +490,7 @@ impl Keeper {
                 (PathState::Unserved, now, PacketQueue::default());
             lost.push(*address);
         }
+
         if !lost.is_empty() {
             self.abort(|flow| lost.contains(&flow.address), "no owner relays them");
         }
@@ -472,7 +498,8 @@ impl Keeper {
 
     /// Gives bound connections up, so that the owner resets their clients.
     fn abort(&mut self, is_selected: impl Fn(&Flow) -> bool, why: &str) {
-        let (mut changes, mut count) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut count = 0;
         for (flow, kept) in self
             .flows
             .iter()
@@ -483,6 +510,7 @@ impl Keeper {
             count += u64::from(!kept.has_ended());
             kept.socket.abort();
         }
+
         if count > 0 {
             tracing::warn!(count, why, "kept connections aborted");
             metrics::counter!("twinsite_relay_aborted_connections_total").increment(count);

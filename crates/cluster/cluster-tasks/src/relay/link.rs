@@ -18,11 +18,14 @@ use window::{ACKNOWLEDGED_BYTES, Window};
 
 /// Interval between messages on a link without traffic.
 const HEARTBEAT: Duration = Duration::from_millis(200);
-/// Time for which a forwarder keeps the connections of a link that was reset, so that their keeper can open another.
+/// Time for which a forwarder keeps the connections of a link that was reset, so that their keeper
+/// can open another.
 const REDIAL_TIME: Duration = Duration::from_secs(1);
-/// The most bytes of large packets in one message. A small packet waits for the messages ahead of it.
+/// The most bytes of large packets in one message. A small packet waits for the messages ahead of
+/// it.
 const MESSAGE_BYTES_MAX: usize = 32 << 10;
-/// The most small packets in one message. Its receiver reads no packet and runs no timer until it has passed them all.
+/// The most small packets in one message. Its receiver reads no packet and runs no timer until it
+/// has passed them all.
 const MESSAGE_PACKETS_MAX: usize = 128;
 /// The bytes by which small packets may exceed the window.
 const SMALL_BYTES_MAX: usize = 256 << 10;
@@ -38,11 +41,13 @@ pub struct RelayMessage {
     pub packets: Vec<Vec<u8>>,
     /// From an owner during a handover, oldest first.
     pub ice_checks: Vec<IceCheck>,
-    /// The bytes of all packets that the sender has received on this link. Versions before 0.17.0 omit it.
+    /// The bytes of all packets that the sender has received on this link. Versions before 0.17.0
+    /// omit it.
     pub received_bytes: Option<u64>,
     /// When the sender has found out: whether packets pass each end.
     pub delivers: BTreeMap<RelayEnd, bool>,
-    /// From the transport, as its last message: the connection was reset, so the other process may still run.
+    /// From the transport, as its last message: the connection was reset, so the other process may
+    /// still run.
     pub is_reset: bool,
 }
 
@@ -61,11 +66,13 @@ pub struct ForwarderStatus {
     pub confirmed: u64,
     /// The addresses of that list which this node holds.
     pub held: BTreeSet<IpAddr>,
-    /// Whether a new process or a new certificate replaces this one. The keeper should open a new link.
+    /// Whether a new process or a new certificate replaces this one. The keeper should open a new
+    /// link.
     pub is_retiring: bool,
 }
 
-/// One end of a connection for relay messages. It keeps their order, and closes when either end is dropped.
+/// One end of a connection for relay messages. It keeps their order, and closes when either end is
+/// dropped.
 pub struct RelayChannel {
     pub sender: mpsc::Sender<RelayMessage>,
     pub receiver: mpsc::Receiver<RelayMessage>,
@@ -74,7 +81,8 @@ pub struct RelayChannel {
 impl RelayChannel {
     /// Returns both ends. They buffer one message, so that packets wait in the fair queue.
     pub fn pair() -> (Self, Self) {
-        let (there, back) = (mpsc::channel(1), mpsc::channel(1));
+        let there = mpsc::channel(1);
+        let back = mpsc::channel(1);
         (
             Self {
                 sender: there.0,
@@ -87,8 +95,8 @@ impl RelayChannel {
         )
     }
 
-    /// Exchanges messages until the channel closes, the other end is silent for `timeout`, or `receive` returns false.
-    /// Returns the time until which another link may take its place.
+    /// Exchanges messages until the channel closes, the other end is silent for `timeout`, or
+    /// `receive` returns false. Returns the time until which another link may take its place.
     pub(super) async fn run<M: NodeRuntime>(
         mut self,
         outbox: &Outbox,
@@ -101,6 +109,7 @@ impl RelayChannel {
                 permit.send(outbox.take(M::boot_now()));
             }
         };
+
         let mut is_reset = false;
         let receiving = async {
             while let Ok(Some(message)) = M::timeout(timeout(), self.receiver.recv()).await {
@@ -111,11 +120,13 @@ impl RelayChannel {
                 }
             }
         };
+
         tokio::select! {
             biased;
             () = receiving => {}
             () = sending => {}
         }
+
         M::boot_now()
             + if is_reset {
                 REDIAL_TIME
@@ -142,7 +153,8 @@ struct Outgoing {
     acknowledged_bytes: u64,
     /// Time since which each message has left packets in the queue.
     congested_since: Option<BootTime>,
-    /// The bytes that large packets may send beyond the window. They get as many as the small ones that overtake them.
+    /// The bytes that large packets may send beyond the window. They get as many as the small ones
+    /// that overtake them.
     large_credit: isize,
 }
 
@@ -166,8 +178,8 @@ impl Outbox {
         self.changed.notify_one();
     }
 
-    /// Whether a message has been on its way for this long, or packets have waited for the link. Senders then repeat
-    /// their segments, which shows no fault.
+    /// Whether a message has been on its way for this long, or packets have waited for the link.
+    /// Senders then repeat their segments, which shows no fault.
     pub(super) fn is_late(&self, now: BootTime, time: Duration) -> bool {
         let content = self.content.lock();
         content
@@ -198,7 +210,8 @@ impl Outbox {
         }
     }
 
-    /// Returns the next message. Small packets come first, and large ones as far as the window or their credit allows.
+    /// Returns the next message. Small packets come first, and large ones as far as the window or
+    /// their credit allows.
     pub(super) fn take(&self, now: BootTime) -> RelayMessage {
         let Outgoing {
             message,
@@ -209,11 +222,13 @@ impl Outbox {
             congested_since,
             large_credit,
         } = &mut *self.content.lock();
-        let (mut packets, mut large_bytes) = (Vec::new(), 0);
+        let mut packets = Vec::new();
+        let mut large_bytes = 0;
         let mut send = |window: &mut Window, packet: Vec<u8>| {
             window.add(packet.len());
             packets.push(packet);
         };
+
         for _ in 0..MESSAGE_PACKETS_MAX {
             let next = window.has_room(SMALL_BYTES_MAX).then(|| queue.pop_small());
             let Some((_, packet)) = next.flatten() else {
@@ -222,6 +237,7 @@ impl Outbox {
             *large_credit += packet.len().cast_signed();
             send(window, packet);
         }
+
         while ((window.has_room(0) && large_bytes < MESSAGE_BYTES_MAX) || *large_credit > 0)
             && let Some((_, packet)) = queue.pop_large()
         {
@@ -231,6 +247,7 @@ impl Outbox {
             large_bytes += packet.len();
             send(window, packet);
         }
+
         // Unused credit is not saved, or a later download would flood the line.
         *large_credit = (*large_credit).min(0);
         window.end_message(now);

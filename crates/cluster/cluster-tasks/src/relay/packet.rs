@@ -26,10 +26,8 @@ impl TcpHeader {
     pub fn parse(packet: &[u8]) -> Option<Self> {
         let (source, destination, segment): (IpAddr, IpAddr, _) = match packet.first()? >> 4 {
             4 => {
-                let (header, length) = (
-                    packet.first_chunk::<20>()?,
-                    usize::from(packet[0] & 0x0f) * 4,
-                );
+                let header = packet.first_chunk::<20>()?;
+                let length = usize::from(packet[0] & 0x0f) * 4;
                 let is_fragment = u16::from_be_bytes([header[6], header[7]]) & FRAGMENT_BITS != 0;
                 let segment = packet
                     .get(length..)
@@ -52,6 +50,7 @@ impl TcpHeader {
             }
             _ => return None,
         };
+
         let tcp = segment.first_chunk::<20>()?;
         Some(Self {
             source: SocketAddr::new(source, u16::from_be_bytes([tcp[0], tcp[1]])),
@@ -87,7 +86,8 @@ impl TcpHeader {
     }
 }
 
-/// Returns a packet that has only the fields which [`TcpHeader::parse`] reads. It is for models of a network.
+/// Returns a packet that has only the fields which [`TcpHeader::parse`] reads. It is for models of
+/// a network.
 pub fn model_packet(flow: Flow, is_reply: bool, flags: u8) -> Vec<u8> {
     let mut ends = [
         (flow.tuple.client, flow.tuple.client_port),
@@ -96,6 +96,7 @@ pub fn model_packet(flow: Flow, is_reply: bool, flags: u8) -> Vec<u8> {
     if is_reply {
         ends.reverse();
     }
+
     let mut packet = if flow.address.is_ipv4() {
         vec![0x45, 0, 0, 0, 0, 0, 0, 0, 0, TCP, 0, 0]
     } else {
@@ -107,6 +108,7 @@ pub fn model_packet(flow: Flow, is_reply: bool, flags: u8) -> Vec<u8> {
             IpAddr::V6(address) => packet.extend(address.octets()),
         }
     }
+
     packet.extend(ends.into_iter().flat_map(|(_, port)| port.to_be_bytes()));
     packet.extend([0, 0, 0, 0, 0, 0, 0, 0, 0x50, flags, 0, 0, 0, 0, 0, 0]);
     packet

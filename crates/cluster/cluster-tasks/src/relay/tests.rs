@@ -32,7 +32,8 @@ pub(super) fn flow(port: u16) -> Flow {
 
 const KEEPER: NodeId = NodeId(3);
 
-/// Returns the roles of a host whose address has these candidates, port 443, and media ports from 40000.
+/// Returns the roles of a host whose address has these candidates, port 443, and media ports
+/// from 40000.
 fn roles(candidates: &[NodeId]) -> AddressRoles {
     let roles = AddressRoles::default();
     roles.set_grants(grants(candidates));
@@ -174,9 +175,11 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let (mut keeper, socket) = (Keeper::default(), Arc::new(FakeSocket(true.into())));
+        let mut keeper = Keeper::default();
+        let socket = Arc::new(FakeSocket(true.into()));
         let hosts = [1, 2].map(|id| {
-            let (kernel, roles) = (Arc::new(FakeKernel::default()), roles(&[KEEPER]));
+            let kernel = Arc::new(FakeKernel::default());
+            let roles = roles(&[KEEPER]);
             let mut forwarder = Forwarder::new(Arc::clone(&kernel) as _, roles.clone());
             let at_forwarder = forwarder.connect(KEEPER, Some(at(0)));
             let at_keeper = keeper.connect(Peer::Node(NodeId(id)), Some(at(0)));
@@ -192,6 +195,7 @@ impl Fixture {
         });
         let version = keeper.list(flow(1).address, false, &[Arc::clone(&socket) as _], at(0));
         assert!(!keeper.is_confirmed(Peer::Node(NodeId(2)), version));
+
         let mut this = Self {
             keeper,
             socket,
@@ -258,6 +262,7 @@ fn replies_wait_for_the_next_owner() {
     fixture.reply(ACK, 0);
     fixture.exchange(0);
     assert_eq!(fixture.sent(), [1, 0]);
+
     fixture.reply(ACK, 0);
     fixture.hosts[0].holds(false);
     fixture.exchange(0);
@@ -266,6 +271,7 @@ fn replies_wait_for_the_next_owner() {
         [1, 0],
         "a reply in transit is dropped without the lease"
     );
+
     fixture.reply(ACK, 1);
     fixture.hosts[1].holds(true);
     (1..=2).for_each(|now| assert_eq!(fixture.exchange(now), 0));
@@ -282,6 +288,7 @@ fn a_forwarder_sends_and_diverts_only_listed_connections_of_its_addresses() {
         address: [192, 0, 2, 99].into(),
         ..flow(1)
     };
+
     let packets = [flow(2), foreign]
         .map(|flow| model_packet(flow, true, ACK))
         .into();
@@ -290,6 +297,7 @@ fn a_forwarder_sends_and_diverts_only_listed_connections_of_its_addresses() {
         packets,
         ..RelayMessage::default()
     };
+
     host.forwarder
         .receive(host.at_forwarder.0, message, at(0))
         .unwrap();
@@ -314,10 +322,8 @@ fn a_link_has_no_effect_at_another_port_or_for_a_node_that_is_no_candidate() {
             ..
         } = Fixture::new();
         let (id, _) = host.forwarder.connect(node, Some(at(0)));
-        let (changes, packets) = (
-            vec![(flow, FlowChange::Added)],
-            vec![model_packet(flow, true, ACK)],
-        );
+        let changes = vec![(flow, FlowChange::Added)];
+        let packets = vec![model_packet(flow, true, ACK)];
         host.forwarder
             .receive(
                 id,
@@ -329,6 +335,7 @@ fn a_link_has_no_effect_at_another_port_or_for_a_node_that_is_no_candidate() {
                 at(0),
             )
             .unwrap();
+
         let is_diverted = host.kernel.diverted.lock().contains(&flow);
         let changes = vec![(flow, FlowChange::Aborted)];
         host.forwarder
@@ -342,6 +349,7 @@ fn a_link_has_no_effect_at_another_port_or_for_a_node_that_is_no_candidate() {
             )
             .unwrap();
         host.forwarder.tick(at(0));
+
         let effects = [
             is_diverted,
             host.kernel.sent.lock().contains(&flow),
@@ -361,6 +369,7 @@ fn only_real_checks_to_media_ports_are_repeated() {
         request: vec![7; 100],
         ..check(40_002, 0)
     };
+
     let cut_off = IceCheck {
         request: check(40_003, 80).request[..60].to_vec(),
         ..check(40_003, 0)
@@ -372,6 +381,7 @@ fn only_real_checks_to_media_ports_are_repeated() {
         noise,
         cut_off,
     ];
+
     let (stranger, _) = host.forwarder.connect(NodeId(9), Some(at(0)));
     for (id, ice_checks) in [
         (host.at_forwarder.0, ice_checks),
@@ -419,6 +429,7 @@ fn a_forwarder_cannot_attract_the_replies_of_another_address() {
         packets: vec![model_packet(flow(1), false, ACK)],
         ..RelayMessage::default()
     };
+
     for (node, count) in [(NodeId(1), 1), (NodeId(2), 0)] {
         let mut message = message.clone();
         grants(&[NodeId(1)]).restrict_forwarder(node, &mut message);
@@ -431,13 +442,16 @@ fn a_forwarder_cannot_attract_the_replies_of_another_address() {
 
 #[test]
 fn a_renewal_at_either_end_asks_for_a_new_link() {
-    let (mut fixture, own) = (Fixture::new(), AddressRoles::default());
+    let mut fixture = Fixture::new();
+    let own = AddressRoles::default();
     let linked =
         |fixture: &Fixture| [1, 2].map(|id| fixture.keeper.is_linked(Peer::Node(NodeId(id)), &own));
     assert_eq!(linked(&fixture), [true; 2]);
+
     fixture.hosts[0].roles.set_renewed(at(1));
     fixture.exchange(1);
     assert_eq!(linked(&fixture), [false, true]);
+
     own.set_renewed(at(1));
     assert_eq!(
         (linked(&fixture), fixture.is_diverted()),
@@ -452,11 +466,13 @@ fn without_an_owner_the_socket_is_aborted_and_the_next_owner_resets_its_client()
     fixture.exchange(3);
     fixture.exchange(15);
     assert!(fixture.socket.is_open());
+
     fixture.exchange(16);
     assert_eq!(
         (fixture.socket.is_open(), fixture.keeper.count()),
         (false, 0)
     );
+
     fixture.exchange(17);
     assert_eq!(fixture.is_diverted(), [false; 2]);
     fixture.hosts[1].holds(true);
@@ -482,6 +498,7 @@ fn only_the_owner_resets_the_clients_of_a_lost_keeper() {
             .map(|host| host.kernel.reset.lock().len()),
         [1, 0]
     );
+
     fixture.hosts[1].forwarder.tick(at(121));
     assert!(
         fixture.hosts[1].forwarder.is_idle(),
@@ -499,6 +516,7 @@ fn the_connections_of_a_reset_link_wait_for_the_next_one() {
         host.at_forwarder = host.forwarder.connect(KEEPER, Some(at(1)));
         host.at_keeper = fixture.keeper.connect(Peer::Node(NodeId(1)), Some(at(1)));
     }
+
     assert_eq!(fixture.is_diverted(), [true; 2]);
     fixture.reply(ACK, 1);
     (1..=3).for_each(|now| assert_eq!(fixture.exchange(now), 0));
@@ -508,7 +526,8 @@ fn the_connections_of_a_reset_link_wait_for_the_next_one() {
 
 #[test]
 fn a_silent_link_is_replaced_before_its_timeout() {
-    let (mut fixture, roles) = (Fixture::new(), AddressRoles::default());
+    let mut fixture = Fixture::new();
+    let roles = AddressRoles::default();
     for (now, is_linked) in [(1, true), (2, false)] {
         fixture.keeper.watch(at(now), TIMEOUT);
         assert_eq!(
@@ -536,6 +555,7 @@ fn an_owner_that_drops_diverted_packets_ends_its_connections() {
             );
             fixture.exchange(now);
         }
+
         assert_eq!(
             (
                 fixture.socket.is_open(),
@@ -563,9 +583,11 @@ fn a_closed_socket_counts_until_its_last_byte_is_sent() {
         (1, [true; 2]),
         "the client does not read"
     );
+
     fixture.reply(FIN | ACK, 60);
     fixture.request(ACK);
     assert_eq!((fixture.exchange(61), fixture.keeper.count()), (1, 0));
+
     (62..=67).for_each(|now| assert_eq!(fixture.exchange(now), 0));
     assert_eq!(
         (fixture.is_diverted(), fixture.keeper.addresses().count()),
@@ -590,7 +612,8 @@ fn a_syn_reaches_only_an_open_socket_and_frees_only_a_closed_connection() {
 
 #[test]
 fn a_starting_node_confirms_only_what_it_diverts() {
-    let (kernel, roles) = (Arc::new(FakeKernel::default()), AddressRoles::default());
+    let kernel = Arc::new(FakeKernel::default());
+    let roles = AddressRoles::default();
     let mut forwarder = Forwarder::new(Arc::clone(&kernel) as _, roles.clone());
     let (id, outbox) = forwarder.connect(KEEPER, Some(at(0)));
     let list = RelayMessage {
@@ -600,6 +623,7 @@ fn a_starting_node_confirms_only_what_it_diverts() {
     };
     forwarder.receive(id, list, at(0)).unwrap();
     assert_eq!(outbox.take(at(1)).status, None);
+
     roles.set(flow(1).address, Role::Leased(Weak::new()));
     roles.set_grants(grants(&[KEEPER]));
     forwarder.tick(at(1));
@@ -662,7 +686,8 @@ fn checks_are_repeated_once_and_only_when_their_address_has_arrived() {
     );
 }
 
-/// A lost site takes owner and upstream together, so the proxy closes tunnels while no owner relays.
+/// A lost site takes owner and upstream together, so the proxy closes tunnels while no owner
+/// relays.
 #[test]
 fn a_client_whose_close_was_lost_is_reset_by_the_next_owner() {
     for (flags, gap) in [(FIN | ACK, 4), (RST, 4), (RST, 1)] {

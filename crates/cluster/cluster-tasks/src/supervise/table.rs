@@ -40,7 +40,8 @@ struct Row {
     name: String,
     is_vital: bool,
     clock: fn() -> BootTime,
-    /// In nanoseconds of the boot clock; 0 for never. The tasks of a lease must not wait for a lock here.
+    /// In nanoseconds of the boot clock; 0 for never. The tasks of a lease must not wait for a lock
+    /// here.
     succeeded_at: AtomicU64,
     failure: Mutex<Option<String>>,
 }
@@ -76,6 +77,7 @@ impl TaskTable {
             succeeded_at,
             failure,
         });
+
         let mut rows = self.rows.lock();
         let id = rows.last_key_value().map_or(0, |(id, _)| id + 1);
         rows.insert(id, Arc::clone(&row));
@@ -88,7 +90,8 @@ impl TaskTable {
 
     /// Returns the rows, ordered by name.
     pub(super) fn statuses(&self) -> Vec<TaskStatus> {
-        let (rows, now) = (self.rows.lock().clone(), nanos((self.clock)()));
+        let rows = self.rows.lock().clone();
+        let now = nanos((self.clock)());
         let status = |row: &Arc<Row>| {
             let succeeded_at = row.succeeded_at.load(Ordering::Relaxed);
             TaskStatus {

@@ -1,6 +1,7 @@
 //! The openraft instance of a node. Its timeouts are fixed, so a change of the timing replaces it.
 //!
-//! To the other nodes, that is a restart of a few milliseconds. The log and the state stay in memory.
+//! To the other nodes, that is a restart of a few milliseconds. The log and the state stay in
+//! memory.
 
 use crate::consensus::Consensus;
 use crate::disk;
@@ -30,13 +31,15 @@ pub(crate) struct RaftParts<RT, T> {
 }
 
 impl<RT: AsyncRuntime, T: Transport> RaftParts<RT, T> {
-    /// Builds an instance. Tasks that remain of an earlier one lose their access to the log and the state.
+    /// Builds an instance. Tasks that remain of an earlier one lose their access to the log and the
+    /// state.
     pub(crate) async fn build(
         &self,
         options: RaftOptions,
         config: Config,
     ) -> Result<RaftInstance<RT>, String> {
-        let (log, machine) = (self.log.hand_over(), self.machine.hand_over());
+        let log = self.log.hand_over();
+        let machine = self.machine.hand_over();
         let built = Raft::build(
             options.node.0,
             Arc::new(config),
@@ -58,8 +61,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         self.options().timing
     }
 
-    /// Requests other heartbeats and election timeouts. A leader stands for election again immediately, and its voters
-    /// accept that. Proposals and reads that are in flight fail.
+    /// Requests other heartbeats and election timeouts. A leader stands for election again
+    /// immediately, and its voters accept that. Proposals and reads that are in flight fail.
     pub fn set_timing(&self, timing: Timing) -> Result<(), RaftStartError> {
         self.options().with_timing(timing).config()?;
         self.shared.wanted_timing.send_replace(timing);
@@ -76,7 +79,9 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let config = options
             .config()
             .map_err(|error| RaftStopReason::Internal(error.to_string()))?;
-        // After a start, a former leader may have been replaced long ago. Here it has led until a moment ago.
+
+        // After a start, a former leader may have been replaced long ago. Here it has led until a
+        // moment ago.
         let config = Config {
             enable_leader_restore: Some(true),
             ..config
@@ -85,7 +90,9 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             .shutdown()
             .await
             .map_err(|error| RaftStopReason::Internal(error.to_string()))?;
-        // The next instance takes the whole log as durable. The disk writes in order, so an empty write waits for it.
+
+        // The next instance takes the whole log as durable. The disk writes in order, so an empty
+        // write waits for it.
         disk::write(&*self.shared.disk, Vec::new()).await?;
         let instance = parts
             .build(options, config)
@@ -93,6 +100,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             .map_err(RaftStopReason::Internal)?;
         let mut metrics = instance.raft.metrics();
         instance.raft.run();
+
         // Until their first change, the metrics show no members.
         let _ended = metrics.changed().await;
         self.shared.instance.send_replace(instance);

@@ -1,4 +1,5 @@
-//! Checksums for stored values. The checksum also covers the key, so that a misplaced value is detected.
+//! Checksums for stored values. The checksum also covers the key, so that a misplaced value is
+//! detected.
 
 /// Prepends the checksum to the value.
 pub(super) fn seal(key: u64, value: &[u8]) -> Vec<u8> {

@@ -1,8 +1,9 @@
 //! The production disk: one redb file per node.
 //!
-//! * Every open verifies the whole file (redb checks its page checksums only then), and then each value.
-//! * One thread writes all pending batches together (group commit), in two phases. After a crash, redb opens
-//!   the newest commit or fails; it never silently falls back to the previous one.
+//! * Every open verifies the whole file (redb checks its page checksums only then), and then each
+//!   value.
+//! * One thread writes all pending batches together (group commit), in two phases. After a crash,
+//!   redb opens the newest commit or fails; it never silently falls back to the previous one.
 //! * After the first failure, all writes are rejected.
 
 use super::checksum::{seal, unseal};
@@ -89,11 +90,18 @@ impl RedbDisk {
                 .create(true)
                 .truncate(false)
                 .mode(PRIVATE);
+
             let file = options.open(path)?;
-            // Also restrict a file created by an earlier version, because it may now hold the TLS session ticket keys.
+            // Also restrict a file created by an earlier version, because it may now hold the TLS
+            // session ticket keys.
             if let Err(error) = file.set_permissions(Permissions::from_mode(PRIVATE)) {
-                tracing::warn!(path = %path.display(), %error, "cannot restrict the permissions of a file that holds secrets");
+                tracing::warn!(
+                    path = %path.display(),
+                    %error,
+                    "cannot restrict the permissions of a file that holds secrets"
+                );
             }
+
             Ok(redb::backends::FileBackend::new(file))
         })
     }
@@ -130,7 +138,8 @@ impl RedbDisk {
         backend: impl FnOnce(&Path) -> Result<B, redb::Error>,
     ) -> Result<Self, DiskError> {
         let place = DirectoryPath(directory.to_owned());
-        // redb promises errors, not panics, but has `unreachable!` in places that only damage can reach.
+        // redb promises errors, not panics, but has `unreachable!` in places that only damage can
+        // reach.
         let opened = catch_unwind(AssertUnwindSafe(|| place.open(identity, backend)));
         let (database, watermark, contents, commit) =
             opened.unwrap_or_else(|_| Err(place.damaged("invalid database structure")))?;
@@ -235,6 +244,7 @@ impl DirectoryPath {
             Self::format(&database, identity).map_err(|error| self.error(&error))?;
             let watermark =
                 Watermark::create(&watermark_file).map_err(|error| self.error(&error.into()))?;
+
             // Sync the directory for the file names, and its parent for the directory's own name.
             let parent = self
                 .0
@@ -244,6 +254,7 @@ impl DirectoryPath {
                 let synced = File::open(directory).and_then(|directory| directory.sync_all());
                 synced.map_err(|error| self.error(&error.into()))?;
             }
+
             let contents = DiskContents {
                 disk: identity.new_disk,
                 generation: identity.new_generation,
@@ -267,6 +278,7 @@ impl DirectoryPath {
         if !is_initialised(file).map_err(|error| self.error(&error.into()))? {
             return Ok(false);
         }
+
         match Database::open(file) {
             Ok(database) => {
                 let reading = database
@@ -297,6 +309,7 @@ impl DirectoryPath {
             .set_durability(Durability::Immediate)
             .map_err(as_redb)?;
         writing.set_two_phase_commit(true);
+
         {
             writing.open_table(LOG)?;
             writing.open_table(SNAPSHOT)?;
@@ -438,6 +451,7 @@ impl DirectoryPath {
                 content.extend_from_slice(value);
             }
         }
+
         // The header carries the length and checksum of the content. The decoder verifies them.
         Ok(header.map(|header| (header, content.into())))
     }
@@ -479,8 +493,8 @@ impl DirectoryPath {
     }
 }
 
-/// Whether a database was ever initialised in this file. redb writes the first bytes last, after the rest of
-/// an empty database is on disk.
+/// Whether a database was ever initialised in this file. redb writes the first bytes last, after
+/// the rest of an empty database is on disk.
 fn is_initialised(file: &Path) -> std::io::Result<bool> {
     let mut first = Vec::new();
     File::open(file)?.take(8).read_to_end(&mut first)?;
@@ -521,16 +535,20 @@ impl Committer {
                 Err(RecvTimeoutError::Timeout) => false,
                 Err(RecvTimeoutError::Disconnected) => true,
             };
+
             jobs.extend(waiting.try_iter());
             if !jobs.is_empty() {
                 self.commit(std::mem::take(&mut jobs));
             }
+
             if ends {
                 break;
             }
         }
+
         if self.failure.is_none() {
-            // After a clean shutdown, sync the watermark so that it stays exact even after a power failure.
+            // After a clean shutdown, sync the watermark so that it stays exact even after a power
+            // failure.
             if let Err(error) = self.watermark.sync() {
                 tracing::warn!(%error, "the number of the newest commit could not be made durable");
             }
@@ -552,6 +570,7 @@ impl Committer {
             tracing::error!(%error, "the log cannot be written");
             self.failure = Some(error.clone());
         }
+
         for done in dones {
             done(result.clone());
         }
@@ -564,10 +583,12 @@ impl Committer {
             .set_durability(Durability::Immediate)
             .map_err(as_redb)?;
         writing.set_two_phase_commit(true);
+
         {
             let mut log = writing.open_table(LOG)?;
             let mut meta = writing.open_table(META)?;
             let mut snapshot = writing.open_table(SNAPSHOT)?;
+
             let mut put = |key: u64, value: &[u8]| meta.insert(key, &*seal(key, value)).map(drop);
             for write in batches.into_iter().flatten() {
                 match write {
@@ -593,12 +614,16 @@ impl Committer {
                     }
                 }
             }
+
             put(key::LOG_LENGTH, &log.len()?.to_le_bytes())?;
             put(key::COMMIT, &commit.to_le_bytes())?;
         }
+
         writing.commit()?;
         self.commit = commit;
-        // The watermark is only a lower bound for the next open, so a failed write loses no acknowledged data.
+
+        // The watermark is only a lower bound for the next open, so a failed write loses no
+        // acknowledged data.
         if let Err(error) = self.watermark.record(commit) {
             tracing::warn!(%error, "the number of the newest commit could not be recorded");
         }

@@ -1,23 +1,26 @@
 //! The number of the newest commit, stored in a separate file.
 //!
-//! The database keeps two commits and one bit that marks the newer one. If that bit flipped, the database
-//! would open at the previous commit and silently lose an acknowledged entry. Each commit number is therefore
-//! also written here, without a sync. It is exact after a process crash and may lag after a power failure.
-//! Lagging is harmless, because only a database *older* than the watermark is rejected.
+//! The database keeps two commits and one bit that marks the newer one. If that bit flipped, the
+//! database would open at the previous commit and silently lose an acknowledged entry. Each commit
+//! number is therefore also written here, without a sync. It is exact after a process crash and may
+//! lag after a power failure. Lagging is harmless, because only a database *older* than the
+//! watermark is rejected.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// Offsets of the two slots. They share one sector, so that a power failure leaves each either old or new.
+/// Offsets of the two slots. They share one sector, so that a power failure leaves each either old
+/// or new.
 const PLACES: [u64; 2] = [0, 64];
 const SIZE: usize = 12;
 
 pub(super) struct Watermark(File);
 
 impl Watermark {
-    /// Creates the file with the number zero. The caller makes it durable together with its directory.
+    /// Creates the file with the number zero. The caller makes it durable together with its
+    /// directory.
     pub(super) fn create(path: &Path) -> io::Result<Self> {
         let file = File::options()
             .read(true)

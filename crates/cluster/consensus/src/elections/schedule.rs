@@ -1,23 +1,25 @@
 //! Election schedule: nodes stand for election in a fixed order.
 //!
-//! openraft waits a random time between the end of the voters' lease and an election, and all nodes share the
-//! upper bound. Split votes and the speed of an election then depend on chance, and any delay uses up a
-//! healthy owner's lease. Here every node knows its position in one agreed order instead. It stands as soon
-//! as the lease has expired and the nodes before it have had their chance.
+//! openraft waits a random time between the end of the voters' lease and an election, and all nodes
+//! share the upper bound. Split votes and the speed of an election then depend on chance, and any
+//! delay uses up a healthy owner's lease. Here every node knows its position in one agreed order
+//! instead. It stands as soon as the lease has expired and the nodes before it have had their
+//! chance.
 //!
-//! A leader may fail gradually, with a full disk or links that fail one by one. Some voters then receive
-//! heartbeats for longer than others, and their lease rejects the first candidate. A node therefore retries
-//! at growing intervals while there is no leader.
+//! A leader may fail gradually, with a full disk or links that fail one by one. Some voters then
+//! receive heartbeats for longer than others, and their lease rejects the first candidate. A node
+//! therefore retries at growing intervals while there is no leader.
 //!
-//! Safety does not depend on the schedule. Each election starts with a pre-vote, which voters with a live
-//! leader reject. openraft's own timer remains as a fallback.
+//! Safety does not depend on the schedule. Each election starts with a pre-vote, which voters with
+//! a live leader reject. openraft's own timer remains as a fallback.
 
 use openraft::AsyncRuntime;
 use std::sync::Arc;
 use tokio::sync::watch;
 use twinsite_model::{NodeId, Timing};
 
-/// Position of a node that is not in the order: last in a cluster of the usual size. openraft's own timer may fire first.
+/// Position of a node that is not in the order: last in a cluster of the usual size. openraft's own
+/// timer may fire first.
 const UNKNOWN: u32 = 4;
 
 /// Inputs that determine when this node stands for election.
@@ -26,7 +28,8 @@ pub(crate) struct ElectionTimer<Instant> {
     me: NodeId,
     /// The order in which nodes stand.
     pub(crate) order: Arc<[NodeId]>,
-    /// The leader that last contacted this node, and when. `None` if no leader has contacted this incarnation.
+    /// The leader that last contacted this node, and when. `None` if no leader has contacted this
+    /// incarnation.
     heard: Option<(NodeId, Instant)>,
     /// Time at which this node last supported another node's election.
     helped: Option<Instant>,
@@ -45,23 +48,26 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
             .unwrap_or(UNKNOWN)
     }
 
-    /// Returns the earliest time to stand: `last_heartbeat + election_max + heartbeat × (1 + position)`.
+    /// Returns the earliest time to stand:
+    /// `last_heartbeat + election_max + heartbeat × (1 + position)`.
     ///
     /// * `election_max` is the voters' lease.
-    /// * One heartbeat covers a message still in flight when the leader fails, which starts another voter's lease later.
-    /// * Each earlier node gets a full heartbeat. Half of one passed before a request reached the other site
-    ///   (15 ms on busy machines with `lan`).
+    /// * One heartbeat covers a message still in flight when the leader fails, which starts another
+    ///   voter's lease later.
+    /// * Each earlier node gets a full heartbeat. Half of one passed before a request reached the
+    ///   other site (15 ms on busy machines with `lan`).
     ///
     /// The time is later in three cases:
     ///
-    /// * This node supported a candidate. It waits for the winner's first heartbeat, because on a busy
-    ///   machine it would otherwise depose the new leader.
-    /// * Another node requested a pre-vote. It gets the same time even if this node still trusts the old
-    ///   leader, because others may not, and two candidates would split the vote. Only the first request
-    ///   since the last leader contact counts, because a partitioned node keeps asking.
-    /// * This node already `stood` since the last leader contact. It retries after a round trip, because the
-    ///   rejecting voters may have received a later heartbeat. The interval then grows, because a partitioned
-    ///   node would retry indefinitely.
+    /// * This node supported a candidate. It waits for the winner's first heartbeat, because on a
+    ///   busy machine it would otherwise depose the new leader.
+    /// * Another node requested a pre-vote. It gets the same time even if this node still trusts
+    ///   the old leader, because others may not, and two candidates would split the vote. Only the
+    ///   first request since the last leader contact counts, because a partitioned node keeps
+    ///   asking.
+    /// * This node already `stood` since the last leader contact. It retries after a round trip,
+    ///   because the rejecting voters may have received a later heartbeat. The interval then grows,
+    ///   because a partitioned node would retry indefinitely.
     pub(crate) fn next_election_at(
         &self,
         timing: &Timing,
@@ -157,7 +163,8 @@ mod tests {
         let timing = Timing::of(Profile::Lan);
         let heard = Instant::now();
         let ms = Duration::from_millis;
-        let (leader, order) = (NodeId(3), [3, 2, 1].map(NodeId).into());
+        let leader = NodeId(3);
+        let order = [3, 2, 1].map(NodeId).into();
         let turn = ElectionTimer {
             me: NodeId(1),
             order,

@@ -1,8 +1,8 @@
 //! The time by which this process checks the certificates of its cluster.
 //!
-//! With a wrong clock, every certificate looks expired or not yet valid, and the node would lose each connection that
-//! it opens again. A node that a majority of the voters contradicts therefore uses their time. That majority controls
-//! the cluster anyway.
+//! With a wrong clock, every certificate looks expired or not yet valid, and the node would lose
+//! each connection that it opens again. A node that a majority of the voters contradicts therefore
+//! uses their time. That majority controls the cluster anyway.
 #![allow(
     clippy::disallowed_methods,
     reason = "the real transport: real sockets have real time"
@@ -13,7 +13,8 @@ use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 use std::time::{Duration, Instant};
 
-/// The majority's time since the Unix epoch, and the moment of that reading. Like the clock, it is one for the process.
+/// The majority's time since the Unix epoch, and the moment of that reading. Like the clock, it is
+/// one for the process.
 static MAJORITY_TIME: Mutex<Option<(Duration, Instant)>> = Mutex::new(None);
 
 /// The host's clock, unless a majority of the voters contradicts it.

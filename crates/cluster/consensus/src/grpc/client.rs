@@ -21,7 +21,8 @@ use tonic::{Code, Request, Status};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{ClusterName, Generation};
 
-/// A connection without any response for this long is re-established, because TCP may wait much longer after a partition.
+/// A connection without any response for this long is re-established, because TCP may wait much
+/// longer after a partition.
 const STALE_AFTER: Duration = Duration::from_secs(1);
 /// Initial and maximum back-off after a failed connection. It doubles with each failure.
 const BACK_OFF_FIRST: Duration = Duration::from_millis(10);
@@ -107,6 +108,7 @@ impl GrpcTransport {
                 .map_err(|error| unreachable(error.to_string()))?
                 .connect_lazy());
         };
+
         let expected = PeerIdentity {
             cluster: self.cluster.clone(),
             node: to.node,
@@ -138,8 +140,8 @@ impl GrpcTransport {
 }
 
 impl Connection {
-    /// Returns the channel for a call if it exists and is still usable, and its index. A cancelled call deliberately leaves
-    /// `unanswered_since` set.
+    /// Returns the channel for a call if it exists and is still usable, and its index. A cancelled
+    /// call deliberately leaves `unanswered_since` set.
     fn usable_channel(
         &mut self,
         lane: RaftTrafficClass,
@@ -150,11 +152,13 @@ impl Connection {
                 "waiting to reconnect".to_owned(),
             ));
         }
+
         let since = *self.unanswered_since.get_or_insert(now);
         if now - since > STALE_AFTER {
             self.channels = [None, None];
             self.unanswered_since = Some(now);
         }
+
         let index = if lane == RaftTrafficClass::Urgent {
             self.pair.choose(now)
         } else {
@@ -209,6 +213,7 @@ impl Transport for GrpcTransport {
                     data,
                 })
             });
+
         let parts = std::iter::once(opening)
             .chain(pieces)
             .map(|part| pb::InstallSnapshotRequest { part: Some(part) });
@@ -231,6 +236,7 @@ fn error_of(status: &Status) -> TransportError {
     if let Some(generation) = generation {
         return TransportError::OtherGeneration(Generation(generation));
     }
+
     match status.code() {
         Code::DeadlineExceeded => TransportError::TimedOut,
         // tonic reports its own timeout this way. Otherwise `Cancelled` means a broken connection.
@@ -240,7 +246,8 @@ fn error_of(status: &Status) -> TransportError {
         | Code::InvalidArgument
         | Code::ResourceExhausted => TransportError::Refused(status.message().to_owned()),
         _ => {
-            // tonic's own message is only "transport error". The source chain shows whether the certificate was the cause.
+            // tonic's own message is only "transport error". The source chain shows whether the
+            // certificate was the cause.
             let mut why = status.message().to_owned();
             let mut cause = std::error::Error::source(status);
             while let Some(error) = cause {

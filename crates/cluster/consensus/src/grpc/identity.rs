@@ -8,7 +8,8 @@ use std::str::FromStr;
 use twinsite_model::{ClusterName, NodeId};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// A node of a cluster, as named in a certificate's subject alternative names: `twinsite://CLUSTER/node/ID`.
+/// A node of a cluster, as named in a certificate's subject alternative names:
+/// `twinsite://CLUSTER/node/ID`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
     pub cluster: ClusterName,
@@ -30,7 +31,8 @@ pub enum PeerIdentityError {
 }
 
 impl PeerIdentity {
-    /// Extracts the identity from a certificate. The caller or TLS must verify that a trusted authority signed it.
+    /// Extracts the identity from a certificate. The caller or TLS must verify that a trusted
+    /// authority signed it.
     pub fn from_certificate(certificate: &[u8]) -> Result<Self, PeerIdentityError> {
         let (_, certificate) =
             X509Certificate::from_der(certificate).map_err(|_| PeerIdentityError::Unreadable)?;
@@ -44,6 +46,7 @@ impl PeerIdentity {
             GeneralName::URI(uri) => uri.parse::<Self>().ok(),
             _ => None,
         });
+
         match (nodes.next(), nodes.next()) {
             (Some(identity), None) => Ok(identity),
             _ => Err(PeerIdentityError::NotOneNode),
@@ -86,6 +89,7 @@ impl PeerIdentityCache {
         if let Some((_, identity)) = known.iter().find(|(certificate, _)| **certificate == **own) {
             return Ok(identity.clone());
         }
+
         let identity = PeerIdentity::from_certificate(own)?;
         known.push_back((own.to_vec(), identity.clone()));
         if known.len() > KNOWN_MAX {
@@ -112,6 +116,7 @@ impl FromStr for PeerIdentity {
             cluster: ClusterName::new(cluster).map_err(|_| PeerIdentityError::NotOneNode)?,
             node: NodeId(node.parse().map_err(|_| PeerIdentityError::NotOneNode)?),
         };
+
         // One spelling only: `+7` and `007` are not node 7.
         if identity.to_string() == uri {
             Ok(identity)
@@ -136,6 +141,7 @@ mod tests {
             }
         );
         assert_eq!(identity.to_string(), "twinsite://demo/node/3");
+
         for bad in [
             "twinsite://demo/node/+3",
             "twinsite://demo/node/03",
@@ -147,6 +153,7 @@ mod tests {
         ] {
             assert!(bad.parse::<PeerIdentity>().is_err(), "{bad}");
         }
+
         assert_eq!(
             PeerIdentity::from_certificate(b"no"),
             Err(PeerIdentityError::Unreadable)
@@ -165,6 +172,7 @@ mod tests {
             let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             parameters.self_signed(&key).unwrap().der().clone()
         };
+
         let known = PeerIdentityCache::new();
         let count = || known.0.lock().len();
         for node in 0..KNOWN_MAX + 3 {
@@ -175,6 +183,7 @@ mod tests {
             }
             assert_eq!(count(), (node + 1).min(KNOWN_MAX));
         }
+
         assert_eq!(known.identify(None), Err(PeerIdentityError::Missing));
         assert_eq!(known.identify(Some(&[])), Err(PeerIdentityError::Missing));
         assert_eq!(

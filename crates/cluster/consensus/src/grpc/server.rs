@@ -19,8 +19,8 @@ use twinsite_model::{ClusterName, NodeId};
 /// Authentication method for peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerCheck {
-    /// A certificate that names the peer and this cluster. The server must require and verify certificates
-    /// ([`super::PeerTls::server`]).
+    /// A certificate that names the peer and this cluster. The server must require and verify
+    /// certificates ([`super::PeerTls::server`]).
     Certificate(ClusterName),
     /// No authentication. For tests only.
     Nothing,
@@ -33,7 +33,8 @@ pub struct PeerService<RT: AsyncRuntime> {
     known: PeerIdentityCache,
 }
 
-/// Builds the service to add to a server. The server should set `tcp_nodelay(true)` and an HTTP/2 keep-alive.
+/// Builds the service to add to a server. The server should set `tcp_nodelay(true)` and an HTTP/2
+/// keep-alive.
 pub fn service<RT: AsyncRuntime>(
     inbound: InboundHandler<RT>,
     check: PeerCheck,
@@ -50,7 +51,8 @@ pub fn service<RT: AsyncRuntime>(
 type Certificates = Option<Arc<Vec<CertificateDer<'static>>>>;
 
 impl<RT: AsyncRuntime> PeerService<RT> {
-    /// Checks the certificate against the header. The header itself is checked by [`InboundHandler`].
+    /// Checks the certificate against the header. The header itself is checked by
+    /// [`InboundHandler`].
     fn authenticate(
         &self,
         certificates: &Certificates,
@@ -83,12 +85,14 @@ impl<RT: AsyncRuntime> PeerService<RT> {
         let Some(Part::Opening(opening)) = first else {
             return Err(malformed());
         };
+
         // Authenticate before buffering any content.
         self.authenticate(certificates, opening.header.as_ref())
             .map_err(|refused| status_of(&refused))?;
         self.inbound
             .admit(opening.header.as_ref())
             .map_err(|refused| status_of(&refused))?;
+
         let length = opening
             .snapshot
             .as_ref()
@@ -96,6 +100,7 @@ impl<RT: AsyncRuntime> PeerService<RT> {
         if length > SNAPSHOT_BYTES_MAX as u64 {
             return Err(Status::resource_exhausted("the snapshot is too large"));
         }
+
         let mut content = BytesMut::new();
         while let Some(request) = parts.message().await? {
             let Some(Part::Piece(piece)) = request.part else {
@@ -110,6 +115,7 @@ impl<RT: AsyncRuntime> PeerService<RT> {
             }
             content.extend_from_slice(&piece.data);
         }
+
         // The decoder verifies completeness against the length and checksum in the header.
         Ok(SnapshotTransfer {
             opening,

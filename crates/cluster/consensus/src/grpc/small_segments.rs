@@ -1,7 +1,8 @@
 //! TCP connections that send only small packets.
 //!
-//! A path may drop large packets without an ICMP error (an MTU black hole). Heartbeats then pass, but no TLS handshake
-//! does, so the next election would end the quorum. Either end's limit applies to both directions of a connection.
+//! A path may drop large packets without an ICMP error (an MTU black hole). Heartbeats then pass,
+//! but no TLS handshake does, so the next election would end the quorum. Either end's limit applies
+//! to both directions of a connection.
 #![allow(
     clippy::disallowed_methods,
     reason = "the real transport: real sockets have real time"
@@ -13,7 +14,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// Maximum segment size, in bytes. The packets fit into 1,280 bytes, the smallest MTU that IPv6 allows.
+/// Maximum segment size, in bytes. The packets fit into 1,280 bytes, the smallest MTU that IPv6
+/// allows.
 const SEGMENT_BYTES_MAX: u32 = 1_220;
 /// Length of a listener's queue.
 const BACKLOG: u32 = 1_024;

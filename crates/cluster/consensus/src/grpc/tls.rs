@@ -55,9 +55,11 @@ impl PeerTls {
                 .add(certificate)
                 .map_err(|error| TlsError::Authority(error.to_string()))?;
         }
+
         if roots.is_empty() {
             return Err(TlsError::Authority("there is none".to_owned()));
         }
+
         Ok(Self {
             authority: Certificate::from_pem(authority),
             roots: Arc::new(roots),
@@ -67,8 +69,8 @@ impl PeerTls {
         })
     }
 
-    /// Returns the TLS configuration for the server of [`super::service`]. Clients must present a certificate
-    /// from the same authority.
+    /// Returns the TLS configuration for the server of [`super::service`]. Clients must present a
+    /// certificate from the same authority.
     pub fn server(&self) -> ServerTlsConfig {
         let own = Identity::from_pem(&self.certificate, &self.key);
         ServerTlsConfig::new()
@@ -76,14 +78,16 @@ impl PeerTls {
             .client_ca_root(self.authority.clone())
     }
 
-    /// Returns these settings with a check of each peer's membership. Without it, no peer counts as excluded.
+    /// Returns these settings with a check of each peer's membership. Without it, no peer counts as
+    /// excluded.
     #[must_use]
     pub fn checking(self, membership: MembershipCheck) -> Self {
         Self { membership, ..self }
     }
 
-    /// Returns a connector for an application protocol. The peer's certificate must come from the same authority,
-    /// and name exactly that peer. The address is not checked, because addresses are translated and can change.
+    /// Returns a connector for an application protocol. The peer's certificate must come from the
+    /// same authority, and name exactly that peer. The address is not checked, because addresses
+    /// are translated and can change.
     pub fn connector(
         &self,
         expected: PeerIdentity,
@@ -97,6 +101,7 @@ impl PeerTls {
             algorithms,
             expected,
         };
+
         let chain =
             CertificateDer::pem_slice_iter(&self.certificate).collect::<Result<Vec<_>, _>>();
         let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| own(&error))?;
@@ -109,6 +114,7 @@ impl PeerTls {
                 .with_client_auth_cert(chain.map_err(|error| own(&error))?, key)
                 .map_err(|error| own(&error))?;
         config.alpn_protocols = vec![protocol.to_vec()];
+
         let name = ServerName::try_from("peer.twinsite.invalid").map_err(|error| own(&error))?;
         Ok(MemberConnector::new(
             Arc::new(config),

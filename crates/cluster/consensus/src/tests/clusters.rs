@@ -18,6 +18,7 @@ async fn three_nodes_commit_and_notify_subscribers_in_order() {
     let second = cluster.propose("two").await;
     assert_eq!(first.result, Ok(Effect::Done));
     assert!(second.revision > first.revision);
+
     for expected in [&first, &second] {
         let change = tokio::time::timeout(DEADLINE, changes.next())
             .await
@@ -55,6 +56,7 @@ async fn a_follower_names_the_leader() {
         status.leader == Some(leader)
     })
     .await;
+
     let refused = try_propose(follower, "x").await.unwrap_err();
     assert_eq!(
         refused,
@@ -89,7 +91,8 @@ async fn the_death_of_the_leader_loses_nothing_acknowledged() {
 /// A node that is not ready never becomes leader, even as the only voter.
 #[tokio::test(start_paused = true)]
 async fn a_prepared_node_participates_only_when_ready() {
-    let (net, disk) = (Net::new(), Arc::new(MemoryDisk::new(1)));
+    let net = Net::new();
+    let disk = Arc::new(MemoryDisk::new(1));
     let first = Node::start(options(1), Arc::clone(&disk) as Arc<dyn Disk>, net.end(1))
         .await
         .unwrap();
@@ -118,6 +121,7 @@ async fn a_restart_of_all_nodes_keeps_acknowledged_commands() {
     for request in 0..20 {
         cluster.propose(&format!("r{request}")).await;
     }
+
     let before = cluster.leader().await.state();
     for node in 1..=3 {
         cluster.stop(node).await;
@@ -139,8 +143,10 @@ async fn an_isolated_leader_answers_no_read_and_commits_nothing() {
     let others: Vec<u64> = (1..=3).filter(|node| *node != old.node().0).collect();
     cluster.net.cut(old.node().0, &others, true);
     assert_eq!(old.read_index().await, Err(ReadError::NoQuorum));
+
     cluster.propose_among("new", &others).await;
-    // The old leader still believes it leads long after its successor's election, so no decision may depend on the flag.
+    // The old leader still believes it leads long after its successor's election, so no decision
+    // may depend on the flag.
     let refused = old.read_index().await.unwrap_err();
     assert_eq!(
         refused,
@@ -148,6 +154,7 @@ async fn an_isolated_leader_answers_no_read_and_commits_nothing() {
         "is_leader: {}",
         old.status().borrow().is_leader
     );
+
     let refused = try_propose(&old, "lost").await.unwrap_err();
     assert_eq!(refused, ProposeError::LeaseNotYetHeld);
     cluster.net.cut(old.node().0, &others, false);
@@ -162,6 +169,7 @@ async fn a_command_caught_in_a_change_of_leader_has_an_unknown_outcome() {
     let old = cluster.leader().await;
     let others: Vec<u64> = (1..=3).filter(|node| *node != old.node().0).collect();
     cluster.net.cut(old.node().0, &others, true);
+
     // The lease is still valid, so the command enters the old leader's log but is never replicated.
     let caught = tokio::spawn({
         let old = old.clone();
@@ -169,6 +177,7 @@ async fn a_command_caught_in_a_change_of_leader_has_an_unknown_outcome() {
     });
     cluster.propose_among("winner", &others).await;
     cluster.net.cut(old.node().0, &others, false);
+
     let outcome = tokio::time::timeout(DEADLINE, caught)
         .await
         .unwrap()
@@ -183,10 +192,12 @@ async fn a_read_index_covers_earlier_acknowledged_writes() {
     let leader = cluster.leader().await;
     let index = leader.read_index().await.unwrap();
     assert!(index.0 >= applied.revision.0);
+
     for node in cluster.nodes.values() {
         node.wait_applied(index, DEADLINE).await.unwrap();
         assert!(node.state().revision >= applied.revision);
     }
+
     let never = crate::LogIndex(index.0 + 1_000);
     let waited = leader.wait_applied(never, Duration::from_millis(20)).await;
     assert_eq!(waited, Err(WaitError::TimedOut));
@@ -199,12 +210,15 @@ async fn a_lagging_subscriber_gets_an_error_and_can_resubscribe() {
     for request in 0..10 {
         cluster.propose(&format!("r{request}")).await;
     }
+
     let SubscriptionEnd::Lagged(lagged) = changes.next().await.unwrap_err() else {
         panic!("not lagged")
     };
+
     assert_eq!(lagged.missed, 6);
     let (state, mut changes) = cluster.nodes[&1].subscribe();
     assert!(super::harness::has_applied(&cluster.nodes[&1], "r9"));
+
     let applied = cluster.propose("next").await;
     let change = changes.next().await.unwrap();
     assert_eq!(change.revision, applied.revision);
@@ -245,10 +259,12 @@ async fn a_decision_of_an_earlier_term_is_refused_even_by_the_same_leader() {
         .propose_in_term(term, &proposal("in-its-term"))
         .await
         .unwrap();
+
     let other = NodeId(leader.node().0 % 3 + 1);
     leader.transfer_leadership(other).await.unwrap();
     let between = cluster.leader().await;
     assert_eq!(between.node(), other);
+
     between.transfer_leadership(leader.node()).await.unwrap();
     assert_eq!(cluster.leader().await.node(), leader.node());
     let late = leader.propose_in_term(term, &proposal("late")).await;
@@ -259,7 +275,8 @@ async fn a_decision_of_an_earlier_term_is_refused_even_by_the_same_leader() {
     assert!(!super::harness::has_applied(&leader, "late"));
 }
 
-/// Twenty entries are far fewer than a snapshot needs, but together they exceed the size limit of the log.
+/// Twenty entries are far fewer than a snapshot needs, but together they exceed the size limit of
+/// the log.
 #[tokio::test(start_paused = true)]
 async fn a_log_of_large_entries_is_replaced_by_a_snapshot() {
     let mut cluster = Cluster::start_with(3, |options| options.snapshot_after = 1_000).await;
@@ -276,6 +293,7 @@ async fn a_log_of_large_entries_is_replaced_by_a_snapshot() {
             assert!(error.retryable(), "{error}");
         }
     }
+
     for node in cluster.nodes.values() {
         wait_for(node, "a purged log", |status| {
             status.purged.is_some_and(|index| index.0 >= 16)

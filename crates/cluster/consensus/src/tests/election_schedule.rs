@@ -12,8 +12,8 @@ fn set_order(cluster: &Cluster, order: &[u64]) {
     }
 }
 
-/// Lets all nodes catch up, then returns the leader and the other nodes in election order. Catching up
-/// matters, because a voter rejects a candidate with a shorter log.
+/// Lets all nodes catch up, then returns the leader and the other nodes in election order. Catching
+/// up matters, because a voter rejects a candidate with a shorter log.
 async fn leader_and_followers(cluster: &Cluster) -> (u64, Vec<u64>) {
     cluster.propose("before").await;
     cluster.wait_applied_on_all("before").await;
@@ -23,7 +23,8 @@ async fn leader_and_followers(cluster: &Cluster) -> (u64, Vec<u64>) {
     (leader, others)
 }
 
-/// When a leader dies, the first node in the order succeeds it, long before openraft's own timer would expire.
+/// When a leader dies, the first node in the order succeeds it, long before openraft's own timer
+/// would expire.
 #[tokio::test(start_paused = true)]
 async fn nodes_stand_for_election_in_turn() {
     let mut cluster = Cluster::start(5).await;
@@ -32,23 +33,28 @@ async fn nodes_stand_for_election_in_turn() {
         let request = format!("round {round}");
         cluster.propose(&request).await;
         cluster.wait_applied_on_all(&request).await;
+
         let leader = cluster.leader().await.node().0;
         let mut others = cluster.others(leader);
+
         // Use a different order each time, so that no other preference can explain the result.
         others.rotate_left(round % 4);
         set_order(&cluster, &others);
         cluster.stop(leader).await;
+
         let next = cluster.leader().await.node().0;
         assert_eq!(next, others[0], "round {round}: {others:?}");
         cluster.boot(leader).await;
     }
 }
 
-/// A leader whose first heartbeats are slow is not deposed by the next node in the order, which voted for it.
+/// A leader whose first heartbeats are slow is not deposed by the next node in the order, which
+/// voted for it.
 #[tokio::test(start_paused = true)]
 async fn a_voter_waits_for_the_new_leaders_first_heartbeat() {
     const HEARTBEAT: Duration = Duration::from_millis(300);
     const ELECTION_MAX: Duration = Duration::from_millis(1_200);
+
     let cluster = Cluster::start_with(5, |options| {
         options.timing.heartbeat = HEARTBEAT;
         options.timing.election_min = Duration::from_millis(800);
@@ -61,15 +67,18 @@ async fn a_voter_waits_for_the_new_leaders_first_heartbeat() {
     };
     slow(true);
     cluster.net.detach(leader);
+
     let elected = &cluster.nodes[&others[0]];
     wait_for(elected, "leading", |status| status.is_leader).await;
     let term = elected.status().borrow().term;
+
     // Isolate the new leader for as long as three positions in the order lie apart.
     cluster.net.cut(others[0], &others[1..], true);
     tokio::time::sleep(HEARTBEAT * 3 / 2).await;
     slow(false);
     cluster.net.cut(others[0], &others[1..], false);
     tokio::time::sleep(2 * ELECTION_MAX).await;
+
     let status = elected.status().borrow().clone();
     assert!(
         status.is_leader && status.term == term,
@@ -77,11 +86,12 @@ async fn a_voter_waits_for_the_new_leaders_first_heartbeat() {
     );
 }
 
-/// A candidate may be rejected because others received a later heartbeat. It retries long before openraft's
-/// own timer would expire.
+/// A candidate may be rejected because others received a later heartbeat. It retries long before
+/// openraft's own timer would expire.
 #[tokio::test(start_paused = true)]
 async fn a_rejected_candidate_retries() {
     const ELECTION_MIN: Duration = Duration::from_millis(1_900);
+
     let cluster = Cluster::start_with(3, |options| {
         options.timing.heartbeat = Duration::from_millis(100);
         options.timing.election_min = ELECTION_MIN;
@@ -91,6 +101,7 @@ async fn a_rejected_candidate_retries() {
     let (leader, others) = leader_and_followers(&cluster).await;
     cluster.net.sent();
     cluster.net.block(MessageKind::PreVote, true);
+
     // Cut both directions, because a leader that receives no responses would still send heartbeats.
     cluster.net.cut(leader, &others, true);
     let wait_for_pre_vote = async || {
@@ -105,6 +116,7 @@ async fn a_rejected_candidate_retries() {
         }
         tokio::time::Instant::now()
     };
+
     let first = wait_for_pre_vote().await;
     let second = wait_for_pre_vote().await;
     assert!(

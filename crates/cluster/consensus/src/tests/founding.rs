@@ -1,4 +1,5 @@
-//! A founder that has lost its disk, and nodes of different foundings. Node 1 is the founder of voters 1 to 3.
+//! A founder that has lost its disk, and nodes of different foundings. Node 1 is the founder of
+//! voters 1 to 3.
 
 use super::harness::{Cluster, DEADLINE, Node, has_applied, timing, wait_for_request};
 use crate::disk::{self, Disk, DiskWrite, MemoryDisk};
@@ -23,7 +24,8 @@ fn first_founds(options: &mut RaftOptions) {
     options.founding = (options.node == NodeId(1)).then(plan);
 }
 
-/// Nodes 1 and 2 found the cluster and commit `old`. Node 1 then loses its disk. Node 3 has never run.
+/// Nodes 1 and 2 found the cluster and commit `old`. Node 1 then loses its disk. Node 3 has never
+/// run.
 async fn founder_without_disk() -> Cluster {
     let mut cluster = Cluster::without_nodes(first_founds);
     cluster.boot(1).await;
@@ -76,6 +78,7 @@ async fn a_founder_that_a_peer_knows_with_another_disk_stops_permanently() {
         let founder = cluster.launch(1).await.unwrap();
         let reason = RaftStopReason::LostDisk { peer: NodeId(2) };
         assert_eq!(stop_reason(&founder).await, reason);
+
         wait_for_conflict(&cluster.nodes[&2], 1, PeerConflict::OtherDisk).await;
         cluster.stop(1).await;
         assert_eq!(
@@ -113,6 +116,7 @@ async fn a_founder_joins_the_history_of_a_peer_that_never_met_it() {
         cluster.propose("old").await;
         cluster.net.set_older(2, is_older);
         cluster.boot(3).await;
+
         let founder = cluster.boot(1).await;
         tokio::time::sleep(4 * timing().election_max).await;
         assert_eq!(founder.status().borrow().last_log, None);
@@ -166,6 +170,7 @@ async fn a_recovery_chooses_the_first_history() {
     recover_disk(&cluster.disks[&2], NodeId(2), Generation(2))
         .await
         .unwrap();
+
     let second = cluster.boot(2).await;
     cluster.propose_among("later", &[2]).await;
     assert!(has_applied(&second, "old") && !has_applied(&second, "new"));
@@ -187,6 +192,7 @@ async fn a_stray_node_that_knows_all_former_disks_stops_no_member() {
         for node in 1..=3 {
             cluster.stop(node).await;
         }
+
         for node in [1, 3] {
             cluster.disks.insert(node, MemoryDisk::new(9_000 + node));
             cluster.boot(node).await;
@@ -200,6 +206,7 @@ async fn a_stray_node_that_knows_all_former_disks_stops_no_member() {
         for node in [1, 3].into_iter().filter(|_| is_unnamed) {
             cluster.boot(node).await;
         }
+
         let stray = cluster.launch(2).await.unwrap();
         assert!(matches!(
             stop_reason(&stray).await,
@@ -218,6 +225,7 @@ async fn a_node_of_an_older_program_learns_the_founding_after_its_upgrade() {
     }
     cluster.propose("old").await;
     assert_eq!(cluster.nodes[&2].history(), LogHistory::Unnamed);
+
     cluster.stop(2).await;
     cluster.net.set_older(2, false);
     let upgraded = cluster.boot(2).await;
@@ -235,7 +243,8 @@ async fn several_founders_found_one_cluster() {
     cluster.wait_applied_on_all("first").await;
 }
 
-/// Node 1 would found the cluster if it came in time. It starts before, during and after the founding by the others.
+/// Node 1 would found the cluster if it came in time. It starts before, during and after the
+/// founding by the others.
 #[tokio::test(start_paused = true)]
 async fn a_late_founder_begins_no_second_history() {
     let mut founders = BTreeSet::new();
@@ -251,6 +260,7 @@ async fn a_late_founder_begins_no_second_history() {
         let LogHistory::Founded(founding) = cluster.nodes[&1].history() else {
             panic!("no founding")
         };
+
         founders.insert(founding.node.0);
         for node in 1..=3 {
             cluster.stop(node).await;

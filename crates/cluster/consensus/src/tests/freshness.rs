@@ -12,17 +12,18 @@ fn rare_heartbeats(options: &mut crate::RaftOptions) {
     options.read_timeout = Duration::from_millis(500);
 }
 
-/// openraft stamps a heartbeat when it is sent and compares with `>` (`SendStamp`, `handle_get_linearizer`,
-/// `PendingReadQueue::drain_satisfied` in 0.10.2). The response to a heartbeat sent before the read
-/// must not confirm the read, even if it arrives later.
+/// openraft stamps a heartbeat when it is sent and compares with `>` (`SendStamp`,
+/// `handle_get_linearizer`, `PendingReadQueue::drain_satisfied` in 0.10.2). The response to a
+/// heartbeat sent before the read must not confirm the read, even if it arrives later.
 #[tokio::test(start_paused = true)]
 async fn an_answer_to_an_earlier_heartbeat_does_not_answer_a_later_read() {
     let cluster = Cluster::start_with(3, rare_heartbeats).await;
     cluster.propose("ready").await;
     let leader = cluster.leader().await;
 
-    // A periodic heartbeat may be sent just before the early read. Its responses are then the held ones, and
-    // correctly confirm neither read. One success is therefore enough; the late read must fail every time.
+    // A periodic heartbeat may be sent just before the early read. Its responses are then the held
+    // ones, and correctly confirm neither read. One success is therefore enough; the late read must
+    // fail every time.
     for _ in 0..20 {
         if early_is_answered_and_late_is_not(&cluster, &leader).await {
             assert!(leader.read_index().await.is_ok());
@@ -32,7 +33,8 @@ async fn an_answer_to_an_earlier_heartbeat_does_not_answer_a_later_read() {
     panic!("held answers never answered the read that was asked before their heartbeats");
 }
 
-/// Starts one read, holds the responses to its heartbeats, starts another read, and releases the responses.
+/// Starts one read, holds the responses to its heartbeats, starts another read, and releases the
+/// responses.
 async fn early_is_answered_and_late_is_not(cluster: &Cluster, leader: &Node) -> bool {
     // Heartbeats are delivered, but their responses are held.
     cluster.net.hold_answers.send_replace(true);
@@ -53,7 +55,8 @@ async fn early_is_answered_and_late_is_not(cluster: &Cluster, leader: &Node) -> 
     cluster.net.block(MessageKind::Append, true);
     let mut late = std::pin::pin!(leader.read_index());
     assert!(futures_util::poll!(late.as_mut()).is_pending());
-    // The Raft core handles requests in order, so it has received the late read once this call returns.
+    // The Raft core handles requests in order, so it has received the late read once this call
+    // returns.
     leader.raft().with_raft_state(|_| ()).await.unwrap();
     cluster.net.hold_answers.send_replace(false);
 
@@ -94,6 +97,7 @@ async fn concurrent_reads_share_heartbeats() {
     cluster.propose("ready").await;
     let leader = cluster.leader().await;
     cluster.net.sent();
+
     let reads: Vec<_> = (0..200)
         .map(|_| {
             let leader = leader.clone();
@@ -103,6 +107,7 @@ async fn concurrent_reads_share_heartbeats() {
     for read in reads {
         read.await.unwrap().unwrap();
     }
+
     let beats = cluster
         .net
         .sent()

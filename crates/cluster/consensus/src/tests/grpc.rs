@@ -104,6 +104,7 @@ impl GrpcNode {
             let _ = server.await;
         });
         wait_for(&node, "taking part", |status| status.started).await;
+
         Self {
             node,
             address,
@@ -131,7 +132,8 @@ async fn reserved_listener(host: u8) -> TcpListener {
         .unwrap()
 }
 
-/// The heartbeat interval is also the timeout of a call, so it must cover a sync on a loaded machine.
+/// The heartbeat interval is also the timeout of a call, so it must cover a sync on a loaded
+/// machine.
 fn small_log(node: u64) -> RaftOptions {
     let options = RaftOptions::new(cluster_name(), NodeId(node), Timing::of(Profile::Wan));
     RaftOptions {
@@ -155,6 +157,7 @@ async fn cluster(authority: &TestCa, directories: &[TempDir]) -> BTreeMap<u64, G
         .await;
         nodes.insert(node, served);
     }
+
     let members = nodes
         .iter()
         .map(|(node, served)| (NodeId(*node), served.address.to_string()))
@@ -359,6 +362,7 @@ async fn an_oversized_message_is_refused() {
         id: Some(pb::LogId { term: 1, index: 1 }),
         payload: Some(pb::entry::Payload::Command(vec![0; 5 << 20].into())),
     };
+
     large.body = Some(pb::exchange_request::Body::Append(pb::Append {
         vote: Some(pb::Vote {
             term: 1,
@@ -368,6 +372,7 @@ async fn an_oversized_message_is_refused() {
         entries: vec![entry],
         ..pb::Append::default()
     }));
+
     let refused = ask(Some(authority.node(2)), 1, served.address, large).await;
     assert!(refused.is_err());
     assert!(
@@ -389,6 +394,7 @@ async fn every_dial_goes_through_the_dial_map() {
     };
     let transport =
         GrpcTransport::new(cluster_name(), DialMap(vec![rule]), Some(authority.node(2)));
+
     let to = RaftDestination {
         node: NodeId(1),
         address: agreed.to_string(),
@@ -405,7 +411,8 @@ async fn every_dial_goes_through_the_dial_map() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_time_out_and_connections_are_retried_with_back_off() {
     let authority = TestCa::new();
-    // Simulate a hung peer: the kernel completes the handshake, but the connection is never accepted.
+    // Simulate a hung peer: the kernel completes the handshake, but the connection is never
+    // accepted.
     let silent = reserved_listener(2).await;
     let transport = GrpcTransport::new(cluster_name(), DialMap::default(), Some(authority.node(2)));
     let to = RaftDestination {
@@ -466,6 +473,7 @@ async fn snapshots_travel_in_bounded_checked_pieces() {
         node: NodeId(1),
         address: served.address.to_string(),
     };
+
     let content: bytes::Bytes = vec![7_u8; 3_000_000].into();
     let snapshot = |crc: u32| crate::SnapshotTransfer {
         opening: pb::SnapshotOpening {
@@ -487,22 +495,26 @@ async fn snapshots_travel_in_bounded_checked_pieces() {
         },
         content: content.clone(),
     };
+
     // All chunks arrive and the checksum is verified. For decoding, see `traps`.
     let wrong = transport.install_snapshot(&to, snapshot(1), DEADLINE).await;
     assert!(
         matches!(&wrong, Err(TransportError::Refused(why)) if why.contains("malformed")),
         "{wrong:?}"
     );
+
     let undecodable = transport
         .install_snapshot(&to, snapshot(crc32c::crc32c(&content)), DEADLINE)
         .await;
     assert!(undecodable.is_err());
+
     let reason = served.node.stopped().await;
     assert!(reason.to_string().contains("snapshot"), "{reason}");
     served.end().await;
 }
 
-/// A measurement rather than a limit: `TWINSITE_MEASURE=1 cargo nextest run -p twinsite-consensus measure --no-capture`.
+/// A measurement rather than a limit: `TWINSITE_MEASURE=1 cargo nextest run -p twinsite-consensus
+/// measure --no-capture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn measure_the_latency_of_a_proposal() {
     let rounds = if std::env::var_os("TWINSITE_MEASURE").is_some() {
@@ -518,6 +530,7 @@ async fn measure_the_latency_of_a_proposal() {
     ];
     let nodes = cluster(&authority, &directories).await;
     propose(&nodes, "warm").await;
+
     let mut times = Vec::new();
     for round in 0..rounds {
         let leader = leader(&nodes).await;
@@ -530,14 +543,17 @@ async fn measure_the_latency_of_a_proposal() {
             times.push(began.elapsed());
         }
     }
+
     times.sort();
     assert!(times.len() > rounds / 2, "most proposals failed");
-    let (p50, p99) = (times[times.len() / 2], times[times.len() * 99 / 100]);
+    let p50 = times[times.len() / 2];
+    let p99 = times[times.len() * 99 / 100];
     println!(
         "propose over TLS with fsync, 3 nodes on one disk: p50 {p50:?} p99 {p99:?} of {}",
         times.len()
     );
     assert!(p50 < time_limit(Duration::from_secs(1)), "{p50:?}");
+
     for served in nodes.into_values() {
         served.end().await;
     }
@@ -548,6 +564,7 @@ fn invalid_key_material_is_rejected() {
     let authority = TestCa::new();
     let (certificate, key) = authority.certificate("twinsite://test/node/1");
     assert!(PeerTls::from_pem(b"", certificate.as_bytes(), key.as_bytes()).is_err());
+
     let identity = PeerIdentity {
         cluster: ClusterName::new("test").unwrap(),
         node: NodeId(1),

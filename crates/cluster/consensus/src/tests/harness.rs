@@ -1,4 +1,5 @@
-//! Test harness: nodes, an in-memory network whose links can be cut and held, and waits with deadlines.
+//! Test harness: nodes, an in-memory network whose links can be cut and held, and waits with
+//! deadlines.
 
 use crate::disk::{Disk, MemoryDisk};
 use crate::pb::{self, exchange_request::Body};
@@ -212,6 +213,7 @@ impl Transport for MemoryTransport {
         };
         let inbound = self.net.reach(self.from, to.node.0, kind)?;
         self.net.translate(&mut message.header);
+
         let mut answer = inbound.exchange(message).await?;
         self.net.translate(&mut answer.header);
         self.net.release().await;
@@ -286,6 +288,7 @@ impl Cluster {
             .clone();
         let mut options = options(node);
         (self.adjust)(&mut options);
+
         let disk: Arc<dyn Disk> = Arc::new(disk);
         let started = Node::start(options, disk, self.net.end(node)).await?;
         self.net.attach(&started);
@@ -408,7 +411,8 @@ pub(crate) async fn wait_for(node: &Node, what: &str, wanted: impl Fn(&crate::Ra
     );
 }
 
-/// Repeats a call until it succeeds. It sleeps in between, because a paused clock advances only while all tasks wait.
+/// Repeats a call until it succeeds. It sleeps in between, because a paused clock advances only
+/// while all tasks wait.
 pub(crate) async fn until_ok<T, E: std::fmt::Debug>(call: impl AsyncFn() -> Result<T, E>) -> T {
     let deadline = tokio::time::Instant::now() + DEADLINE;
     loop {

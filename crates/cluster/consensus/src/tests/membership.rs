@@ -68,8 +68,8 @@ async fn a_node_is_added_promoted_and_permanently_removed() {
     cluster.propose_among("after", &[1, 2, 3]).await;
 }
 
-/// The removed voter may be needed for a quorum, and may have the newest log. If it were refused immediately, the others
-/// could wait for it indefinitely.
+/// The removed voter may be needed for a quorum, and may have the newest log. If it were refused
+/// immediately, the others could wait for it indefinitely.
 #[tokio::test(start_paused = true)]
 async fn a_retired_voter_participates_until_the_membership_changes() {
     let mut cluster = Cluster::start(3).await;
@@ -139,10 +139,12 @@ async fn a_removed_id_stays_removed_through_snapshot_and_restart() {
     cluster.propose("after").await;
     leader.trigger_snapshot().await.unwrap();
     wait_for(&leader, "a snapshot", |status| status.snapshot.is_some()).await;
+
     let id = leader.node().0;
     cluster.stop(id).await;
     cluster.boot(id).await;
     cluster.propose("again").await;
+
     let leader = cluster.leader().await;
     let refused = leader.add_learner(NodeId(gone), "anywhere").await;
     assert_eq!(refused, Err(MembershipError::Retired(NodeId(gone))));
@@ -157,6 +159,7 @@ async fn only_a_member_initialises_the_cluster_and_only_once() {
         node.initialize(&others).await,
         Err(MembershipError::NotAmongMembers)
     );
+
     let again = BTreeMap::from([(NodeId(1), "node-1".to_owned())]);
     assert_eq!(
         node.initialize(&again).await,
@@ -198,12 +201,14 @@ async fn a_node_that_missed_too_much_gets_a_snapshot() {
     for request in 0..100 {
         cluster.propose(&format!("r{request}")).await;
     }
+
     let leader = cluster.leader().await;
     wait_for(&leader, "a purged log", |status| {
         status.purged.is_some_and(|purged| purged.0 > 50)
     })
     .await;
     cluster.net.sent();
+
     let node = cluster.boot(behind).await;
     let (_, mut changes) = node.subscribe();
     wait_for_request(&node, "r99").await;
@@ -215,6 +220,7 @@ async fn a_node_that_missed_too_much_gets_a_snapshot() {
         change.skipped && change.events.is_empty(),
         "a snapshot skips revisions and reports that"
     );
+
     let snapshots = cluster
         .net
         .sent()
@@ -225,7 +231,8 @@ async fn a_node_that_missed_too_much_gets_a_snapshot() {
     assert_eq!(node.state(), leader.state());
 }
 
-/// An older leader took two steps for a change. If it ended in between, the configuration stays joint.
+/// An older leader took two steps for a change. If it ended in between, the configuration stays
+/// joint.
 #[tokio::test(start_paused = true)]
 async fn a_change_that_was_left_half_done_can_be_finished() {
     let (cluster, leader) = with_a_learner().await;
@@ -237,6 +244,7 @@ async fn a_change_that_was_left_half_done_can_be_finished() {
         leader.status().borrow().is_changing,
         "no node takes the second step unasked"
     );
+
     retry(|| leader.finish_change()).await.unwrap();
     wait_for(&leader, "four voters", |status| {
         status.voters().count() == 4 && !status.is_changing

@@ -1,4 +1,5 @@
-//! A node acknowledges no entry while its disk stalls. `OVERVIEW.md` describes trap 12 of openraft 0.10.2.
+//! A node acknowledges no entry while its disk stalls. `OVERVIEW.md` describes trap 12 of openraft
+//! 0.10.2.
 
 use super::harness::{Net, Node, options, proposal, timing, until_ok, wait_for};
 use super::storage::{initialise_single, single};
@@ -53,11 +54,13 @@ impl Disk for StallingDisk {
 
 #[tokio::test(start_paused = true)]
 async fn a_command_is_acknowledged_only_when_it_is_on_disk() {
-    let (disk, stalled) = (MemoryDisk::new(1), Arc::new(StallControl::default()));
+    let disk = MemoryDisk::new(1);
+    let stalled = Arc::new(StallControl::default());
     let node = single(Arc::new(StallingDisk(disk.clone(), Arc::clone(&stalled)))).await;
     initialise_single(&node).await;
     until_ok(async || node.propose(&proposal("before")).await).await;
     stalled.begin();
+
     let command = proposal("stalled");
     let mut proposed = Box::pin(node.propose(&command));
     let early = tokio::time::timeout(5 * timing().election_max, &mut proposed).await;
@@ -66,15 +69,14 @@ async fn a_command_is_acknowledged_only_when_it_is_on_disk() {
     proposed.await.unwrap();
 }
 
-/// Trap 12: a snapshot whose entries are already in the log is not installed. Its response acknowledges those
-/// entries, and the leader never sends them again. They must therefore be on disk by then.
+/// Trap 12: a snapshot whose entries are already in the log is not installed. Its response
+/// acknowledges those entries, and the leader never sends them again. They must therefore be on
+/// disk by then.
 #[tokio::test(start_paused = true)]
 async fn trap_12_a_snapshot_is_answered_when_its_entries_are_on_disk() {
-    let (net, disk, stalled) = (
-        Net::new(),
-        MemoryDisk::new(2),
-        Arc::new(StallControl::default()),
-    );
+    let net = Net::new();
+    let disk = MemoryDisk::new(2);
+    let stalled = Arc::new(StallControl::default());
     let stalling = StallingDisk(disk.clone(), Arc::clone(&stalled));
     let node = Node::start(options(2), Arc::new(stalling), net.end(2))
         .await
@@ -108,6 +110,7 @@ async fn trap_12_a_snapshot_is_answered_when_its_entries_are_on_disk() {
                 payload: payload(index),
             })
         };
+
         let append = pb::Append {
             vote: Some(vote),
             previous: from
@@ -117,13 +120,11 @@ async fn trap_12_a_snapshot_is_answered_when_its_entries_are_on_disk() {
             committed: Some(wire::from_log_id(&log_id(1, through))),
         };
         let body = Some(pb::exchange_request::Body::Append(append));
-        let (inbound, message) = (
-            inbound.clone(),
-            pb::ExchangeRequest {
-                header: Some(header()),
-                body,
-            },
-        );
+        let inbound = inbound.clone();
+        let message = pb::ExchangeRequest {
+            header: Some(header()),
+            body,
+        };
         async move { inbound.exchange(message).await }
     };
     append(0, 1).await.unwrap();

@@ -73,6 +73,7 @@ async fn fill(disk: &dyn Disk, entries: u64) {
             .await
             .unwrap();
     }
+
     let snapshot = DiskWrite::Snapshot {
         header: b"header".to_vec(),
         content: vec![5; 100_000].into(),
@@ -80,6 +81,7 @@ async fn fill(disk: &dyn Disk, entries: u64) {
     disk::write(disk, vec![snapshot, DiskWrite::Vote(b"vote".to_vec())])
         .await
         .unwrap();
+
     let purge = vec![
         DiskWrite::PurgeThrough(entries / 4),
         DiskWrite::Purged(b"purged".to_vec()),
@@ -94,6 +96,7 @@ async fn fill(disk: &dyn Disk, entries: u64) {
     )
     .await
     .unwrap();
+
     disk::write(disk, vec![DiskWrite::Peers(b"peers".to_vec())])
         .await
         .unwrap();
@@ -116,10 +119,12 @@ async fn written_data_reads_back_equal_to_the_model() {
             ..DiskContents::default()
         }
     );
+
     fill(&disk, 40).await;
     disk.close();
     let model = MemoryDisk::new(77);
     fill(&model, 40).await;
+
     let found = contents(directory.path()).unwrap();
     assert_eq!(found, model.load().unwrap());
     assert_eq!(found.log.first().unwrap().0, 11);
@@ -266,6 +271,7 @@ async fn an_older_copy_of_the_database_is_refused() {
         .unwrap();
     disk.close();
     std::fs::write(&file, old).unwrap();
+
     let refused = contents(directory.path()).unwrap_err();
     assert!(
         matches!(&refused, DiskError::Damaged { what, .. } if what.contains("newest")),
@@ -273,8 +279,8 @@ async fn an_older_copy_of_the_database_is_refused() {
     );
 }
 
-/// Flips single bytes in a data directory, both after a clean close and after a crash. Each flip must be
-/// detected or have no effect. `TWINSITE_FLIPS` sets the count; `all` means every byte.
+/// Flips single bytes in a data directory, both after a clean close and after a crash. Each flip
+/// must be detected or have no effect. `TWINSITE_FLIPS` sets the count; `all` means every byte.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flipped_byte_is_never_silent() {
     let directory = TempDir::new().unwrap();
@@ -298,7 +304,9 @@ async fn a_flipped_byte_is_never_silent() {
         let workers: Vec<_> = flips
             .chunks(flips.len().div_ceil(2))
             .map(|flips| {
-                let (flips, image, expected) = (flips.to_vec(), image.clone(), expected.clone());
+                let flips = flips.to_vec();
+                let image = image.clone();
+                let expected = expected.clone();
                 std::thread::spawn(move || {
                     let outcomes = flips
                         .iter()
@@ -307,6 +315,7 @@ async fn a_flipped_byte_is_never_silent() {
                 })
             })
             .collect();
+
         tried += flips.len();
         refused += workers
             .into_iter()
@@ -328,6 +337,7 @@ fn flips_of(image: &[Vec<u8>; 2], count: &str, random: &mut fastrand::Rng) -> Ve
             .flat_map(|file| (0..image[file].len()).map(move |at| (file, at, 0x40)))
             .collect();
     }
+
     let count: usize = count.parse().expect("TWINSITE_FLIPS is a number or `all`");
     // The header selects the current commit, so its first bytes are always tested.
     let header = (0..16).flat_map(|at| [1, 2, 4, 0x40].map(|mask| (0, at, mask)));
@@ -357,6 +367,7 @@ fn flip_one(
         }
         std::fs::write(directory.path().join(name), bytes).unwrap();
     }
+
     match contents(directory.path()) {
         Err(_) => true,
         Ok(found) => {
@@ -374,7 +385,8 @@ fn flip_one(
     }
 }
 
-/// A file that reports a full disk after `left` more bytes, and knows what a power failure would leave.
+/// A file that reports a full disk after `left` more bytes, and knows what a power failure would
+/// leave.
 #[derive(Debug)]
 struct FaultyFile {
     file: redb::backends::FileBackend,
@@ -456,16 +468,19 @@ pub(crate) async fn initialise_single(node: &Node) {
 
 #[tokio::test]
 async fn a_power_failure_loses_no_acknowledged_command() {
-    let (directory, synced) = (TempDir::new().unwrap(), Arc::default());
+    let directory = TempDir::new().unwrap();
+    let synced = Arc::default();
     let disk = open_faulty(
         directory.path(),
         &Arc::new(AtomicI64::new(i64::MAX)),
         &synced,
     );
+
     // A running node never syncs the watermark.
     let watermark = std::fs::read(directory.path().join(RedbDisk::WATERMARK_FILE)).unwrap();
     let node = single(Arc::new(disk)).await;
     initialise_single(&node).await;
+
     for request in 0..5 {
         let applied =
             until_ok(async || node.propose(&proposal(&format!("r{request}"))).await).await;
@@ -548,6 +563,7 @@ async fn a_node_restarts_from_its_disk_through_many_snapshots() {
             initialise_single(&node).await;
         }
         wait_for(&node, "leadership", |status| status.is_leader).await;
+
         let index = until_ok(async || node.read_index().await).await;
         node.wait_applied(index, DEADLINE).await.unwrap();
         for request in 0..start * 50 {
@@ -556,12 +572,14 @@ async fn a_node_restarts_from_its_disk_through_many_snapshots() {
                 "start {start}: r{request}"
             );
         }
+
         for request in start * 50..(start + 1) * 50 {
             until_ok(async || node.propose(&proposal(&format!("r{request}"))).await).await;
         }
         wait_for(&node, "a purged log", |status| status.purged.is_some()).await;
         node.shutdown().await;
     }
+
     let kept = contents(directory.path()).unwrap();
     assert!(
         kept.log.len() < 100 && kept.snapshot.is_some(),
@@ -573,7 +591,8 @@ async fn a_node_restarts_from_its_disk_through_many_snapshots() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_survivor_is_recovered_on_its_directory_and_only_there() {
     let directory = TempDir::new().unwrap();
-    let (name, survivor) = (cluster_name(), NodeId(1));
+    let name = cluster_name();
+    let survivor = NodeId(1);
     let missing = crate::recover(directory.path(), &name, survivor, Generation(2))
         .await
         .unwrap_err();
@@ -639,7 +658,8 @@ async fn a_survivor_is_recovered_on_its_directory_and_only_there() {
     node.shutdown().await;
 }
 
-/// A leader whose disk fails must stop rather than keep sending heartbeats, even if no caller awaits the write.
+/// A leader whose disk fails must stop rather than keep sending heartbeats, even if no caller
+/// awaits the write.
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_disk_fails_gives_up() {
     let mut cluster = super::harness::Cluster::start(3).await;
@@ -650,6 +670,7 @@ async fn a_leader_whose_disk_fails_gives_up() {
         path: "/x".into(),
         why: "broken".into(),
     }));
+
     let failed = leader.propose(&proposal("lost or not")).await;
     assert!(failed.is_err(), "{failed:?}");
     assert!(matches!(leader.stopped().await, RaftStopReason::Disk(_)));

@@ -14,7 +14,8 @@ async fn change(node: &Node, timing: Timing) {
 
 #[tokio::test(start_paused = true)]
 async fn the_leader_stays_and_the_next_election_is_as_quick_as_the_new_timing() {
-    let (mut cluster, short) = (Cluster::start(3).await, Timing::of(Profile::Lan));
+    let mut cluster = Cluster::start(3).await;
+    let short = Timing::of(Profile::Lan);
     cluster.propose("before").await;
     let leader = cluster.leader().await;
     change(&leader, short).await;

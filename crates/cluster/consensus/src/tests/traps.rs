@@ -18,18 +18,21 @@ use std::time::Duration;
 use tokio::time::Instant;
 use twinsite_model::{Generation, NodeId};
 
-/// Trap 1: a restarted voter has forgotten which leader holds its lease, so it stays silent for one `election_max`.
+/// Trap 1: a restarted voter has forgotten which leader holds its lease, so it stays silent for one
+/// `election_max`.
 #[tokio::test(start_paused = true)]
 async fn trap_1_a_restarted_node_waits_for_the_old_lease() {
     let net = Net::new();
     let mut late = options(1);
     late.start_delay = RaftOptions::new(late.cluster.clone(), NodeId(1), timing()).start_delay;
     assert_eq!(late.start_delay, timing().election_max);
+
     let began = Instant::now();
     let node = Node::start(late, Arc::new(MemoryDisk::new(1)), net.end(1))
         .await
         .unwrap();
     let inbound = node.inbound();
+
     let ask = || pb::ExchangeRequest {
         header: Some(pb::Header {
             cluster: "test".into(),
@@ -54,6 +57,7 @@ async fn trap_1_a_restarted_node_waits_for_the_old_lease() {
         inbound.exchange(ask()).await.unwrap_err(),
         MessageRejection::NotTakingPart
     );
+
     wait_for(&node, "taking part", |status| status.started).await;
     assert!(began.elapsed() >= timing().election_max);
     assert!(inbound.exchange(ask()).await.is_ok());
@@ -74,7 +78,8 @@ async fn trap_2_nothing_commits_without_a_quorum() {
     assert_eq!(cluster.nodes[&kept].state().revision, before);
 }
 
-/// Trap 3: a transfer to an unreachable or lagging node is not attempted, and a failed transfer ends in bounded time.
+/// Trap 3: a transfer to an unreachable or lagging node is not attempted, and a failed transfer
+/// ends in bounded time.
 #[tokio::test(start_paused = true)]
 async fn trap_3_a_failed_transfer_causes_a_bounded_outage() {
     let cluster = Cluster::start(3).await;
@@ -124,6 +129,7 @@ async fn trap_3_a_distant_voter_is_reachable_while_a_heartbeat_is_in_transit() {
     })
     .await;
     cluster.propose("ready").await;
+
     let leader = cluster.leader().await;
     let to = NodeId(leader.node().0 % 3 + 1);
     cluster.net.delay_answers(round_trip);
@@ -138,21 +144,25 @@ async fn trap_3_a_distant_voter_is_reachable_while_a_heartbeat_is_in_transit() {
     leader.transfer_leadership_to_distant(to).await.unwrap();
 }
 
-/// Trap 3 on a slow network: with a round trip of a third of a second, a transfer left the cluster leaderless
-/// for two seconds.
+/// Trap 3 on a slow network: with a round trip of a third of a second, a transfer left the cluster
+/// leaderless for two seconds.
 #[tokio::test(start_paused = true)]
 async fn trap_3_no_transfer_to_a_slow_target() {
-    // More than a third of `election_min`, and less than half: a heartbeat may wait for the one before it.
+    // More than a third of `election_min`, and less than half: a heartbeat may wait for the one
+    // before it.
     const LATE: Duration = Duration::from_millis(80);
     const HEARTBEAT: Duration = Duration::from_millis(150);
+
     let timeout = timing().election_min / 3;
     assert!(timeout < LATE && LATE < HEARTBEAT);
     let cluster = Cluster::start_with(3, |options| options.timing.heartbeat = HEARTBEAT).await;
     cluster.propose("ready").await;
+
     let leader = cluster.leader().await;
     let to = NodeId(leader.node().0 % 3 + 1);
     wait_for_request(&cluster.nodes[&to.0], "ready").await;
     cluster.net.delay_answers(LATE);
+
     // On the paused clock, the last response would otherwise count as a new one.
     tokio::time::sleep(Duration::from_millis(1)).await;
     cluster.net.sent();
@@ -167,6 +177,7 @@ async fn trap_3_no_transfer_to_a_slow_target() {
         "no case was tried"
     );
     assert!(leader.status().borrow().is_leader);
+
     cluster.net.delay_answers(Duration::ZERO);
     // Responses already in flight are still delayed.
     tokio::time::sleep(2 * LATE).await;
@@ -204,6 +215,7 @@ async fn trap_4_a_hung_peer_does_not_block_the_others() {
             std::future::pending().await
         }
     }
+
     let net = Net::new();
     let mut nodes = Vec::new();
     for id in 1..=2 {
@@ -214,13 +226,16 @@ async fn trap_4_a_hung_peer_does_not_block_the_others() {
         net.attach(&node);
         nodes.push(node);
     }
+
     for node in &nodes {
         wait_for(node, "taking part", |status| status.started).await;
     }
+
     let members = (1..=3)
         .map(|id| (NodeId(id), format!("node-{id}")))
         .collect();
     nodes[0].initialize(&members).await.unwrap();
+
     let committed = async {
         loop {
             for node in &nodes {
@@ -250,6 +265,7 @@ async fn trap_4_every_proposal_is_answered() {
         })
         .collect();
     leader.shutdown().await;
+
     for proposal in proposals {
         let answer = tokio::time::timeout(DEADLINE, proposal)
             .await
@@ -264,7 +280,8 @@ async fn trap_4_every_proposal_is_answered() {
     }
 }
 
-/// Trap 5: a voter that lost its disk has lost its votes and acknowledgements. Its peers detect the changed disk ID.
+/// Trap 5: a voter that lost its disk has lost its votes and acknowledgements. Its peers detect the
+/// changed disk ID.
 #[tokio::test(start_paused = true)]
 async fn trap_5_a_wiped_node_is_refused_under_its_old_id() {
     let mut cluster = Cluster::start(3).await;
@@ -331,12 +348,14 @@ async fn trap_6_a_restarted_leader_does_not_resume() {
     for node in 1..=3 {
         cluster.stop(node).await;
     }
+
     let alone = cluster.boot(leader).await;
     tokio::time::sleep(2 * timing().election_max).await;
     assert!(
         !alone.status().borrow().is_leader,
         "it leads without a quorum"
     );
+
     for node in cluster
         .others(leader)
         .into_iter()
@@ -359,6 +378,7 @@ async fn trap_6_state_does_not_regress_after_a_restart() {
     for node in 1..=3 {
         cluster.stop(node).await;
     }
+
     let alone = cluster.boot(2).await;
     assert!(
         super::harness::has_applied(&alone, "r9"),
@@ -382,6 +402,7 @@ async fn trap_7_two_nodes_never_lead_in_one_term() {
                 status.term
             );
         }
+
         let rest = cluster.others(leader.node().0);
         cluster.net.cut(leader.node().0, &rest, true);
         cluster
@@ -389,6 +410,7 @@ async fn trap_7_two_nodes_never_lead_in_one_term() {
             .await;
         cluster.net.cut(leader.node().0, &rest, false);
     }
+
     assert!(leaders.len() > 3);
     assert!(
         crate::raft_types::vote(3, 2, true)
@@ -420,6 +442,7 @@ async fn trap_8_a_slow_disk_starts_no_election() {
         }
         fn close(&self) {}
     }
+
     let net = Net::new();
     let mut nodes = Vec::new();
     for id in 1..=3 {
@@ -434,11 +457,13 @@ async fn trap_8_a_slow_disk_starts_no_election() {
         wait_for(&node, "taking part", |status| status.started).await;
         nodes.push(node);
     }
+
     let members = (1..=3)
         .map(|id| (NodeId(id), format!("node-{id}")))
         .collect();
     nodes[0].initialize(&members).await.unwrap();
     wait_for(&nodes[2], "a leader", |status| status.leader.is_some()).await;
+
     let leader = nodes[2].status().borrow().leader.unwrap();
     let leader = nodes
         .iter()
@@ -448,6 +473,7 @@ async fn trap_8_a_slow_disk_starts_no_election() {
     for n in 0..10 {
         until_ok(async || leader.propose(&proposal(&format!("slow-{n}"))).await).await;
     }
+
     let term = leader.status().borrow().term;
     for n in 0..10 {
         leader
@@ -458,8 +484,8 @@ async fn trap_8_a_slow_disk_starts_no_election() {
     assert_eq!(leader.status().borrow().term, term);
 }
 
-/// Traps 9 and 10 need no workaround: the random timeout is added to the lease, and this crate does not rely
-/// on openraft's callbacks. The test shows that a status watcher never blocks Raft.
+/// Traps 9 and 10 need no workaround: the random timeout is added to the lease, and this crate does
+/// not rely on openraft's callbacks. The test shows that a status watcher never blocks Raft.
 #[tokio::test(start_paused = true)]
 async fn traps_9_and_10_an_idle_watcher_delays_no_change_of_leader() {
     let cluster = Cluster::start(3).await;
@@ -505,6 +531,7 @@ async fn a_cut_off_node_does_not_raise_its_term() {
     let term = cluster.nodes[&away].status().borrow().term;
     cluster.net.cut(away, &cluster.others(away), true);
     cluster.net.sent();
+
     let enough_pre_votes = async {
         let mut pre_votes = 0;
         while pre_votes < 6 {
@@ -525,6 +552,7 @@ async fn a_cut_off_node_does_not_raise_its_term() {
         .await
         .unwrap();
     assert_eq!(cluster.nodes[&away].status().borrow().term, term);
+
     cluster.net.cut(away, &cluster.others(away), false);
     cluster.propose("after").await;
     wait_for_request(&cluster.nodes[&away], "after").await;
@@ -545,6 +573,7 @@ fn the_bias_changes_only_the_lower_end() {
         reluctant.election_timeout_min,
         reluctant.election_timeout_max - 1
     );
+
     for config in [normal, reluctant] {
         assert_eq!(config.election_timeout_max, 400);
         assert_eq!(config.enable_pre_vote, Some(true));
@@ -552,12 +581,14 @@ fn the_bias_changes_only_the_lower_end() {
         assert_eq!(config.allow_log_reversion, Some(false));
         assert!(config.enable_elect);
     }
+
     let mut wrong = options(1);
     wrong.timing.election_min = wrong.timing.election_max;
     assert!(wrong.config().is_err());
 }
 
-/// A committed entry that cannot be read stops the node, now and after every restart; it is never skipped.
+/// A committed entry that cannot be read stops the node, now and after every restart; it is never
+/// skipped.
 #[tokio::test(start_paused = true)]
 async fn an_undecodable_committed_entry_stops_the_node() {
     let disk = MemoryDisk::new(1);
@@ -603,8 +634,8 @@ async fn an_undecodable_committed_entry_stops_the_node() {
     assert!(super::harness::RequestLookup::in_state(&state, "fine"));
 }
 
-/// Forced recovery: the survivor continues alone. The others are in an older generation, and messages are
-/// rejected in both directions.
+/// Forced recovery: the survivor continues alone. The others are in an older generation, and
+/// messages are rejected in both directions.
 #[tokio::test(start_paused = true)]
 async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_directions() {
     let mut cluster = Cluster::start(3).await;
@@ -627,7 +658,8 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
     assert!(super::harness::has_applied(&survivor, "before"));
     assert_eq!(survivor.status().borrow().members.len(), 1);
 
-    // A node of the old majority restarts while the survivor is unreachable, so it cannot learn of the recovery.
+    // A node of the old majority restarts while the survivor is unreachable, so it cannot learn of
+    // the recovery.
     cluster.net.cut(2, &[1, 3], true);
     let old = cluster.boot(1).await;
     cluster.net.cut(2, &[1, 3], false);
@@ -711,7 +743,8 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
     .await;
 }
 
-/// Messages are rejected if they have another cluster, protocol or recipient, or come from a removed node.
+/// Messages are rejected if they have another cluster, protocol or recipient, or come from a
+/// removed node.
 #[tokio::test(start_paused = true)]
 async fn messages_that_are_not_for_this_node_are_refused() {
     let cluster = Cluster::start(3).await;

@@ -1,7 +1,8 @@
 //! The choice between two connections to one peer.
 //!
-//! After a lost packet, TCP holds back all later messages for at least 200 ms, and doubles that time with each further
-//! loss. Urgent calls therefore change to a second connection. A network without losses never opens it.
+//! After a lost packet, TCP holds back all later messages for at least 200 ms, and doubles that
+//! time with each further loss. Urgent calls therefore change to a second connection. A network
+//! without losses never opens it.
 
 use std::ops::Sub;
 use std::time::Duration;
@@ -55,7 +56,8 @@ mod tests {
 
     #[test]
     fn only_an_overdue_call_changes_the_connection() {
-        let (mut pair, at) = (ConnectionPair::default(), Duration::from_millis);
+        let mut pair = ConnectionPair::default();
+        let at = Duration::from_millis;
         assert_eq!([pair.choose(at(0)), pair.choose(at(10))], [0, 0]);
         pair.record_response(0);
         assert_eq!([pair.choose(at(5_000)), pair.choose(at(5_075))], [0, 1]);

@@ -53,6 +53,7 @@ impl IssuerSettings {
         let word = |value: &str, notes: &mut Diagnostics| {
             line::one(one, &format!("{name} {value}"), notes)
         };
+
         match name {
             "email" => {
                 if let Some(address) = one.arguments.first() {
@@ -133,6 +134,7 @@ impl IssuerSettings {
                     ..Self::default()
                 };
                 second.acme_issuer(one, notes);
+
                 let directory = second.directory.unwrap_or_else(|| LETS_ENCRYPT.to_owned());
                 self.fallback = Some(AuthoritySpec {
                     directory,
@@ -142,7 +144,8 @@ impl IssuerSettings {
                 self.issuers += 1;
             }
             (_, 0) => {
-                let remedy = "write `issuer acme URL`, with `eab KEY_ID KEY` in its block if the authority gives you one";
+                let remedy = "write `issuer acme URL`, with `eab KEY_ID KEY` in its block if the \
+                     authority gives you one";
                 notes.error::<()>(
                     place,
                     "only the issuers `acme` and `internal` are supported",
@@ -166,10 +169,12 @@ impl IssuerSettings {
         if let Some(url) = one.arguments.get(1) {
             self.directory = template::literal(url, notes);
         }
+
         for option in one.block.iter().flatten() {
             if option.name.text.ends_with("issuer") || !self.line(option, notes) {
-                let remedy = "remove it; the supported options are dir, email, eab, trusted_roots, profile, dns, \
-                              propagation_delay, disable_http_challenge and disable_tlsalpn_challenge";
+                let remedy = "remove it; the supported options are dir, email, eab, trusted_roots, \
+                     profile, dns, propagation_delay, disable_http_challenge and \
+                     disable_tlsalpn_challenge";
                 line::unknown::<()>("option", &option.name, remedy, notes);
             }
         }
@@ -194,6 +199,7 @@ impl IssuerSettings {
             ([key_id, _], None) | ([], Some([key_id])) => template::literal(key_id, notes)?,
             _ => return line::usage_error(one, &format!("{} KEY_ID KEY", one.name.text), notes),
         };
+
         let file = ACCOUNT_KEY_FILES[self.issuers.min(1)];
         let what = "the key of the external account is a secret, and was not copied";
         notes.warn(
@@ -241,8 +247,11 @@ fn dns_provider(one: &Directive, notes: &mut Diagnostics) -> Option<DnsProviderK
         );
         return Some(DnsProviderKind::Ovh);
     }
-    let what = "twinsite has no client for this DNS provider, so [acme] got `dns = \"exec\"`, without the credentials";
-    let remedy = "name a program that sets the TXT records under `[provider.dns]` in the node.toml of the serving nodes";
+
+    let what = "twinsite has no client for this DNS provider, so [acme] got `dns = \"exec\"`, without \
+         the credentials";
+    let remedy = "name a program that sets the TXT records under `[provider.dns]` in the node.toml of \
+         the serving nodes";
     notes.warn(&provider.place, what, remedy);
     Some(DnsProviderKind::Exec)
 }
@@ -277,12 +286,14 @@ impl Orders {
         if host.starts_with('*') && settings.dns.is_none() {
             return Err("a wildcard needs `dns` in the block of `tls`");
         }
+
         self.hosts.insert(host.to_owned());
         let usable = if settings.dns.is_some() {
             &[ChallengeKind::Dns][..]
         } else {
             &[ChallengeKind::Http, ChallengeKind::TlsAlpn]
         };
+
         for kind in usable
             .iter()
             .filter(|kind| !settings.disabled.contains(kind))
@@ -308,6 +319,7 @@ impl Orders {
             fallback: settings.fallback,
             ..default
         };
+
         let (first, first_place) = self
             .first
             .get_or_insert_with(|| (own.clone(), place.clone()));
@@ -315,10 +327,12 @@ impl Orders {
             .dns
             .zip(settings.dns)
             .is_some_and(|(first, own)| first != own);
+
         if first.authorities() != own.authorities() || first.ca_file != own.ca_file || has_other_dns
         {
             let what = format!(
-                "a cluster has one authority and one DNS provider, and the site at line {} names others",
+                "a cluster has one authority and one DNS provider, and the site at line {} \
+                 names others",
                 first_place.line
             );
             notes.error::<()>(
@@ -333,10 +347,12 @@ impl Orders {
             );
             notes.warn(place, what, "write `key_type` in the global options");
         }
+
         first.dns = first.dns.or(settings.dns);
         if let Some(delay) = settings.dns_delay {
             first.dns_delay = delay;
         }
+
         if let Some(email) = settings
             .email
             .filter(|email| !first.contact.contains(email))
@@ -349,18 +365,22 @@ impl Orders {
     pub(super) fn spec(&self, notes: &mut Diagnostics) -> Option<AcmeSpec> {
         let (mut spec, place) = self.first.clone()?;
         let what = format!(
-            "automatic HTTPS became [acme]; `accept_terms = true` accepts the terms of service of {}, as Caddy does without asking",
+            "automatic HTTPS became [acme]; `accept_terms = true` accepts the terms of service \
+             of {}, as Caddy does without asking",
             if spec.directory == LETS_ENCRYPT {
                 "Let's Encrypt".to_owned()
             } else {
                 shown(&spec.directory)
             }
         );
+
         notes.warn(
             &place,
             what,
-            "read them, and serve the ports 80 and 443 at the [[floating_ip]] (`--cluster` adds them)",
+            "read them, and serve the ports 80 and 443 at the [[floating_ip]] (`--cluster` adds \
+             them)",
         );
+
         if self.challenges.is_empty() {
             return notes.error(
                 &place,
@@ -368,6 +388,7 @@ impl Orders {
                 "enable one, or write `dns PROVIDER`",
             );
         }
+
         if self.challenges != [ChallengeKind::Dns]
             && self.challenges != [ChallengeKind::Http, ChallengeKind::TlsAlpn]
         {

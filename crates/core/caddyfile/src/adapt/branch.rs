@@ -69,6 +69,7 @@ impl<'a> Branch<'a> {
                 {
                     missing_root::<()>(place, notes);
                 }
+
                 for changes in self.answer.iter_mut().chain(&mut self.request) {
                     changes
                         .to_mut()
@@ -95,6 +96,7 @@ impl<'a> Branch<'a> {
             let what = "a path with `//`, `/./` or `/../` cannot be matched after a rewrite";
             return notes.error(place, what, "write the path in its plain form");
         };
+
         Some(match wanted {
             None => Intersection::Never,
             Some(wanted) if wanted.covers(&self.condition) => {

@@ -1,4 +1,5 @@
-//! Final validation: the limits of the specification that were not checked while reading the directives.
+//! Final validation: the limits of the specification that were not checked while reading the
+//! directives.
 
 use super::AdaptedConfig;
 use super::diagnostics::Diagnostics;
@@ -22,6 +23,7 @@ pub(super) fn check(adapted: &AdaptedConfig, places: &SourceMap<'_>, notes: &mut
     let Some(spec) = adapted.minimal_spec() else {
         return;
     };
+
     for finding in validate::check(&spec) {
         if let Some(place) = places.locate(&finding) {
             notes.error::<()>(
@@ -34,7 +36,8 @@ pub(super) fn check(adapted: &AdaptedConfig, places: &SourceMap<'_>, notes: &mut
 }
 
 impl SourceMap<'_> {
-    /// Returns the source location of a finding; `None` if the finding concerns a setting outside the Caddyfile.
+    /// Returns the source location of a finding; `None` if the finding concerns a setting outside
+    /// the Caddyfile.
     fn locate(&self, finding: &Finding) -> Option<&SourceLocation> {
         let first = || self.sites.list.first().map(|site| site.place);
         let (list, index) =
@@ -47,6 +50,7 @@ impl SourceMap<'_> {
                         .and_then(|(number, _)| number.parse::<usize>().ok());
                     (list, number.and_then(|number| number.checked_sub(1)))
                 });
+
         match (list, index) {
             ("route", Some(index)) => self.routes.get(index).map(|route| &route.place),
             ("upstream", Some(index)) => self.pool.place(index),

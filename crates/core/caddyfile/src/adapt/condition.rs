@@ -22,7 +22,8 @@ pub(super) struct Condition {
     pub(super) port: Option<u16>,
     /// Conditions of which none may hold.
     pub(super) excluded: Vec<Condition>,
-    /// Further conditions, which are compared only for equality. An empty `root` stands for that of the site.
+    /// Further conditions, which are compared only for equality. An empty `root` stands for that of
+    /// the site.
     pub(super) tables: Vec<MatchSpec>,
 }
 
@@ -68,6 +69,7 @@ impl Condition {
         }) else {
             return Intersection::Never;
         };
+
         let same = |a: &String, b: &String| (a == b).then(|| a.clone());
         let Some(methods) = intersect_lists(&self.methods, &other.methods, same) else {
             return Intersection::Never;
@@ -78,6 +80,7 @@ impl Condition {
         if self.scheme.is_some() && other.scheme.is_some() && self.scheme != other.scheme {
             return Intersection::Never;
         }
+
         let mut tables = union(&self.tables, &other.tables);
         let headers = patterns(&self.headers, &other.headers, |headers| {
             tables.push(MatchSpec {
@@ -91,7 +94,9 @@ impl Condition {
                 ..MatchSpec::default()
             });
         });
-        let (scheme, port) = (self.scheme.or(other.scheme), self.port.or(other.port));
+
+        let scheme = self.scheme.or(other.scheme);
+        let port = self.port.or(other.port);
         let mut both = Self {
             hosts,
             paths,
@@ -110,12 +115,14 @@ impl Condition {
         {
             return Intersection::Never;
         }
+
         both.tables = both
             .tables
             .iter()
             .filter(|table| both.decides(table).is_none())
             .cloned()
             .collect();
+
         let mut excluded = union(&self.excluded, &other.excluded);
         excluded.retain(|excluded| both.and(excluded) != Intersection::Never);
         both.excluded = excluded;
@@ -184,6 +191,7 @@ impl Condition {
                     .methods
                     .iter()
                     .all(|method| self.methods.contains(method));
+
         let scheme = self.scheme.is_none() || self.scheme == other.scheme;
         let all = |own: &BTreeMap<String, Pattern>, theirs: &BTreeMap<String, Pattern>| {
             own.iter().all(|(name, pattern)| {
@@ -192,6 +200,7 @@ impl Condition {
                     .is_some_and(|theirs| covers(pattern, theirs))
             })
         };
+
         hosts
             && methods
             && scheme
@@ -223,12 +232,14 @@ impl Condition {
         matches
     }
 
-    /// Returns all conditions as one table; `None` if only a route's own `path` can express the path.
+    /// Returns all conditions as one table; `None` if only a route's own `path` can express the
+    /// path.
     pub(super) fn table(&self) -> Option<MatchSpec> {
         let mut table = MatchSpec {
             hosts: self.hosts.clone(),
             ..self.matches()
         };
+
         // A table needs a condition.
         if !self.paths.is_any() || table.is_any() {
             add_table(
@@ -239,6 +250,7 @@ impl Condition {
                 },
             );
         }
+
         Some(table)
     }
 }
@@ -250,6 +262,7 @@ fn add_table(matches: &mut MatchSpec, mut table: MatchSpec) {
             std::mem::swap(key, value);
         }
     }
+
     if table.after_rewrite.is_empty() {
         fill(&mut matches.paths, &mut table.paths);
         fill(&mut matches.path_regex, &mut table.path_regex);
@@ -258,6 +271,7 @@ fn add_table(matches: &mut MatchSpec, mut table: MatchSpec) {
         fill(&mut matches.remote_ips, &mut table.remote_ips);
         fill(&mut matches.file, &mut table.file);
     }
+
     if !table.is_any() {
         matches.all.push(table);
     }
@@ -275,7 +289,8 @@ fn union<T: Clone + PartialEq>(one: &[T], other: &[T]) -> Vec<T> {
         .collect()
 }
 
-/// Intersects two lists, where an empty list matches any value. Returns `None` if they are disjoint.
+/// Intersects two lists, where an empty list matches any value. Returns `None` if they are
+/// disjoint.
 fn intersect_lists<T: Clone + PartialEq>(
     one: &[T],
     other: &[T],
@@ -320,7 +335,8 @@ fn patterns(
 }
 
 fn covers(own: &Pattern, theirs: &Pattern) -> bool {
-    let (text, other) = (own.to_string(), theirs.to_string());
+    let text = own.to_string();
+    let other = theirs.to_string();
     own == theirs || text == "*" || !other.contains('*') && own.matches(&other)
 }
 
@@ -352,11 +368,13 @@ mod tests {
             Intersection::Is(Box::new(get.clone()))
         );
         assert!(Condition::default().covers(&get) && !get.covers(&Condition::default()));
+
         let both = header("a", "*").and(&header("a", "x"));
         assert_eq!(both, Intersection::Is(Box::new(header("a", "x"))));
         let Intersection::Is(two) = header("a", "x*").and(&header("a", "*y")) else {
             panic!()
         };
+
         assert_eq!(two.matches().all, [header("a", "*y").matches()]);
         assert!(
             header("a", "x*").covers(&header("a", "xy"))

@@ -29,7 +29,8 @@ impl std::fmt::Display for AdaptWarning {
     }
 }
 
-/// Collects errors and warnings. Drops duplicates, such as those from a snippet that is imported twice.
+/// Collects errors and warnings. Drops duplicates, such as those from a snippet that is imported
+/// twice.
 #[derive(Debug, Default)]
 pub(super) struct Diagnostics {
     pub(super) errors: Vec<AdaptError>,
@@ -92,6 +93,7 @@ impl Diagnostics {
                 files.push(place.file.clone());
             }
         }
+
         let rank = |place: &SourceLocation| {
             (
                 files.iter().position(|file| *file == place.file),

@@ -96,6 +96,7 @@ pub(super) fn block<'d>(
         notes.error::<()>(&one.name.place, what, "split the site");
         return Vec::new();
     }
+
     let mut named = around.clone();
     matcher::define(directives, &mut named, notes);
     let of_site = |name: &str| level == Level::Site && matches!(name, "tls" | "log");
@@ -117,6 +118,7 @@ fn item<'d>(
     notes: &mut Diagnostics,
 ) -> Option<Item<'d>> {
     use DirectiveAction::{Answer, Block};
+
     let place = &directive.name.place;
     let name = match directive.name.text.as_str() {
         "handle_path" => "handle",
@@ -126,12 +128,14 @@ fn item<'d>(
     if !ORDER.contains(&name) {
         return unsupported::report(directive, notes);
     }
+
     let (mut to, arguments) = match (name, directive.arguments.as_slice()) {
         ("try_files" | "handle_errors", all) | ("root" | "rewrite", all @ [_]) => {
             (MatcherScope::All, all)
         }
         (_, all) => matcher::token(all, named, notes)?,
     };
+
     let what = match name {
         "redir" => Answer(Handler::Redirect(response::redirect(
             directive, arguments, notes,
@@ -169,6 +173,7 @@ fn item<'d>(
                     format!("`{name}` needs a block, and takes no argument except a matcher");
                 return notes.error(place, what, format!("write `{name} /path/* {{`"));
             };
+
             let level = if name == "handle" {
                 Level::Handle
             } else {
@@ -182,6 +187,7 @@ fn item<'d>(
         }
         _ => DirectiveAction::Change(change(directive, &to, arguments, notes)?),
     };
+
     Some(Item {
         name,
         place,
@@ -197,10 +203,12 @@ fn change(
     arguments: &[Word],
     notes: &mut Diagnostics,
 ) -> Option<Change> {
-    let (place, lines) = (&directive.name.place, directive.block.as_deref());
+    let place = &directive.name.place;
+    let lines = directive.block.as_deref();
     let mut headers = |side| {
         HeaderChanges::read(place, arguments, lines, side, notes).filter(|it| !it.is_empty())
     };
+
     match directive.name.text.as_str() {
         "header" => headers(HeaderSide::Answer).map(Change::Answer),
         "request_header" => headers(HeaderSide::Request).map(Change::Request),
@@ -243,9 +251,11 @@ fn stripping<'d>(directive: &'d Directive, notes: &mut Diagnostics) -> Option<It
         .first()
         .filter(|path| path.text.starts_with('/'))
     else {
-        let remedy = "write `handle_path /path/* {`, or `handle @name {` with `uri strip_prefix /path` in it";
+        let remedy = "write `handle_path /path/* {`, or `handle @name {` with `uri strip_prefix /path` \
+             in it";
         return notes.error(&directive.name.place, "`handle_path` needs a path", remedy);
     };
+
     let prefix = path
         .text
         .strip_suffix("/*")
@@ -258,7 +268,8 @@ fn stripping<'d>(directive: &'d Directive, notes: &mut Diagnostics) -> Option<It
     ))
 }
 
-/// `try_files PATH... [=STATUS]`: a response for the case that no file exists, if there is a status, and a rewrite.
+/// `try_files PATH... [=STATUS]`: a response for the case that no file exists, if there is a
+/// status, and a rewrite.
 fn try_files<'d>(directive: &'d Directive, notes: &mut Diagnostics) -> Option<Vec<Item<'d>>> {
     let status_of = |word: &Word| word.text.strip_prefix('=')?.parse().ok();
     let (paths, status) = match directive.arguments.as_slice() {
@@ -268,6 +279,7 @@ fn try_files<'d>(directive: &'d Directive, notes: &mut Diagnostics) -> Option<Ve
         }
         paths => (paths, None),
     };
+
     let file = files::condition(paths, directive.block.as_deref().unwrap_or_default(), notes)?;
     let missing = status.map(|status| Item {
         name: "try_files",
@@ -281,6 +293,7 @@ fn try_files<'d>(directive: &'d Directive, notes: &mut Diagnostics) -> Option<Ve
             body: Template::default(),
         })),
     });
+
     let rewrite = RewriteSpec {
         root: Some(file.root),
         try_files: file.try_files,

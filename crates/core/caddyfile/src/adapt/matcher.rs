@@ -19,7 +19,8 @@ pub(super) struct Matcher {
     pub(super) name: String,
 }
 
-/// A matcher's definition. Its errors count only if a directive uses it, because Caddy ignores an unused one.
+/// A matcher's definition. Its errors count only if a directive uses it, because Caddy ignores an
+/// unused one.
 #[derive(Debug)]
 pub(super) struct Definition {
     matcher: Option<Rc<Matcher>>,
@@ -45,6 +46,7 @@ pub(super) fn define(directives: &[Directive], named: &mut NamedMatchers, notes:
                 "give each matcher its own name",
             );
         }
+
         own.push(name);
         let mut notes = Diagnostics::default();
         let matcher = read(
@@ -90,12 +92,14 @@ impl MatcherScope {
             only_path,
             name,
         } = self.matcher().unwrap_or(&any);
+
         let alternatives = alternatives
             .iter()
             .filter_map(|one| match one.and(condition) {
                 Intersection::Is(both) => Some(*both),
                 Intersection::Never => None,
             });
+
         Self::Some(Rc::new(Matcher {
             alternatives: alternatives.collect(),
             only_path: only_path.clone(),
@@ -111,7 +115,8 @@ impl MatcherScope {
     }
 }
 
-/// Takes the matcher from the front of a directive's arguments, if there is one: `*`, `/path` or `@name`.
+/// Takes the matcher from the front of a directive's arguments, if there is one: `*`, `/path` or
+/// `@name`.
 pub(super) fn token<'d>(
     arguments: &'d [Word],
     named: &NamedMatchers,
@@ -129,6 +134,7 @@ pub(super) fn token<'d>(
         let matcher = parsed.finish(String::new())?;
         return Some((MatcherScope::Some(Rc::new(matcher)), rest));
     }
+
     if first.text.starts_with('@') {
         let Some(definition) = named.get(&first.text) else {
             let what = format!("there is no matcher `{}`", shown(&first.text));
@@ -141,5 +147,6 @@ pub(super) fn token<'d>(
         notes.include(&definition.notes);
         return Some((MatcherScope::Some(definition.matcher.clone()?), rest));
     }
+
     Some((MatcherScope::All, arguments))
 }

@@ -9,7 +9,8 @@ use twinsite_model::spec::{
 use twinsite_model::{ClusterName, Profile};
 
 impl AdaptedConfig {
-    /// Replaces the upstreams, the routes and every other setting that the Caddyfile defines. Keeps the rest.
+    /// Replaces the upstreams, the routes and every other setting that the Caddyfile defines. Keeps
+    /// the rest.
     pub fn put_into(&self, spec: &mut ClusterSpec) {
         spec.upstreams.clone_from(&self.upstreams);
         spec.routes.clone_from(&self.routes);
@@ -22,6 +23,7 @@ impl AdaptedConfig {
         if !self.trusted_proxies.is_empty() {
             spec.proxy.trusted_proxies.clone_from(&self.trusted_proxies);
         }
+
         if let Some(idle) = self.idle_per_upstream_max {
             spec.proxy.idle_per_upstream_max = idle;
         }
@@ -35,12 +37,13 @@ impl AdaptedConfig {
         self.open_ports(spec);
     }
 
-    /// Makes each floating IP serve the ports of the sites, and those at which an authority validates. A port with
-    /// TLS needs a certificate.
+    /// Makes each floating IP serve the ports of the sites, and those at which an authority
+    /// validates. A port with TLS needs a certificate.
     fn open_ports(&self, spec: &mut ClusterSpec) {
         let has_certificate = spec.acme.is_some() || !spec.certificates.is_empty();
         for ip in &mut spec.floating_ips {
-            // A cluster may have other ports in place of 80 and 443, unless a site takes them for itself.
+            // A cluster may have other ports in place of 80 and 443, unless a site takes them for
+            // itself.
             let is_needed = |(_, scheme): &(u16, Scheme)| {
                 let is_used = self.routes.iter().any(|route| {
                     route.matches.scheme == Some(*scheme) && route.matches.ports.is_empty()
@@ -51,6 +54,7 @@ impl AdaptedConfig {
                 };
                 self.acme.is_some() || (is_used && !ip.ports.iter().any(serves))
             };
+
             let ordinary = [(80, Scheme::Http), (443, Scheme::Https)]
                 .into_iter()
                 .filter(is_needed);
@@ -68,6 +72,7 @@ impl AdaptedConfig {
                     ip.tls_ports.push(port);
                 }
             }
+
             // The cluster probes an address at a port without TLS.
             if ip.probe_port().is_none() && !ip.ports.contains(&80) {
                 ip.ports.push(80);
@@ -75,7 +80,8 @@ impl AdaptedConfig {
         }
     }
 
-    /// Removes the list of certificates from `[acme]` if it equals the default, which follows the routes.
+    /// Removes the list of certificates from `[acme]` if it equals the default, which follows the
+    /// routes.
     pub(super) fn shorten_acme(&mut self) {
         let Some(mut spec) = self.minimal_spec() else {
             return;
@@ -89,7 +95,8 @@ impl AdaptedConfig {
         }
     }
 
-    /// Builds a minimal specification around these settings. Its findings about them hold for any other specification.
+    /// Builds a minimal specification around these settings. Its findings about them hold for any
+    /// other specification.
     pub(super) fn minimal_spec(&self) -> Option<ClusterSpec> {
         let sites: BTreeSet<_> = self
             .upstreams
@@ -103,6 +110,7 @@ impl AdaptedConfig {
             announced_name: None,
             announce: AnnounceMode::default(),
         };
+
         let mut spec = ClusterSpec {
             version: SPEC_VERSION,
             cluster: ClusterName::new("adapted").ok()?,
@@ -129,11 +137,13 @@ impl AdaptedConfig {
     }
 }
 
-/// Returns the Caddyfile's `[acme]`, with the cluster's value for each setting that the Caddyfile leaves at its default.
+/// Returns the Caddyfile's `[acme]`, with the cluster's value for each setting that the Caddyfile
+/// leaves at its default.
 fn merged(own: AcmeSpec, cluster: AcmeSpec) -> AcmeSpec {
     fn pick<T: PartialEq>(own: T, default: &T, cluster: T) -> T {
         if own == *default { cluster } else { own }
     }
+
     let default = AcmeSpec::default();
     // An account and a profile belong to their authority.
     let authority = if own.authorities() == default.authorities() {
@@ -141,6 +151,7 @@ fn merged(own: AcmeSpec, cluster: AcmeSpec) -> AcmeSpec {
     } else {
         own.clone()
     };
+
     AcmeSpec {
         accept_terms: own.accept_terms,
         contact: pick(own.contact, &default.contact, cluster.contact),

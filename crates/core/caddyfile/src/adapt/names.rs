@@ -8,7 +8,8 @@ use twinsite_model::ids::NAME_LENGTH_MAX;
 pub(super) struct Names(BTreeSet<String>);
 
 impl Names {
-    /// Returns an unused name derived from `like`: `/socket.io/*` gives `socket-io`, and the next time `socket-io-2`.
+    /// Returns an unused name derived from `like`: `/socket.io/*` gives `socket-io`, and the next
+    /// time `socket-io-2`.
     pub(super) fn free(&mut self, like: &str, otherwise: &str) -> String {
         let name = plain(like);
         let name = if name.is_empty() {
@@ -16,6 +17,7 @@ impl Names {
         } else {
             name
         };
+
         let mut free = name.clone();
         let mut number = 1_usize;
         while !self.0.insert(free.clone()) {

@@ -45,6 +45,7 @@ impl Options {
     fn option(&mut self, option: &Directive, notes: &mut Diagnostics) -> Option<()> {
         let place = &option.name.place;
         let name = option.name.text.as_str();
+
         match name {
             "email" | "acme_ca" | "acme_ca_root" | "acme_eab" | "acme_dns" | "cert_issuer"
             | "local_certs" | "key_type" | "preferred_chains" => {
@@ -102,9 +103,11 @@ impl Options {
                         "write `servers {`, and check that they suit every port",
                     );
                 }
+
                 for one in option.block.iter().flatten() {
                     self.server(one, notes);
                 }
+
                 let find = |name: &str| {
                     option
                         .block
@@ -112,10 +115,12 @@ impl Options {
                         .flatten()
                         .find(|one| one.name.text == name)
                 };
+
                 if let (Some(trusted), None) =
                     (find("trusted_proxies"), find("trusted_proxies_strict"))
                 {
-                    let what = "twinsite takes the right-most untrusted address of X-Forwarded-For; Caddy takes the left-most, which a client can forge";
+                    let what = "twinsite takes the right-most untrusted address of X-Forwarded-For; \
+                         Caddy takes the left-most, which a client can forge";
                     notes.warn(
                         &trusted.name.place,
                         what,
@@ -142,7 +147,8 @@ impl Options {
                 );
             }
             _ => {
-                let remedy = "remove it; auto_https, servers, email, key_type and the acme_ options are supported, and some (admin, log, ...) are ignored";
+                let remedy = "remove it; auto_https, servers, email, key_type and the acme_ options are \
+                     supported, and some (admin, log, ...) are ignored";
                 return line::unknown("option", &option.name, remedy, notes);
             }
         }
@@ -164,12 +170,14 @@ impl Options {
                         "remove `h3`",
                     );
                 }
+
                 if versions
                     .iter()
                     .all(|version| !version.text.starts_with("h2"))
                 {
                     notes.warn(place, "twinsite always offers HTTP/2 too", "add `h2`");
                 }
+
                 let known =
                     |version: &&Word| !matches!(version.text.as_str(), "h1" | "h2" | "h2c" | "h3");
                 if let Some(other) = versions.iter().find(known) {
@@ -199,7 +207,8 @@ impl Options {
                 notes.warn(place, what, "remove it");
             }
             "timeouts" => {
-                let remedy = "remove it; `head_timeout` and `keep_alive_timeout` under [proxy] set the timeouts for clients";
+                let remedy = "remove it; `head_timeout` and `keep_alive_timeout` under [proxy] set the \
+                     timeouts for clients";
                 notes.warn(
                     place,
                     "`timeouts` is not translated, so twinsite's own apply",
@@ -226,7 +235,8 @@ impl Options {
                 return line::unknown("option", &one.name, remedy, notes);
             }
             _ => {
-                let remedy = "remove it; the supported options are trusted_proxies, trusted_proxies_strict, client_ip_headers, max_header_size and protocols";
+                let remedy = "remove it; the supported options are trusted_proxies, \
+                     trusted_proxies_strict, client_ip_headers, max_header_size and protocols";
                 return line::unknown("option", &one.name, remedy, notes);
             }
         }
@@ -236,6 +246,7 @@ impl Options {
     /// `trusted_proxies static private_ranges 192.0.2.0/24`.
     fn trust(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         const FORM: &str = "trusted_proxies static 192.0.2.0/24 ...";
+
         let [source, ranges @ ..] = line::some(one, FORM, notes)? else {
             return None;
         };
@@ -247,11 +258,14 @@ impl Options {
                 notes,
             );
         }
+
         if ranges.is_empty() {
             return line::usage_error(one, FORM, notes);
         }
+
         ranges::add(ranges, &mut self.trusted_proxies, notes);
-        let what = "behind these proxies, `ip_hash`, `protocol` and `{scheme}` follow their headers; in Caddy they follow the connection";
+        let what = "behind these proxies, `ip_hash`, `protocol` and `{scheme}` follow their headers; \
+             in Caddy they follow the connection";
         notes.warn(&one.name.place, what, "check the lines that use them");
         Some(())
     }

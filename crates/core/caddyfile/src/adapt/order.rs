@@ -3,8 +3,8 @@
 use super::directive::Item;
 use super::unsupported::ORDER;
 
-/// Sorts the directives of a block. Among those of one name, longer paths come first, and a matcher comes
-/// before no matcher. Ties keep the written order.
+/// Sorts the directives of a block. Among those of one name, longer paths come first, and a matcher
+/// comes before no matcher. Ties keep the written order.
 pub(super) fn sort(items: &mut [Item<'_>]) {
     items.sort_by_key(|item| {
         ORDER
@@ -12,10 +12,11 @@ pub(super) fn sort(items: &mut [Item<'_>]) {
             .position(|name| *name == item.name)
             .unwrap_or(ORDER.len())
     });
+
     for same in items.chunk_by_mut(|a, b| a.name == b.name) {
-        // `comes_before` is not a total order: a named matcher ties with two paths that do not tie with each
-        // other. The result therefore depends on the algorithm. Caddy also uses insertion sort for lists of
-        // usual length.
+        // `comes_before` is not a total order: a named matcher ties with two paths that do not tie
+        // with each other. The result therefore depends on the algorithm. Caddy also uses insertion
+        // sort for lists of usual length.
         for end in 1..same.len() {
             let mut at = end;
             while at > 0 && comes_before(&same[at], &same[at - 1]) {
@@ -29,7 +30,8 @@ pub(super) fn sort(items: &mut [Item<'_>]) {
 fn comes_before(one: &Item<'_>, other: &Item<'_>) -> bool {
     match (path(one), path(other)) {
         (Some(one), Some(other)) => {
-            let (begin, other_begin) = (one.trim_end_matches('*'), other.trim_end_matches('*'));
+            let begin = one.trim_end_matches('*');
+            let other_begin = other.trim_end_matches('*');
             if begin == other_begin {
                 // The exact path, without `*`, comes first.
                 one.len() < other.len()

@@ -88,6 +88,7 @@ pub(super) fn read(
     for one in directive.block.iter().flatten() {
         reading.line(one, notes);
     }
+
     let ProxyParser {
         to,
         dynamic,
@@ -102,32 +103,39 @@ pub(super) fn read(
     } = reading;
     up.put_in_order();
     down.put_in_order();
+
     let is_probed = probe.is_active();
     if !health.counts_failures() && (!eject_status.is_empty() || eject_latency.is_some()) {
-        let what = "without `fail_duration` Caddy ignores `unhealthy_status` and `unhealthy_latency`, so they were omitted";
+        let what = "without `fail_duration` Caddy ignores `unhealthy_status` and `unhealthy_latency`, \
+             so they were omitted";
         notes.warn(place, what, "write `fail_duration 30s`");
         (eject_status, eject_latency) = (Vec::new(), None);
     }
+
     if is_probed {
         health.warn_of_defaults(place, notes);
     }
     backends.health.add(health, notes);
+
     let transport = transport.unwrap_or_default();
     if let Some((idle, at)) = &transport.idle {
         match &backends.idle {
             Some((first, _)) if first != idle => {
                 let what = format!(
-                    "twinsite has one limit of idle connections for all upstreams, and the earlier value {first} applies"
+                    "twinsite has one limit of idle connections for all upstreams, and the \
+                     earlier value {first} applies"
                 );
                 notes.warn(at, what, "use the same value for all routes");
             }
             _ => {
-                let what = "twinsite has one limit of idle connections, so this line applies to all upstreams";
+                let what = "twinsite has one limit of idle connections, so this line applies to all \
+                     upstreams";
                 notes.warn(at, what, "check `idle_per_upstream_max` under [proxy]");
                 backends.idle.clone_from(&transport.idle);
             }
         }
     }
+
     let upstreams = match (dynamic, to.first()) {
         (None, None) => {
             return notes.error(
@@ -158,12 +166,14 @@ pub(super) fn read(
             );
         }
     };
+
     for index in &upstreams {
         backends.pool.add_probe(*index, &probe, notes);
     }
     if let Some((Policy::Weighted, weights)) = &policy {
         weigh(weights, &upstreams, &mut backends.pool, notes);
     }
+
     // Caddy's default policy is `random`.
     let (policy, policy_line) = policy.unwrap_or((Policy::Plain(Balance::RoundRobin), directive));
     Some(Rule {
@@ -189,7 +199,9 @@ fn upstreams(
     notes: &mut Diagnostics,
 ) -> Option<Vec<usize>> {
     let errors = notes.errors.len();
-    let (mut indices, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut indices = Vec::new();
+
+    let mut seen = BTreeSet::new();
     for word in to {
         for address in upstream::addresses(word, notes).into_iter().flatten() {
             let (speaks, at) = match (&transport.speaks, address.speaks) {
@@ -209,6 +221,7 @@ fn upstreams(
                 }
                 (None, own) => (own.unwrap_or(BackendProtocol::Http), &word.place),
             };
+
             let index = backends
                 .pool
                 .add(&address, &word.place, (speaks, at), transport, notes)?;
@@ -245,6 +258,7 @@ fn weigh(line: &Directive, upstreams: &[usize], pool: &mut Pool, notes: &mut Dia
         );
         return;
     }
+
     for (word, index) in words.iter().zip(upstreams) {
         match word.text.parse() {
             Ok(weight @ 1..=1_000) => pool.weigh(*index, weight, &word.place, notes),
@@ -262,6 +276,7 @@ impl<'d> ProxyParser<'d> {
         if self.health.line(one, notes) || self.probe.line(one, notes) {
             return Some(());
         }
+
         match one.name.text.as_str() {
             "to" => self.to.extend(line::some(one, "to HOST:PORT ...", notes)?),
             "lb_policy" => self.policy = Some((Policy::read(one, notes)?, one)),
@@ -291,8 +306,10 @@ impl<'d> ProxyParser<'d> {
             "header_up" | "header_down" => self.header(one, notes)?,
             "flush_interval" => {
                 line::one(one, "flush_interval -1", notes)?;
-                let what = "`flush_interval` has no meaning here: data from an upstream is forwarded immediately";
-                let remedy = "remove it; event streams and gRPC may be quiet, and other responses end after the route's `body_idle_timeout`";
+                let what = "`flush_interval` has no meaning here: data from an upstream is forwarded \
+                     immediately";
+                let remedy = "remove it; event streams and gRPC may be quiet, and other responses end \
+                     after the route's `body_idle_timeout`";
                 notes.warn(place, what, remedy);
             }
             name @ ("request_buffers" | "response_buffers" | "buffer_requests"
@@ -309,7 +326,8 @@ impl<'d> ProxyParser<'d> {
             "verbose_logs" => notes.warn(place, "`verbose_logs` has no meaning here", "remove it"),
             "stream_timeout" => {
                 line::one(one, "stream_timeout DURATION", notes)?;
-                let what = "`stream_timeout`: twinsite never closes an active WebSocket, however old it is";
+                let what = "`stream_timeout`: twinsite never closes an active WebSocket, however old \
+                     it is";
                 notes.warn(
                     place,
                     what,
@@ -318,7 +336,8 @@ impl<'d> ProxyParser<'d> {
             }
             "stream_close_delay" => {
                 line::one(one, "stream_close_delay DURATION", notes)?;
-                let what = "`stream_close_delay` has no meaning here: a new specification closes only WebSockets to removed upstreams";
+                let what = "`stream_close_delay` has no meaning here: a new specification closes only \
+                     WebSockets to removed upstreams";
                 notes.warn(place, what, "remove it");
             }
             "transport" if self.transport.is_none() => {
@@ -328,7 +347,8 @@ impl<'d> ProxyParser<'d> {
                 return notes.error(place, "`transport` appears twice", "write one of them");
             }
             "trusted_proxies" => {
-                let remedy = "write `servers { trusted_proxies static ... }` in the global options, which applies to all routes";
+                let remedy = "write `servers { trusted_proxies static ... }` in the global options, \
+                     which applies to all routes";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             "rewrite" => {
@@ -342,15 +362,18 @@ impl<'d> ProxyParser<'d> {
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             name if name.starts_with("health_") || name.starts_with("unhealthy_") => {
-                let remedy = "use health_uri, health_interval, health_timeout, health_status, health_passes, health_fails, \
-                              health_port, health_headers, max_fails, fail_duration, unhealthy_status and unhealthy_latency";
+                let remedy = "use health_uri, health_interval, health_timeout, health_status, \
+                     health_passes, health_fails, health_port, health_headers, max_fails, \
+                     fail_duration, unhealthy_status and unhealthy_latency";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             _ => {
-                let remedy = "remove it; the supported subdirectives are to, dynamic, lb_policy, health_uri and related ones, header_up, header_down and transport";
+                let remedy = "remove it; the supported subdirectives are to, dynamic, lb_policy, \
+                     health_uri and related ones, header_up, header_down and transport";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
         }
+
         Some(())
     }
 

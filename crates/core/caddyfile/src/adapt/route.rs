@@ -43,6 +43,7 @@ pub(super) fn to_https(
         redirect: Some(RedirectSpec { to, status: 308 }),
         ..RouteSpec::new(RouteName::new(names.free("to-https", "to-https")).ok()?)
     };
+
     Some(Route {
         spec,
         place: place.clone(),
@@ -63,6 +64,7 @@ pub(super) fn other_hosts(port: u16, place: &SourceLocation, names: &mut Names) 
         }),
         ..RouteSpec::new(RouteName::new(names.free(&format!("port-{port}"), "port")).ok()?)
     };
+
     Some(Route {
         spec,
         place: place.clone(),
@@ -112,7 +114,8 @@ fn base(way: &Branch<'_>, otherwise: &str, names: &mut Names) -> Option<RouteSpe
     })
 }
 
-/// Gives the branch's rewrites to a route, in their shortest form. A direct response that cannot show them gets none.
+/// Gives the branch's rewrites to a route, in their shortest form. A direct response that cannot
+/// show them gets none.
 fn add_rewrites(spec: &mut RouteSpec, way: &Branch<'_>) {
     let shows_rewrite = |it: &Variable| {
         matches!(
@@ -129,6 +132,7 @@ fn add_rewrites(spec: &mut RouteSpec, way: &Branch<'_>) {
     {
         return;
     }
+
     let mut rewrites = way.rewrites.as_slice();
     if let [first, rest @ ..] = rewrites
         && first.strip_prefix.is_some()
@@ -136,6 +140,7 @@ fn add_rewrites(spec: &mut RouteSpec, way: &Branch<'_>) {
         spec.strip_prefix.clone_from(&first.strip_prefix);
         rewrites = rest;
     }
+
     if let ([rest @ .., last], Some(files)) = (rewrites, &mut spec.files)
         && last.root.as_ref() == Some(&files.root)
     {
@@ -162,7 +167,9 @@ fn check_captures(spec: &RouteSpec, place: &SourceLocation, notes: &mut Diagnost
     {
         return Some(());
     }
-    let what = "a `{re...}` placeholder needs exactly one `path_regexp` on the way to this directive, and no group in a `header_regexp`";
+
+    let what = "a `{re...}` placeholder needs exactly one `path_regexp` on the way to this directive, \
+         and no group in a `header_regexp`";
     notes.error(
         place,
         what,
@@ -197,11 +204,13 @@ impl RouteBuilder<'_> {
             Handler::Proxy(rule) => Some(&rule.down),
             _ => None,
         };
+
         let changes = headers::in_response_order(way.answer.iter().map(AsRef::as_ref));
         spec.response_headers = match down {
             Some(down) => headers::combine_with_upstream(down, changes, notes)?,
             None => headers::combine(changes, notes)?,
         };
+
         let mut spread_by = None;
         match answer {
             Handler::Redirect(redirect) => spec.redirect = Some(redirect.clone()),
@@ -224,6 +233,7 @@ impl RouteBuilder<'_> {
                     .then(|| rule.policy_place.clone());
             }
         }
+
         add_rewrites(&mut spec, way);
         if spec.basic_auth.is_some()
             || !matches!(answer, Handler::Redirect(_) | Handler::Respond(_))
@@ -254,36 +264,44 @@ impl RouteBuilder<'_> {
         spec.body_bytes_max = way.body_bytes_max;
         spec.eject_status.clone_from(&rule.eject_status);
         spec.eject_latency = rule.eject_latency;
+
         // Caddy carries every upgrade.
         spec.upgrades = vec!["*".to_owned()];
         spec.request_headers =
             headers::combine_for_upstream(way.request.iter().map(AsRef::as_ref), &rule.up, notes)?;
         if rule.has_tls && !rule.up.changes("host") {
-            let what = "an upstream with TLS gets the client's `Host`; since version 2.11, Caddy sends the upstream's address";
+            let what = "an upstream with TLS gets the client's `Host`; since version 2.11, Caddy sends \
+                 the upstream's address";
             notes.warn(
                 self.place,
                 what,
                 "write `header_up Host {upstream_hostport}`, or `header_up Host {hostport}`",
             );
         }
+
         spec.compress = way.compress.to_vec();
         rule.transport.put_into(spec, self.place, notes);
         let is_socket_io = rooms::is_socket_io(spec);
         if is_socket_io && rule.has_several_instances {
             rooms::keep_together(rule, spec, self.adapt_options, notes);
         }
+
         if !rule.is_probed {
             let what = if is_socket_io {
-                "without `health_uri` Caddy keeps sending WebSockets to dead upstreams; twinsite always probes all upstreams"
+                "without `health_uri` Caddy keeps sending WebSockets to dead upstreams; \
+                 twinsite always probes all upstreams"
             } else {
-                "without `health_uri` Caddy keeps sending requests to dead upstreams; twinsite always probes all upstreams"
+                "without `health_uri` Caddy keeps sending requests to dead upstreams; twinsite \
+                 always probes all upstreams"
             };
             notes.warn(
                 self.place,
                 what,
-                "write `health_uri`, or check that [health] in cluster.toml suits these upstreams too; its default is `/health`, where 404 counts as healthy",
+                "write `health_uri`, or check that [health] in cluster.toml suits these \
+                 upstreams too; its default is `/health`, where 404 counts as healthy",
             );
         }
+
         Some(())
     }
 }

@@ -12,7 +12,8 @@ use crate::location::SourceLocation;
 use std::collections::BTreeMap;
 use twinsite_model::spec::Scheme;
 
-/// Hosts that have only an HTTPS site, and the source location of the first, by the port of that site.
+/// Hosts that have only an HTTPS site, and the source location of the first, by the port of that
+/// site.
 pub(super) type Redirects = BTreeMap<Option<u16>, (Vec<String>, SourceLocation)>;
 
 /// All sites of a file.
@@ -89,6 +90,7 @@ impl<'d> Sites<'d> {
                 notes,
             ));
         }
+
         let redirected = if options.redirects {
             redirected(&known)
         } else {
@@ -120,6 +122,7 @@ fn read_site<'d>(
         .directives
         .iter()
         .any(|directive| directive.name.text == "tls");
+
     for word in &site.addresses {
         let Some(address) = address::read(word, has_tls, notes) else {
             continue;
@@ -133,6 +136,7 @@ fn read_site<'d>(
             notes.error::<()>(&word.place, what, "put both into one site");
             continue;
         }
+
         known.push((address.clone(), &word.place));
         if address
             .host
@@ -149,9 +153,11 @@ fn read_site<'d>(
                 "list the hosts individually if that is not intended",
             );
         }
+
         if address.scheme == Scheme::Https {
             https_hosts.push((address.host.clone(), &word.place));
         }
+
         let rank = rank(address.host.as_deref());
         match targets.iter_mut().find(|target| {
             (target.scheme, target.port, target.rank) == (address.scheme, address.port, rank)
@@ -167,6 +173,7 @@ fn read_site<'d>(
             }
         }
     }
+
     certificates.add_site(&site.directives, &https_hosts, options, notes);
     for directive in site
         .directives
@@ -177,6 +184,7 @@ fn read_site<'d>(
             "remove it; `access_log` in the node.toml of each node writes a line for each request";
         notes.warn(&directive.name.place, "`log` has no meaning here", remedy);
     }
+
     let items = directive::block(
         &site.directives,
         &NamedMatchers::new(),
@@ -225,7 +233,8 @@ fn ports<'d>(
     ports
 }
 
-/// Returns the hosts that are redirected from HTTP to HTTPS. A host with several ports goes to the lowest, or to 443.
+/// Returns the hosts that are redirected from HTTP to HTTPS. A host with several ports goes to the
+/// lowest, or to 443.
 fn redirected(known: &[KnownAddress<'_>]) -> Redirects {
     let mut by_port = BTreeMap::new();
     for (address, place) in known {
@@ -237,6 +246,7 @@ fn redirected(known: &[KnownAddress<'_>]) -> Redirects {
         else {
             continue;
         };
+
         let has_priority = |other: &Address| match other.scheme {
             Scheme::Http => other.port.is_none(),
             Scheme::Https => other.port < *port,

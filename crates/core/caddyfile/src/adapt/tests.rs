@@ -101,6 +101,7 @@ fn line(route: &RouteSpec) -> String {
         route.hosts.join(","),
         route.path
     );
+
     for port in &route.matches.ports {
         line += &format!(" :{port}");
     }
@@ -110,6 +111,7 @@ fn line(route: &RouteSpec) -> String {
     for (name, pattern) in route.matches.headers.iter().chain(&route.matches.query) {
         line += &format!(" {name}={pattern}");
     }
+
     let names: Vec<_> = route.upstreams.iter().map(ToString::to_string).collect();
     if let Some(redirect) = &route.redirect {
         line += &format!(" -> {} {}", redirect.status, redirect.to);
@@ -118,6 +120,7 @@ fn line(route: &RouteSpec) -> String {
     } else {
         line += &format!(" -> {} {:?}", names.join(","), route.balance);
     }
+
     line + &edits(">", &route.request_headers) + &edits("<", &route.response_headers)
 }
 

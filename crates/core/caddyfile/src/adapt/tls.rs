@@ -30,6 +30,7 @@ impl Certificates {
     ) {
         let mut settings = options.issuer.inherited();
         let mut has_files = false;
+
         for directive in directives
             .iter()
             .filter(|directive| directive.name.text == "tls")
@@ -53,20 +54,24 @@ impl Certificates {
                     notes,
                 )),
             }
+
             for one in directive.block.iter().flatten() {
                 if !settings.line(one, notes) {
                     handshake_option(one, notes);
                 }
             }
         }
+
         for (host, place) in hosts.iter().filter(|_| !has_files) {
             let ordered = match host {
                 _ if options.has_certificates => {
-                    let what = "this site keeps the [[certificate]] files of the cluster, so no certificate is ordered for it";
+                    let what = "this site keeps the [[certificate]] files of the cluster, so no \
+                         certificate is ordered for it";
                     notes.warn(
                         place,
                         what,
-                        "for automatic HTTPS, remove them from the cluster's file and convert again",
+                        "for automatic HTTPS, remove them from the cluster's file and convert \
+                         again",
                     );
                     Ok(())
                 }
@@ -74,8 +79,10 @@ impl Certificates {
                 None => Err("it names no host"),
                 Some(host) => self.orders.add(host, &settings, place, notes),
             };
+
             if let Err(reason) = ordered {
-                let remedy = "write `tls /CERTIFICATE.pem /KEY.pem` here, or a [[certificate]] in cluster.toml";
+                let remedy = "write `tls /CERTIFICATE.pem /KEY.pem` here, or a [[certificate]] in \
+                     cluster.toml";
                 notes.warn(
                     place,
                     format!("no certificate is ordered for this HTTPS site: {reason}"),
@@ -95,6 +102,7 @@ impl Certificates {
         let [Some(chain), Some(key)] = files.map(|file| line::absolute_path(file, notes)) else {
             return;
         };
+
         if !self
             .list
             .iter()
@@ -109,7 +117,9 @@ impl Certificates {
 
 /// Checks an option of `tls` that does not concern the issuer.
 fn handshake_option(one: &Directive, notes: &mut Diagnostics) -> Option<()> {
-    let (name, place) = (one.name.text.as_str(), &one.name.place);
+    let name = one.name.text.as_str();
+    let place = &one.name.place;
+
     let remedy = match name {
         "protocols" => {
             let versions = line::some(one, "protocols tls1.2 tls1.3", notes)?;
@@ -119,6 +129,7 @@ fn handshake_option(one: &Directive, notes: &mut Diagnostics) -> Option<()> {
             {
                 return line::unknown("protocol", other, "write `tls1.2` and `tls1.3`", notes);
             }
+
             if versions[0].text != "tls1.2"
                 || versions.get(1).is_some_and(|max| max.text != "tls1.3")
             {
@@ -133,20 +144,23 @@ fn handshake_option(one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         }
         "ciphers" | "curves" | "alpn" => {
             let what = format!(
-                "`{name}` has no meaning here: twinsite offers h2 and http/1.1, and only AEAD ciphers with forward secrecy"
+                "`{name}` has no meaning here: twinsite offers h2 and http/1.1, and only AEAD \
+                 ciphers with forward secrecy"
             );
             notes.warn(place, what, "remove it");
             return Some(());
         }
         "on_demand" => {
-            "remove it, and list the hosts as addresses of the site; each gets a certificate in advance"
+            "remove it, and list the hosts as addresses of the site; each gets a certificate in \
+             advance"
         }
         "client_auth" => {
             "check client certificates in a proxy in front, or authenticate users in the upstream"
         }
         "load" | "get_certificate" => "write `tls /CERTIFICATE.pem /KEY.pem`",
         _ => {
-            "remove it; the supported options are ca, ca_root, key_type, eab, dns, issuer, propagation_delay and protocols"
+            "remove it; the supported options are ca, ca_root, key_type, eab, dns, issuer, \
+             propagation_delay and protocols"
         }
     };
     line::unknown("option", &one.name, remedy, notes)

@@ -25,12 +25,16 @@ pub(super) const ORDER: [&str; 18] = [
     "file_server",
 ];
 
-/// Records an error, or a warning if the directive has no effect on requests. Always returns `None`.
+/// Records an error, or a warning if the directive has no effect on requests. Always returns
+/// `None`.
 pub(super) fn report<T>(directive: &Directive, notes: &mut Diagnostics) -> Option<T> {
-    let (name, place) = (directive.name.text.as_str(), &directive.name.place);
+    let name = directive.name.text.as_str();
+    let place = &directive.name.place;
+
     let remedy = match name {
         "log_skip" | "skip_log" | "log_name" | "log_append" => {
-            let remedy = "remove it; `access_log` in the node.toml of each node writes a line for each request";
+            let remedy = "remove it; `access_log` in the node.toml of each node writes a line for each \
+                 request";
             notes.warn(place, format!("`{name}` has no meaning here"), remedy);
             return None;
         }
@@ -52,10 +56,12 @@ pub(super) fn report<T>(directive: &Directive, notes: &mut Diagnostics) -> Optio
             "remove it: twinsite passes on the responses of upstreams unchanged"
         }
         "rate_limit" => {
-            "limit requests in the upstream; a full node gives each client a fair share without any setting"
+            "limit requests in the upstream; a full node gives each client a fair share without \
+             any setting"
         }
         "bind" => {
-            "remove it: the [[floating_ip]], and `http` and `https` of each [[node]], set the addresses"
+            "remove it: the [[floating_ip]], and `http` and `https` of each [[node]], set the \
+             addresses"
         }
         "tls" | "log" => "write it in the site's own block, outside of `handle` and `route`",
         "metrics" => "remove it: each node has its own metrics and log",
@@ -66,6 +72,7 @@ pub(super) fn report<T>(directive: &Directive, notes: &mut Diagnostics) -> Optio
             ORDER.join(", ")
         ),
     };
+
     notes.error(
         place,
         format!("the directive `{}` is not supported", shown(name)),
@@ -82,7 +89,8 @@ fn of_caddy_1(directive: &Directive) -> String {
         .map(|from| format!("{from}*"));
     let arguments: Vec<_> = matcher.into_iter().chain(words).collect();
     format!(
-        "it belongs to Caddy 1; write `reverse_proxy {}`, which needs neither `websocket` nor `transparent`",
+        "it belongs to Caddy 1; write `reverse_proxy {}`, which needs neither `websocket` nor \
+         `transparent`",
         arguments.join(" ")
     )
 }

@@ -1,8 +1,8 @@
 //! Turns each branch that a request can take through a site's directives into a route.
 //!
-//! Routes are tried in order, and the first match wins. A directive with a matcher therefore produces its
-//! routes, including all later directives, before the routes for other requests. Every branch ends in a
-//! handler, so that its requests never fall through to those later routes.
+//! Routes are tried in order, and the first match wins. A directive with a matcher therefore
+//! produces its routes, including all later directives, before the routes for other requests. Every
+//! branch ends in a handler, so that its requests never fall through to those later routes.
 
 use super::branch::Branch;
 use super::condition::{Condition, Intersection};
@@ -26,7 +26,8 @@ const ENTERED_MAX: usize = 64;
 /// Limit on the total number of steps, which bounds the time for any file.
 const STEPS_MAX: usize = 50_000;
 
-/// Returns the routes of all sites: those of other ports, HTTPS routes, HTTP routes, and the redirect from HTTP to HTTPS.
+/// Returns the routes of all sites: those of other ports, HTTPS routes, HTTP routes, and the
+/// redirect from HTTP to HTTPS.
 pub(super) fn routes(
     sites: &Sites<'_>,
     upstreams: &[Upstream],
@@ -46,6 +47,7 @@ pub(super) fn routes(
             target.rank,
         )
     });
+
     let mut walk = Walker {
         upstreams,
         adapt_options,
@@ -55,6 +57,7 @@ pub(super) fn routes(
         routes: Vec::new(),
         reached: Vec::new(),
     };
+
     let mut redirected = Some(&sites.redirected);
     for at_port in targets.chunk_by(|(_, one), (_, other)| one.port == other.port) {
         for (site, target) in at_port {
@@ -64,6 +67,7 @@ pub(super) fn routes(
             }
             walk.site(site, target, sites.is_behind_proxy);
         }
+
         // The sites of 80 and 443 match any port, and must not be reached through this one.
         if let Some((site, last)) = at_port.last().filter(|(_, last)| !last.is_any()) {
             walk.routes.extend(
@@ -72,6 +76,7 @@ pub(super) fn routes(
             );
         }
     }
+
     walk.redirect(redirected);
     for site in &sites.list {
         walk.warn_of_unreached(&site.items);
@@ -134,8 +139,8 @@ impl<'a> Walker<'a, '_> {
         }
     }
 
-    /// Continues through the innermost block, then the enclosing ones. `done` holds the conditions of the
-    /// site's earlier routes.
+    /// Continues through the innermost block, then the enclosing ones. `done` holds the conditions
+    /// of the site's earlier routes.
     fn blocks(
         &mut self,
         site: &'a Site<'a>,
@@ -153,6 +158,7 @@ impl<'a> Walker<'a, '_> {
                     "use fewer matchers, or `handle` blocks that respond",
                 );
             }
+
             if way.condition.is_covered_by(done) {
                 return;
             }
@@ -163,6 +169,7 @@ impl<'a> Walker<'a, '_> {
                 blocks.pop();
                 continue;
             };
+
             block.items = rest;
             if block.applied.contains(&item.name) {
                 continue;
@@ -176,15 +183,18 @@ impl<'a> Walker<'a, '_> {
                 }
                 return;
             };
+
             for mut other in ways {
                 other.conditional += usize::from(matches!(item.what, DirectiveAction::Change(_)));
                 other.entered += usize::from(matches!(item.what, DirectiveAction::Block(_)));
                 if other.conditional > CONDITIONAL_MAX {
                     let what = format!(
-                        "more than {CONDITIONAL_MAX} directives with matchers of their own change the same requests"
+                        "more than {CONDITIONAL_MAX} directives with matchers of their own \
+                         change the same requests"
                     );
                     return self.error(item.place, &what, "put them into `handle` blocks");
                 }
+
                 if other.entered > ENTERED_MAX {
                     let what = "too many blocks with matchers follow each other without an answer";
                     return self.error(
@@ -193,6 +203,7 @@ impl<'a> Walker<'a, '_> {
                         "respond in each block, or use fewer blocks",
                     );
                 }
+
                 let mut blocks = blocks.clone();
                 if self.enter(item, &mut blocks, &mut other, done) {
                     self.blocks(site, blocks, other, done);
@@ -212,6 +223,7 @@ impl<'a> Walker<'a, '_> {
         if let Some(around) = blocks.last_mut().filter(|_| item.is_exclusive()) {
             around.applied.push(item.name);
         }
+
         match &item.what {
             DirectiveAction::Change(change) => way.apply(change, item.place, self.notes),
             DirectiveAction::Block(items) => blocks.push(Block::new(items)),
@@ -220,13 +232,14 @@ impl<'a> Walker<'a, '_> {
                 return false;
             }
         }
+
         true
     }
 
     /// Returns the branches on which a directive applies.
     ///
-    /// `Some(None)` means that it applies to the whole current branch. `None` means that a route cannot
-    /// express the condition.
+    /// `Some(None)` means that it applies to the whole current branch. `None` means that a route
+    /// cannot express the condition.
     #[allow(clippy::option_option)] // the outer `None` is an error, as in the other functions
     fn branches(
         &mut self,
@@ -236,11 +249,13 @@ impl<'a> Walker<'a, '_> {
         let MatcherScope::Some(matcher) = &item.to else {
             return Some(None);
         };
+
         let name = if matcher.name.is_empty() {
             way.name
         } else {
             matcher.name.as_str()
         };
+
         let mut ways = Vec::new();
         for wanted in &matcher.alternatives {
             match way.meet(wanted, item.place, self.notes)? {
@@ -255,6 +270,7 @@ impl<'a> Walker<'a, '_> {
                 }
             }
         }
+
         Some(Some(ways))
     }
 
@@ -268,6 +284,7 @@ impl<'a> Walker<'a, '_> {
         if way.condition.is_covered_by(done) {
             return;
         }
+
         let answering = route::RouteBuilder {
             upstreams: self.upstreams,
             adapt_options: self.adapt_options,
@@ -300,8 +317,8 @@ impl<'a> Walker<'a, '_> {
                         "no request reaches this `{}`, because an earlier directive answers first",
                         item.name
                     );
-                    let remedy = "Caddy reorders directives (for example `respond` before `reverse_proxy`); \
-                                  wrap them in `route {` to keep the written order";
+                    let remedy = "Caddy reorders directives (for example `respond` before \
+                         `reverse_proxy`); wrap them in `route {` to keep the written order";
                     self.notes.warn(item.place, what, remedy);
                 }
                 DirectiveAction::Answer(_) | DirectiveAction::Change(_) => {}
@@ -311,7 +328,8 @@ impl<'a> Walker<'a, '_> {
 
     /// Ends a branch on which no directive responds.
     fn unhandled(&mut self, site: &'a Site<'a>, way: Branch<'a>, done: &mut Vec<Condition>) {
-        let what = "requests that no directive of this site handles get an empty 200 response from Caddy, and from twinsite too";
+        let what = "requests that no directive of this site handles get an empty 200 response from \
+             Caddy, and from twinsite too";
         self.notes.warn(
             site.place,
             what,

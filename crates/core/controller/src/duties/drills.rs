@@ -16,8 +16,8 @@ pub(crate) fn until(view: &View<'_>, timeout: Duration) -> WallTime {
     view.wall().plus(timeout)
 }
 
-/// Returns the reason why a drill of this length may not begin now. The state machine checks again at commit.
-/// The cluster's health is checked only here, because only the leader knows it.
+/// Returns the reason why a drill of this length may not begin now. The state machine checks again
+/// at commit. The cluster's health is checked only here, because only the leader knows it.
 pub(crate) fn forbidden(view: &View<'_>, me: NodeId, timeout: Duration) -> Option<OperatorRefusal> {
     if let Some(running) = &view.state.drill {
         return Some(Refusal::DrillRunning(running.id).into());
@@ -28,6 +28,7 @@ pub(crate) fn forbidden(view: &View<'_>, me: NodeId, timeout: Duration) -> Optio
     if view.awaits(&view.spec.nodes).is_some() {
         return Some(OperatorRefusal::LeaderYoung);
     }
+
     let alarms: Vec<_> = alarms::conditions(view, me)
         .iter()
         .map(Alarm::as_str)
@@ -35,7 +36,8 @@ pub(crate) fn forbidden(view: &View<'_>, me: NodeId, timeout: Duration) -> Optio
     (!alarms.is_empty()).then_some(OperatorRefusal::Unwell(alarms))
 }
 
-/// Ends a drill that has timed out or whose runner has restarted, so that no drill blocks indefinitely.
+/// Ends a drill that has timed out or whose runner has restarted, so that no drill blocks
+/// indefinitely.
 pub(crate) fn expiry(view: &View<'_>) -> Option<(Subject, Command)> {
     let drill = view.state.drill.as_ref()?;
     let recorded = view
@@ -43,9 +45,11 @@ pub(crate) fn expiry(view: &View<'_>) -> Option<(Subject, Command)> {
         .nodes
         .get(&drill.runner)
         .map(|recorded| recorded.incarnation);
+
     let gone = recorded != Some(drill.incarnation);
     (gone || view.wall() >= drill.until).then(|| {
-        let (drill, outcome) = (drill.id, DrillOutcome::Abandoned);
+        let drill = drill.id;
+        let outcome = DrillOutcome::Abandoned;
         (
             Subject::Drill,
             Command::EndDrill {
@@ -63,8 +67,8 @@ pub(crate) fn wake(view: &View<'_>) -> Option<BootTime> {
     Some(view.now + drill.until.since(view.wall()))
 }
 
-/// Returns the command for an operator's request to stop the running drill. A live runner is notified through
-/// the log; an unresponsive one is not waited for.
+/// Returns the command for an operator's request to stop the running drill. A live runner is
+/// notified through the log; an unresponsive one is not waited for.
 pub(crate) fn stop(view: &View<'_>, me: NodeId, reason: &str) -> Result<Command, OperatorRefusal> {
     let drill = view.state.drill.as_ref().ok_or(OperatorRefusal::NoDrill)?;
     let notify_runner = Command::StopDrill {

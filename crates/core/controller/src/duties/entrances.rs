@@ -1,4 +1,5 @@
-//! Closes a second entrance that is cut off from the active site, and opens it again. See `docs/guides/second-entrance.md`.
+//! Closes a second entrance that is cut off from the active site, and opens it again. See
+//! `docs/guides/second-entrance.md`.
 
 use crate::evidence::grade::Outside;
 use crate::evidence::service::{self, Service};
@@ -67,7 +68,8 @@ impl EntranceJudge {
                 .filter(|(was_cut, _)| *was_cut == cut.is_some());
             let since = known.map_or(view.now, |(_, since)| *since);
             self.links.insert(ip.name.clone(), (cut.is_some(), since));
-            let (name, lasted) = (ip.name.clone(), view.now.since(since));
+            let name = ip.name.clone();
+            let lasted = view.now.since(since);
             commands.extend(match view.state.closure(&ip.name) {
                 Some(closure) => {
                     reason_to_open(view, first, closure, cut.is_none().then_some(lasted))
@@ -172,6 +174,7 @@ fn reason_to_open(
     let running = view.operation(&first.name);
     let is_down = matches!(service::of(view, first), Service::Down(_))
         && !running.is_some_and(Operation::is_planned);
+
     // A failover can end between two judgements.
     let later_owner = view
         .owner(&first.name)
@@ -181,7 +184,9 @@ fn reason_to_open(
         let is_kept = DisabledRules::for_thread().has(DisabledRule::EntranceStaysClosed);
         return (!is_kept).then(|| format!("{} has failed", first.name));
     }
-    // Each closure makes its clients reconnect, so a link that fails again and again must work for longer.
+
+    // Each closure makes its clients reconnect, so a link that fails again and again must work for
+    // longer.
     let back_off = view
         .timing
         .detection_time()

@@ -15,6 +15,7 @@ fn common_format(view: &View<'_>, newest: Format) -> Option<Format> {
     if DisabledRules::for_thread().has(DisabledRule::FormatRaisedTooEarly) {
         return Some(newest);
     }
+
     let common = view
         .state
         .nodes
@@ -25,7 +26,9 @@ fn common_format(view: &View<'_>, newest: Format) -> Option<Format> {
     if common <= view.state.format {
         return None;
     }
-    // A running member may have an older program, so it gets the time to report, and to be recorded.
+
+    // A running member may have an older program, so it gets the time to report, and to be
+    // recorded.
     let mut unrecorded = view
         .spec
         .nodes

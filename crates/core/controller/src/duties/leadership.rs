@@ -1,5 +1,6 @@
-//! Leader placement. The Raft leader should be outside the owner's site, so that the owner's failure needs no election.
-//! A leader with a faulty disk, a wrong clock or no descriptors steps down.
+//! Leader placement. The Raft leader should be outside the owner's site, so that the owner's
+//! failure needs no election. A leader with a faulty disk, a wrong clock or no descriptors steps
+//! down.
 
 use crate::evidence::view::View;
 use crate::moves::difference;
@@ -9,13 +10,16 @@ use std::time::Duration;
 use twinsite_model::spec::{NodeKind, NodeSpec};
 use twinsite_model::{BootTime, Incarnation, NodeId, State};
 
-/// Time after the end of a node's fault in which it gets no leadership. An intermittent fault then moves it only once.
+/// Time after the end of a node's fault in which it gets no leadership. An intermittent fault then
+/// moves it only once.
 const AFTER_FAULT: Duration = Duration::from_mins(2);
-/// Time in which a node steps down only once for its descriptors. A client can cause that fault at each leader in turn.
+/// Time in which a node steps down only once for its descriptors. A client can cause that fault at
+/// each leader in turn.
 const DESCRIPTORS_INTERVAL: Duration = Duration::from_hours(1);
 
 impl NodeReport {
-    /// Returns the reported fault that hinders a leader, if any. One that no client can cause comes first.
+    /// Returns the reported fault that hinders a leader, if any. One that no client can cause comes
+    /// first.
     pub fn leader_fault(&self) -> Option<(FaultKind, &str)> {
         let kinds = [FaultKind::Disk, FaultKind::Clock, FaultKind::Descriptors];
         kinds
@@ -30,12 +34,13 @@ impl NodeReport {
     }
 }
 
-/// Returns the order in which voters stand for election. Nodes with the same state compute the same order,
-/// which only affects speed. Empty without a specification.
+/// Returns the order in which voters stand for election. Nodes with the same state compute the same
+/// order, which only affects speed. Empty without a specification.
 pub fn election_order(state: &State) -> Vec<NodeId> {
     let Some(spec) = &state.spec else {
         return Vec::new();
     };
+
     let owned = |node: &NodeSpec| {
         let sites = spec
             .floating_ips
@@ -44,13 +49,14 @@ pub fn election_order(state: &State) -> Vec<NodeId> {
         sites.filter(|site| **site == node.site).count()
     };
     let mut voters: Vec<_> = spec.nodes.iter().filter(|node| node.kind.votes()).collect();
+
     // A witness comes last, because it would transfer the leadership immediately.
     voters.sort_by_key(|node| (node.kind == NodeKind::Witness, owned(node), node.id));
     voters.iter().map(|voter| voter.id).collect()
 }
 
-/// Minimum age of a term before a transfer, minimum time between attempts, and time for which the target must have
-/// been well. A failed transfer costs an election.
+/// Minimum age of a term before a transfer, minimum time between attempts, and time for which the
+/// target must have been well. A failed transfer costs an election.
 pub(crate) fn transfer_interval(view: &View<'_>) -> Duration {
     (5 * view.timing.lease).max(Duration::from_secs(5))
 }
@@ -62,8 +68,8 @@ pub(crate) struct Transfer {
     pub(crate) why: String,
 }
 
-/// Returns a node's cost as leader; lower is better. It compares the number of addresses owned at its site,
-/// then whether it is a witness.
+/// Returns a node's cost as leader; lower is better. It compares the number of addresses owned at
+/// its site, then whether it is a witness.
 fn leader_cost(view: &View<'_>, node: &NodeSpec) -> (u32, bool) {
     (view.index.owned(&node.site), node.kind == NodeKind::Witness)
 }
@@ -86,20 +92,24 @@ pub(crate) struct TransferPlanner {
 }
 
 impl TransferPlanner {
-    /// Returns the node that should take over the leadership now, and records the attempt. Otherwise returns the time
-    /// of the next check, if any.
+    /// Returns the node that should take over the leadership now, and records the attempt.
+    /// Otherwise returns the time of the next check, if any.
     pub(crate) fn next(
         &mut self,
         view: &View<'_>,
         me: NodeId,
     ) -> Result<Transfer, Option<BootTime>> {
         self.observe(view, me);
-        let (timing, interval) = (view.timing, transfer_interval(view));
-        // A failed transfer leaves the cluster leaderless for up to two elections, which must fit into a lease.
+        let timing = view.timing;
+        let interval = transfer_interval(view);
+
+        // A failed transfer leaves the cluster leaderless for up to two elections, which must fit
+        // into a lease.
         let worst_hole = 2 * timing.election_max + timing.renew + timing.slack;
         if worst_hole >= timing.lease {
             return Err(None);
         }
+
         let since = self
             .tried_at
             .unwrap_or_default()
@@ -107,8 +117,10 @@ impl TransferPlanner {
         if view.now < since + interval {
             return Err(Some(since + interval));
         }
+
         let fault = fault_of(view, me).filter(|(kind, _)| self.may_step_down(view, *kind));
-        // The fault itself may keep an owner from renewing, so a faulty leader waits only for a limited time.
+        // The fault itself may keep an owner from renewing, so a faulty leader waits only for a
+        // limited time.
         let deadline = fault
             .and(self.own_fault_since)
             .map(|since| since + interval);
@@ -116,6 +128,7 @@ impl TransferPlanner {
         if !is_quiet && deadline.is_none_or(|deadline| view.now < deadline) {
             return Err(deadline);
         }
+
         let mine = leader_cost(view, view.node(me).ok_or(None)?);
         let best = self.best_successor(view, me, |node| {
             fault.is_some() || leader_cost(view, node) < mine
@@ -124,6 +137,7 @@ impl TransferPlanner {
         if let Some((FaultKind::Descriptors, _)) = fault {
             self.tried_for_descriptors = Some((self.term, view.now));
         }
+
         let why = match fault {
             Some((_, fault)) => format!("{} steps down: {fault}", view.name(me)),
             None => format!(
@@ -136,23 +150,27 @@ impl TransferPlanner {
         Ok(Transfer { to: best.id, why })
     }
 
-    /// Records which voters are well. A full evaluation runs whenever a report goes stale, so no gap is missed.
+    /// Records which voters are well. A full evaluation runs whenever a report goes stale, so no
+    /// gap is missed.
     fn observe(&mut self, view: &View<'_>, me: NodeId) {
         if self.term != view.leader_term.term {
             (self.term, self.own_fault_since) = (view.leader_term.term, None);
             self.well_since.clear();
         }
         self.own_fault_since = fault_of(view, me).map(|_| self.own_fault_since.unwrap_or(view.now));
+
         for voter in view.voters() {
             let report = view.contact(voter.id).heard();
             let is_faulty = report.is_some_and(|report| report.leader_fault().is_some());
             if is_faulty {
                 self.faulty_at.insert(voter.id, view.now);
             }
+
             let Some(report) = report.filter(|_| !is_faulty) else {
                 self.well_since.remove(&voter.id);
                 continue;
             };
+
             if self
                 .well_since
                 .get(&voter.id)
@@ -164,14 +182,15 @@ impl TransferPlanner {
         }
     }
 
-    /// Whether this kind of fault may move the leadership now. An attempt in the current term has failed, and does not count.
+    /// Whether this kind of fault may move the leadership now. An attempt in the current term has
+    /// failed, and does not count.
     fn may_step_down(&self, view: &View<'_>, kind: FaultKind) -> bool {
         let is_recent = |(term, at)| term != self.term && view.now < at + DESCRIPTORS_INTERVAL;
         kind != FaultKind::Descriptors || !self.tried_for_descriptors.is_some_and(is_recent)
     }
 
-    /// Returns the best of the wanted voters that have been well for long enough. Otherwise returns the time at which
-    /// the first of them will have been.
+    /// Returns the best of the wanted voters that have been well for long enough. Otherwise returns
+    /// the time at which the first of them will have been.
     fn best_successor<'a>(
         &self,
         view: &View<'a>,
@@ -203,13 +222,14 @@ fn fault_of<'a>(view: &View<'a>, node: NodeId) -> Option<(FaultKind, &'a str)> {
     view.contact(node).heard()?.leader_fault()
 }
 
-/// Whether every owner has a fresh grant, no address is moving, and no difference is being timed. A new
-/// leader would restart that timer. Addresses removed from the specification are skipped, because their
-/// owners do not renew.
+/// Whether every owner has a fresh grant, no address is moving, and no difference is being timed. A
+/// new leader would restart that timer. Addresses removed from the specification are skipped,
+/// because their owners do not renew.
 fn owners_are_healthy(view: &View<'_>) -> bool {
     if difference::is_timing(view) {
         return false;
     }
+
     let named = view.spec.floating_ips.iter().map(|ip| &ip.name);
     named
         .filter_map(|ip| Some((ip, view.state.floating_ips.get(ip)?)))
@@ -222,13 +242,15 @@ fn owners_are_healthy(view: &View<'_>) -> bool {
         })
 }
 
-/// Whether a node is live, caught up, and reaches a quorum and every voter that this leader reaches. In a
-/// partial partition, a leader that reaches fewer nodes would consider the others dead. A voter with a fault
-/// does not count for that quorum, because it may be unable to store its vote or to accept the connection.
+/// Whether a node is live, caught up, and reaches a quorum and every voter that this leader
+/// reaches. In a partial partition, a leader that reaches fewer nodes would consider the others
+/// dead. A voter with a fault does not count for that quorum, because it may be unable to store its
+/// vote or to accept the connection.
 fn can_lead(view: &View<'_>, me: NodeId, node: NodeId) -> bool {
     let Some(report) = view.contact(node).heard() else {
         return false;
     };
+
     let hears = |other: NodeId| other == node || report.peers_heard.contains(&other);
     let mut voters = view.voters();
     let of = voters.clone().count();

@@ -1,11 +1,13 @@
-//! Ends the wait for the leases of earlier specifications, so that a shorter lease also counts after an election.
+//! Ends the wait for the leases of earlier specifications, so that a shorter lease also counts
+//! after an election.
 
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
 use twinsite_model::{Command, Format, LeaseBound};
 
-/// Returns the command once no lease, of this leader or an earlier one, outlasts one that would be granted now.
-/// A leader that knows the command was elected after this moment, and waits at least that long.
+/// Returns the command once no lease, of this leader or an earlier one, outlasts one that would be
+/// granted now. A leader that knows the command was elected after this moment, and waits at least
+/// that long.
 pub(crate) fn expiry(view: &View<'_>) -> Option<(Subject, Command)> {
     let is_due = view.state.lease_bound() != LeaseBound::of(view.timing)
         && view.state.format >= Format::EXCLUSIONS

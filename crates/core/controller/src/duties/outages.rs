@@ -1,4 +1,5 @@
-//! Measures outages: from the last evidence that an address was served to the next. See `docs/guides/status.md`.
+//! Measures outages: from the last evidence that an address was served to the next. See
+//! `docs/guides/status.md`.
 
 use crate::evidence::service::{self, Failure, Service};
 use crate::evidence::view::View;
@@ -12,7 +13,8 @@ use twinsite_model::{
     BootTime, Command, FloatingIpName, Format, NodeId, Outage, Step, Token, WallTime,
 };
 
-/// Shortest outage that counts without a failover. A client's connection attempt outlasts a shorter gap.
+/// Shortest outage that counts without a failover. A client's connection attempt outlasts a shorter
+/// gap.
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
 /// Longest time until the probes confirm an owner that has begun to serve.
 const PROBE_DELAY_MAX: Duration = Duration::from_millis(2_500);
@@ -64,11 +66,13 @@ impl OutageMeter {
             self.next_round = view.now + report_interval(view.timing).max(INTERVAL_MIN);
             self.addresses.retain(|ip, _| view.ip(ip).is_some());
         }
+
         if std::mem::replace(&mut self.clock_corrections, view.state.clock_corrections)
             != view.state.clock_corrections
         {
             self.addresses.clear();
         }
+
         // Without a majority, the others may have another leader and another owner.
         if !view.leader_term.caught_up || !alarms::hears_majority(view, me) {
             self.addresses
@@ -76,14 +80,17 @@ impl OutageMeter {
                 .for_each(|meter| meter.was_served = false);
             return self.next_round;
         }
+
         for ip in &view.spec.floating_ips {
             if !self.addresses.contains_key(&ip.name) {
                 self.addresses
                     .insert(ip.name.clone(), AddressMeter::new(view, ip));
             }
+
             let Some(meter) = self.addresses.get_mut(&ip.name) else {
                 continue;
             };
+
             if is_due
                 || !meter.was_served
                 || view.operation(&ip.name).is_some()
@@ -94,6 +101,7 @@ impl OutageMeter {
                     .extend(outage.filter(|_| view.state.format >= Format::EXCLUSIONS));
             }
         }
+
         self.next_round
     }
 
@@ -110,7 +118,8 @@ impl OutageMeter {
         self.unrecorded.drain(..std::mem::take(&mut self.proposed));
     }
 
-    /// Returns the start of the running outage of an address, unless it may be the short gap of a move from a working owner.
+    /// Returns the start of the running outage of an address, unless it may be the short gap of a
+    /// move from a working owner.
     pub(crate) fn down_since(&self, ip: &FloatingIpName, now: WallTime) -> Option<WallTime> {
         let running = self.addresses.get(ip)?.running.as_ref()?;
         let is_brief_gap = running.is_gap_of_move && running.outage.length(now) < OUTAGE_MIN;
@@ -137,12 +146,14 @@ impl AddressMeter {
             is_gap_of_move: false,
             is_recorded: true,
         });
+
         let of_move = || {
             let operation = operation.filter(|_| !is_new && !ip.provider.is_routed())?;
             let began = operation
                 .step(Step::Fence)?
                 .started
                 .minus(operation.detection);
+
             let has_arrived = operation
                 .step(Step::Observe)
                 .is_some_and(|step| step.finished.is_some());
@@ -164,6 +175,7 @@ impl AddressMeter {
                 }
             })
         };
+
         let running = recorded.or_else(of_move);
         Self {
             is_new: is_new && running.is_none(),
@@ -184,6 +196,7 @@ impl AddressMeter {
                 .unwrap_or((token, view.now))
         };
         self.held_since = owner.map(|owner| since(owner.token));
+
         let service = service::of(view, ip);
         if self.running.is_none() && !self.is_new {
             let outage = self.begin(view, ip, &service);
@@ -195,7 +208,9 @@ impl AddressMeter {
                 is_recorded: false,
             });
         }
-        // After a power cut, the failover can begin before the reports show the time without a quorum.
+
+        // After a power cut, the failover can begin before the reports show the time without a
+        // quorum.
         if self.served_at.is_none()
             && self
                 .running
@@ -211,14 +226,19 @@ impl AddressMeter {
         {
             running.outage = earlier;
         }
+
         self.was_served = matches!(service, Service::Served(_));
         if let Service::Served(at) = service {
             (self.served_at, self.is_new) = (Some(at), false);
             return self.end(view);
         }
-        let (running, operation) = (self.running.as_mut()?, view.operation(&ip.name));
+
+        let running = self.running.as_mut()?;
+        let operation = view.operation(&ip.name);
         running.has_failover |= operation.is_some_and(|it| !it.is_planned());
-        // The start of a short outage gets no entry of its own, which would delay the entries of the move.
+
+        // The start of a short outage gets no entry of its own, which would delay the entries of
+        // the move.
         let is_due =
             !running.is_recorded && running.outage.length(view.wall()) >= alarms::delay(view);
         running.is_recorded |= is_due;
@@ -241,10 +261,12 @@ impl AddressMeter {
                 cause,
             })
         };
+
         let gap = (!self.was_served)
             .then(|| self.unserved_without_quorum(view, ip))
             .flatten();
         let gap = gap.filter(|began| *began > last_end);
+
         // The owner of a routed address may have served without a quorum, and only it can tell.
         let is_certain = !ip.provider.is_routed()
             || view
@@ -256,6 +278,7 @@ impl AddressMeter {
         let Service::Down(failure) = service else {
             return None;
         };
+
         let (began, is_lower_bound) = match self.served_at {
             _ if gap.is_some() => (view.now, true),
             _ if self.was_served && is_released(view, ip) && !ip.provider.is_routed() => {
@@ -269,6 +292,7 @@ impl AddressMeter {
             ),
             None => (view.now, true),
         };
+
         outage(
             view.wall_at(began),
             is_lower_bound,
@@ -276,18 +300,22 @@ impl AddressMeter {
         )
     }
 
-    /// Returns the time at which the owner's lease had ended, if no voter knew of a quorum since the last evidence of service.
+    /// Returns the time at which the owner's lease had ended, if no voter knew of a quorum since
+    /// the last evidence of service.
     fn unserved_without_quorum(&self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<WallTime> {
-        let (mut from, mut until) = (WallTime(0), view.wall());
+        let mut from = WallTime(0);
+        let mut until = view.wall();
         let reports = view
             .voters()
             .filter_map(|node| view.leader_term.report(node.id));
+
         // The last report of a lost node is from before the gap.
         for (at, report) in reports.filter(|(at, _)| view.now.since(*at) <= view.timing.lease) {
             let gap = report.quorum_gap?;
             from = from.max(view.wall_at(at).minus(gap.began));
             until = until.min(view.wall_at(at).minus(gap.ended));
         }
+
         let timing = view.timing;
         // A node learns of a quorum only with the response to a report.
         let uncertainty = report_interval(timing) + timing.heartbeat;

@@ -14,15 +14,18 @@ pub(crate) fn from_report(view: &View<'_>, report: &NodeReport) -> Vec<(Subject,
         .collect()
 }
 
-/// Returns the command that records a new incarnation. A report from an earlier incarnation is stale and is ignored.
+/// Returns the command that records a new incarnation. A report from an earlier incarnation is
+/// stale and is ignored.
 fn incarnation(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)> {
     view.node(report.node)?;
     if view.state.retired_nodes.contains(&report.node) {
         return None;
     }
+
     if report.format_max < view.state.format {
         return None; // The command would be rejected; `rules::unfit` explains that to operators.
     }
+
     let known = view.state.nodes.get(&report.node);
     known
         .is_none_or(|recorded| recorded.incarnation < report.incarnation)
@@ -37,8 +40,9 @@ fn incarnation(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command
         })
 }
 
-/// Returns the command that records announcements which differ from the state. Several nodes may read an
-/// instance back, before and after a change. A value is therefore recorded only if all of them agree.
+/// Returns the command that records announcements which differ from the state. Several nodes may
+/// read an instance back, before and after a change. A value is therefore recorded only if all of
+/// them agree.
 fn announced(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)> {
     view.contact(report.node).heard()?;
     let differs = |seen: &&AnnouncedView| {
@@ -53,6 +57,7 @@ fn announced(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)>
     if agreed.is_empty() {
         return None;
     }
+
     for other in view.heard_reports().flat_map(|other| &other.announced) {
         if agreed
             .get(&other.upstream)
@@ -61,6 +66,7 @@ fn announced(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)>
             agreed.remove(&other.upstream);
         }
     }
+
     let news: Vec<_> = agreed
         .into_values()
         .map(|seen| (seen.upstream.clone(), seen.address, seen.token))

@@ -23,11 +23,13 @@ pub(crate) fn commands(view: &View<'_>) -> Vec<(Subject, Command)> {
     let pins = &view.state.sessions.pins;
     let quarter = rooms_before(view.wall(), ttl / 4).unwrap_or(WallTime(0));
     let token = view.state.session_token();
+
     // Rooms are placed and confirmed at the state's time, which only the leader advances.
     let late = view.wall().since(view.state.wall) >= ttl / 8;
     let tick = late.then_some(Command::ExpireRooms {
         before: WallTime(0),
     });
+
     // Select rooms in use that were not confirmed recently. Those closest to expiry come first.
     let mut stale: Vec<(WallTime, RoomKey)> = view
         .leader_term
@@ -37,6 +39,7 @@ pub(crate) fn commands(view: &View<'_>) -> Vec<(Subject, Command)> {
         .filter(|(touched, _)| *touched < quarter)
         .collect();
     stale.sort_unstable();
+
     let stale: Vec<_> = stale.into_iter().map(|(_, room)| room).collect();
     let touches = stale.chunks(TOUCH_MAX).map(|rooms| Command::TouchRooms {
         rooms: rooms.to_vec(),
@@ -48,7 +51,9 @@ pub(crate) fn commands(view: &View<'_>) -> Vec<(Subject, Command)> {
             pin.touched < *before && !view.leader_term.rooms_in_use.contains(room)
         })
     });
-    // Touches come first in the log. If they arrive late, live rooms are pinned again at their current instance.
+
+    // Touches come first in the log. If they arrive late, live rooms are pinned again at their
+    // current instance.
     let expire = expire.map(|before| Command::ExpireRooms { before });
     tick.into_iter()
         .chain(touches)

@@ -1,4 +1,5 @@
-//! Ends the trial of a specification. Only a critical problem that the change can have caused undoes it.
+//! Ends the trial of a specification. Only a critical problem that the change can have caused
+//! undoes it.
 
 use crate::evidence::service::{self, Service};
 use crate::evidence::view::View;
@@ -34,6 +35,7 @@ impl TrialJudge {
             self.failing = None;
             return None;
         }
+
         let is_moving = view
             .spec
             .floating_ips
@@ -47,6 +49,7 @@ impl TrialJudge {
                 .floating_ips
                 .iter()
                 .any(|ip| service::of(view, ip) == Service::Unknown);
+
             let wait = if is_unknown || is_moving {
                 EVIDENCE_WAIT_MAX
             } else {
@@ -58,6 +61,7 @@ impl TrialJudge {
                 failure: None,
             });
         };
+
         let since = self
             .failing
             .filter(|(of, _)| *of == trial.revision)

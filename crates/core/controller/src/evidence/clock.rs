@@ -1,10 +1,11 @@
 //! The cluster's time: the wall clock without its steps.
 //!
-//! Pauses, windows and the journal use this time. Leases never do, because they count on the boot clock.
+//! Pauses, windows and the journal use this time. Leases never do, because they count on the boot
+//! clock.
 //!
-//! Every node estimates the cluster's time from the state and its own boot clock. It uses its wall clock while
-//! that agrees with the estimate. If the leader's wall clock keeps disagreeing, the leader corrects the
-//! cluster's time by a command, which also moves the running timers.
+//! Every node estimates the cluster's time from the state and its own boot clock. It uses its wall
+//! clock while that agrees with the estimate. If the leader's wall clock keeps disagreeing, the
+//! leader corrects the cluster's time by a command, which also moves the running timers.
 
 use super::leader_term::Subject;
 use crate::controller::Controller;
@@ -49,7 +50,8 @@ impl ClusterClock {
         }
     }
 
-    /// Without corrections the estimate runs slightly slow, so that the real time catches up with it.
+    /// Without corrections the estimate runs slightly slow, so that the real time catches up with
+    /// it.
     fn estimate(&self, now: BootTime) -> Option<WallTime> {
         let (time, at) = self.anchor?;
         let passed = now.since(at);
@@ -76,22 +78,27 @@ impl ClusterClock {
         let (corrections, recorded) = std::mem::replace(&mut self.seen, seen);
         let can_correct = state.format >= Format::FOUNDING;
         let is_corrected = corrections != seen.0;
-        // The state's time is current after these commands: a correction, the new format, and a follower's own start.
+
+        // The state's time is current after these commands: a correction, the new format, and a
+        // follower's own start.
         let has_joined = can_correct && !leads && recorded != seen.1;
         let is_current = is_corrected || can_correct != self.can_correct || has_joined;
         let anchor = match self.anchor {
-            // The stored state does not show how long the node was down, so a node begins with its wall clock.
+            // The stored state does not show how long the node was down, so a node begins with its
+            // wall clock.
             None if can_correct => (wall.max(state.wall), now),
             Some(anchor) if !is_current && self.estimate(now) >= Some(state.wall) => anchor,
             _ => (state.wall, now),
         };
         (self.anchor, self.can_correct) = (Some(anchor), can_correct);
         self.is_correcting &= leads && !is_corrected;
+
         let agrees = self.time(now, wall) == wall;
         if agrees && can_correct {
             // The drift between the two clocks must not add up to a step.
             self.anchor = Some((wall, now));
         }
+
         let differs = leads && can_correct && !agrees;
         self.differs_since =
             differs.then(|| self.differs_since.filter(|_| !is_corrected).unwrap_or(now));
@@ -104,13 +111,14 @@ impl ClusterClock {
 }
 
 impl Controller {
-    /// Returns the time for a proposal that another task of the leader makes. It is never ahead of the cluster's
-    /// time, before or after a correction.
+    /// Returns the time for a proposal that another task of the leader makes. It is never ahead of
+    /// the cluster's time, before or after a correction.
     pub fn proposal_time(&self, now: BootTime, wall: WallTime) -> WallTime {
         self.clock.time(now, wall).min(wall)
     }
 
-    /// Proposes to set the cluster's time to the wall clock, if that is due. Repeats the proposal until it is applied.
+    /// Proposes to set the cluster's time to the wall clock, if that is due. Repeats the proposal
+    /// until it is applied.
     pub(crate) fn correct_clock(
         &mut self,
         now: BootTime,
@@ -121,18 +129,22 @@ impl Controller {
         let Some(leader_term) = &self.leader_term else {
             return;
         };
+
         let has_lasted = self
             .clock
             .differs_since
             .is_some_and(|since| now.since(since) >= CORRECT_AFTER);
+
         // The node reports this fault if a majority has another time.
         let own_report = leader_term.report(self.me);
         let is_wrong =
             own_report.is_some_and(|(_, report)| report.faults.contains_key(&FaultKind::Clock));
+
         // A pending proposal carries the former time, and could enter the log after the correction.
         if !self.clock.is_correcting && (!has_lasted || is_wrong || !leader_term.is_idle()) {
             return;
         }
+
         let time = self.clock.time(now, wall);
         let to = if is_wrong { time } else { wall };
         let command = Command::CorrectClock {

@@ -1,4 +1,5 @@
-//! What a leader knows of a node. A missing report has two meanings, and a decision must tell them apart.
+//! What a leader knows of a node. A missing report has two meanings, and a decision must tell them
+//! apart.
 
 use crate::report::NodeReport;
 use std::collections::BTreeMap;
@@ -12,7 +13,8 @@ pub type Contacts = BTreeMap<NodeId, Contact<NodeReport>>;
 pub enum Contact<R> {
     /// The node's recorded incarnation has sent this report, and the report is fresh.
     Heard(R),
-    /// The leader is new, and the node's first report may still arrive. That is no evidence for or against the node.
+    /// The leader is new, and the node's first report may still arrive. That is no evidence for or
+    /// against the node.
     Awaited {
         /// The time from which the node counts as silent.
         until: BootTime,

@@ -1,5 +1,5 @@
-//! One grade for each candidate of an address. Moves, ranking, readiness, alarms and the headline read it, and judge no
-//! evidence themselves. See `docs/explanation/partial-failures.md`.
+//! One grade for each candidate of an address. Moves, ranking, readiness, alarms and the headline
+//! read it, and judge no evidence themselves. See `docs/explanation/partial-failures.md`.
 
 pub(crate) mod finding;
 mod observer;
@@ -36,7 +36,8 @@ pub(crate) fn fault(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Optio
         .find(Finding::is_node_fault)
 }
 
-/// Returns the worst fault that another candidate does not share. Only that is a reason to avoid a node.
+/// Returns the worst fault that another candidate does not share. Only that is a reason to avoid a
+/// node.
 pub(crate) fn drawback(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Finding> {
     findings(view, ip, node)
         .into_iter()
@@ -85,7 +86,9 @@ pub(crate) fn findings(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Ve
         Contact::Silent => vec![Finding::unknown("it does not report")],
     };
     found.retain(|finding| !finding.evidence.is_disabled());
-    // The delay for failing probes begins when the carrier is back. A closed entrance refuses them on purpose.
+
+    // The delay for failing probes begins when the carrier is back. A closed entrance refuses them
+    // on purpose.
     let has_carrier = found
         .iter()
         .all(|finding| finding.evidence != Evidence::Path(PathFault::NoCarrier));
@@ -109,17 +112,25 @@ fn own_findings(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Ve
         .floating_ips
         .get(&ip.name)
         .and_then(|seen| seen.unable.as_ref());
+
     let found = [
         unable.map(|why| dead(Evidence::Unable, why)),
         own_path(view, ip, report.node),
         (view.has_good_vote(report.node) == Some(false)).then(|| {
             dead(
                 Evidence::Upstreams,
-                "its own probes find no working upstream; `twinsite upstream list` has their errors",
+                "its own probes find no working upstream; `twinsite upstream list` has their \
+                 errors",
             )
         }),
-        report.faults.get(&FaultKind::Files).map(|why| impaired(Evidence::Files, why)),
-        report.faults.get(&FaultKind::Program).map(|why| impaired(Evidence::Program, why)),
+        report
+            .faults
+            .get(&FaultKind::Files)
+            .map(|why| impaired(Evidence::Files, why)),
+        report
+            .faults
+            .get(&FaultKind::Program)
+            .map(|why| impaired(Evidence::Program, why)),
         site_health::fault(view, ip, report.node).map(|why| impaired(Evidence::Site, &why)),
     ];
     found.into_iter().flatten().collect()
@@ -128,6 +139,7 @@ fn own_findings(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Ve
 /// Judges a host's own facts about carrier, route, gateway and probe target.
 fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Finding> {
     use PathFault::{GatewaySilent, LostRoute, NoCarrier, NoRoute, TargetSilent};
+
     let path = |node| view.observed(node, &ip.name).map(|seen| &seen.path);
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let is_owner = owner == Some(node);
@@ -136,6 +148,7 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
         Some(PathView::Good) => return None,
         _ => return (!is_owner).then(|| Finding::unknown("its path to clients is not measured")),
     };
+
     let lacks_router = |node| {
         matches!(
             path(node),
@@ -145,6 +158,7 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
             })
         )
     };
+
     let differs = others(view, ip, node).any(|other| path(other) == Some(&PathView::Good));
     let grade = match fault {
         NoCarrier if !ip.provider.is_routed() => Grade::Dead,
@@ -161,6 +175,7 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
         NoRoute if is_owner => Grade::Dead,
         NoRoute | GatewaySilent | TargetSilent => Grade::Impaired,
     };
+
     Some(Finding::new(
         grade,
         Evidence::Path(fault),

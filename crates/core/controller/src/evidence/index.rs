@@ -1,4 +1,5 @@
-//! Lookup tables, so that no decision scans everything. They are rebuilt for a specification, and updated for a revision.
+//! Lookup tables, so that no decision scans everything. They are rebuilt for a specification, and
+//! updated for a revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -81,16 +82,19 @@ impl Index {
         let Some(spec) = &state.spec else {
             return changes;
         };
+
         changes.spec = self.state.spec_changed() != state.spec_changed();
         if !changes.spec && self.state.revision == state.revision {
             return changes;
         }
+
         let before = std::mem::replace(&mut self.state, Arc::new(state.clone()));
         if changes.spec {
             self.rebuild(spec, state);
         } else {
             changes.verdicts = self.count_verdicts(&before, state);
         }
+
         if changes.spec || !before.floating_ips.ptr_eq(&state.floating_ips) {
             self.count_owners(spec, state);
         }
@@ -110,11 +114,13 @@ impl Index {
             .enumerate()
             .map(|(place, ip)| (ip.name.clone(), place))
             .collect();
+
         let sites = spec
             .upstreams
             .iter()
             .map(|upstream| (upstream.name.clone(), upstream.site.clone()));
         self.upstream_sites = Arc::new(sites.collect());
+
         let of_tcp = spec.upstreams.iter().filter(|upstream| upstream.is_tcp());
         self.tcp_upstreams = Arc::new(of_tcp.map(|upstream| upstream.name.clone()).collect());
         let interval = spec.health.interval_for(spec.upstreams.len());
@@ -126,6 +132,7 @@ impl Index {
             .iter()
             .map(|site| (site.name.clone(), SiteHealth::default()))
             .collect();
+
         for upstream in spec.http_upstreams() {
             let Some(health) = self.health.get_mut(&upstream.site) else {
                 continue;
@@ -135,7 +142,8 @@ impl Index {
         }
     }
 
-    /// Updates the counts for the upstreams whose verdict or drain changed, and returns those upstreams.
+    /// Updates the counts for the upstreams whose verdict or drain changed, and returns those
+    /// upstreams.
     fn count_verdicts(&mut self, before: &State, state: &State) -> Vec<UpstreamName> {
         let drains = changed_keys(&before.drains, &state.drains);
         let changed: BTreeSet<_> = changed_keys(&before.verdicts, &state.verdicts)
@@ -206,7 +214,8 @@ impl Index {
         self.health.get(site).copied().unwrap_or_default()
     }
 
-    /// Returns the time within which all nodes notice the same change of an upstream, once the first has.
+    /// Returns the time within which all nodes notice the same change of an upstream, once the
+    /// first has.
     pub(crate) const fn probe_round(&self) -> Duration {
         self.probe_round
     }

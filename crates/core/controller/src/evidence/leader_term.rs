@@ -29,8 +29,8 @@ pub(crate) struct LeaderTerm {
     /// Time at which this node learnt of its election, which is never before the election itself.
     pub(crate) elected_at: BootTime,
     pub(crate) lease_manager: LeaseManager,
-    /// Whether the local state includes everything committed before the election, in particular the longest
-    /// lease that an earlier leader may have granted.
+    /// Whether the local state includes everything committed before the election, in particular the
+    /// longest lease that an earlier leader may have granted.
     pub(crate) caught_up: bool,
     reports: BTreeMap<NodeId, (BootTime, NodeReport)>,
     /// The latest incarnation of each node whose exit its guardian reported.
@@ -47,8 +47,8 @@ pub(crate) struct LeaderTerm {
     floating_ips: SharedMap<FloatingIpName, FloatingIpState>,
     owners: BTreeMap<FloatingIpName, (Token, BootTime)>,
     steps: BTreeMap<FloatingIpName, (OperationId, Step, BootTime)>,
-    /// Provider call state of each address, and the time of its last change. The state is the latest call ID
-    /// and whether a pending call is cancelled.
+    /// Provider call state of each address, and the time of its last change. The state is the
+    /// latest call ID and whether a pending call is cancelled.
     provider_calls: BTreeMap<FloatingIpName, (ProviderCallProgress, BootTime)>,
     /// State of the managed Redis, and the time of its last change.
     redis: (RedisSwitchProgress, BootTime),
@@ -64,8 +64,8 @@ pub(crate) struct LeaderTerm {
     report_gaps: BTreeMap<NodeId, (BootTime, BootTime)>,
     /// Time at which each node last reported the end of a fault that kept it from serving.
     pub(crate) repaired: BTreeMap<NodeId, BootTime>,
-    /// Two revisions of the state, at least a lease apart. A node that follows the leader must have applied the older
-    /// one.
+    /// Two revisions of the state, at least a lease apart. A node that follows the leader must have
+    /// applied the older one.
     revisions: [(BootTime, Revision); 2],
     /// Time since which an owner with a lease has been reporting that it does not hold the address.
     pub(crate) unattached: BTreeMap<FloatingIpName, (Token, BootTime)>,
@@ -77,11 +77,13 @@ pub(crate) struct LeaderTerm {
     pub(crate) unreached: BTreeSet<FloatingIpName>,
     /// Addresses whose old owner an operator attested to be powered off, with the operation.
     pub(crate) attested: BTreeMap<FloatingIpName, OperationId>,
-    /// Times at which an operator aborted a move. Non-urgent moves are suppressed for a while afterwards.
+    /// Times at which an operator aborted a move. Non-urgent moves are suppressed for a while
+    /// afterwards.
     pub(crate) called_off: BTreeMap<FloatingIpName, BootTime>,
     /// The last notice for each address, used to suppress duplicates.
     last_notices: BTreeMap<FloatingIpName, String>,
-    /// The raised alarms. `pending_alarms` holds the conditions that may become alarms, with their start times.
+    /// The raised alarms. `pending_alarms` holds the conditions that may become alarms, with their
+    /// start times.
     pub(crate) alarms: BTreeSet<Alarm>,
     pub(crate) pending_alarms: BTreeMap<Alarm, BootTime>,
     /// Time of the last evaluation of the alarm conditions.
@@ -239,12 +241,15 @@ impl LeaderTerm {
         if known.is_none_or(|(_, known)| known.incarnation <= report.incarnation) {
             self.opinions.take(now, &report);
         }
+
         if known.is_some_and(|(_, known)| {
             (known.incarnation, known.seq) >= (report.incarnation, report.seq)
         }) {
             return ReportChange::None;
         }
-        (report.upstreams, *report.vote_changes) = Default::default(); // They are stored only once, as votes.
+
+        // They are stored only once, as votes.
+        (report.upstreams, *report.vote_changes) = Default::default();
         for seen in report
             .floating_ips
             .values_mut()
@@ -253,6 +258,7 @@ impl LeaderTerm {
             // A holder's probe of itself never leaves the host.
             seen.outside = None;
         }
+
         self.rooms_in_use
             .extend(std::mem::take(&mut report.rooms_in_use));
         let same = known.is_some_and(|(at, known)| {
@@ -263,6 +269,7 @@ impl LeaderTerm {
                 && known.draining == report.draining
                 && known.store == report.store
         });
+
         if let Some((at, known)) = known {
             if unable(known).count() > unable(&report).count() {
                 self.repaired.insert(report.node, now);
@@ -271,11 +278,14 @@ impl LeaderTerm {
                 self.report_gaps.insert(report.node, (*at, now));
             }
         }
+
         if report.load.tunnels > 0 {
             self.tunnels_at.insert(report.node, now);
         }
+
         if let Some(server) = report.redis.server {
-            // Reports queue up while this node is frozen or the network stalls. Those right after a gap may be as old as the gap.
+            // Reports queue up while this node is frozen or the network stalls. Those right after a
+            // gap may be as old as the gap.
             let gap = self
                 .report_gaps
                 .get(&report.node)
@@ -284,6 +294,7 @@ impl LeaderTerm {
             self.redis_servers
                 .insert(report.node, (sent - server.age, server));
         }
+
         self.reports.insert(report.node, (now, report));
         if same {
             ReportChange::Observations
@@ -323,14 +334,16 @@ impl LeaderTerm {
         }
     }
 
-    /// Whether a node's latest report lacks a revision that was committed a lease before it arrived.
+    /// Whether a node's latest report lacks a revision that was committed a lease before it
+    /// arrived.
     pub(crate) fn lags(&self, node: NodeId, timing: &Timing) -> bool {
         let [(agreed_at, agreed), _] = self.revisions;
         self.report(node)
             .is_some_and(|(at, report)| at >= agreed_at + timing.lease && report.applied < agreed)
     }
 
-    /// Records when owners and journal steps change, so that their ages can be measured on this node's clock.
+    /// Records when owners and journal steps change, so that their ages can be measured on this
+    /// node's clock.
     pub(crate) fn observe_state(&mut self, now: BootTime, state: &State) {
         self.settling.retain(|(revision, ip, ticket)| {
             let shown = state.revision >= *revision;
@@ -342,6 +355,7 @@ impl LeaderTerm {
         if state.retired_nodes.len() != self.removals.0 {
             self.removals = (state.retired_nodes.len(), Some(now));
         }
+
         let redis = (
             state.redis.token(),
             state.redis.switch.as_ref().map(|switch| switch.fenced),
@@ -349,11 +363,13 @@ impl LeaderTerm {
         if redis != self.redis.0 {
             self.redis = (redis, now);
         }
+
         let before = std::mem::replace(&mut self.floating_ips, state.floating_ips.clone());
         for ip in changed_keys(&before, &state.floating_ips) {
             let Some(entry) = state.floating_ips.get(ip) else {
                 continue;
             };
+
             if let Some(owner) = &entry.owner
                 && self
                     .owners
@@ -369,6 +385,7 @@ impl LeaderTerm {
                 self.lease_manager.set_owner(ip, owner.token);
                 self.unattached.remove(ip);
             }
+
             let at = entry
                 .operation
                 .as_ref()
@@ -384,9 +401,11 @@ impl LeaderTerm {
                     self.steps.remove(ip);
                 }
             }
+
             if entry.operation.is_none() {
                 self.attested.remove(ip);
             }
+
             let seen = (
                 entry.last_call,
                 entry.call.as_ref().map(|call| call.recalled),
@@ -409,8 +428,8 @@ impl LeaderTerm {
             .map(|(_, at)| *at)
     }
 
-    /// Returns the time at which this leader first saw the current step of an address's move. A new leader
-    /// restarts the timer.
+    /// Returns the time at which this leader first saw the current step of an address's move. A new
+    /// leader restarts the timer.
     pub(crate) fn step_since(&self, ip: &FloatingIpName) -> Option<BootTime> {
         self.steps.get(ip).map(|(_, _, at)| *at)
     }
@@ -425,7 +444,8 @@ impl LeaderTerm {
         self.redis.1
     }
 
-    /// Returns the last observation of this incarnation of a Redis server, with a lower bound on its time.
+    /// Returns the last observation of this incarnation of a Redis server, with a lower bound on
+    /// its time.
     pub(crate) fn redis_last_seen(
         &self,
         node: NodeId,
@@ -516,9 +536,9 @@ impl LeaderTerm {
         self.settling.push((revision, ip, ticket));
     }
 
-    /// Records a revocation with an unknown outcome. It blocks grants until proposal `next` or a later one
-    /// has a known outcome. That proposal follows the revocation in the log, if the revocation is there at
-    /// all.
+    /// Records a revocation with an unknown outcome. It blocks grants until proposal `next` or a
+    /// later one has a known outcome. That proposal follows the revocation in the log, if the
+    /// revocation is there at all.
     pub(crate) fn revocation_unknown(
         &mut self,
         ip: FloatingIpName,
@@ -528,8 +548,8 @@ impl LeaderTerm {
         self.unknown.push((ip, ticket, next));
     }
 
-    /// Records that this proposal has a known outcome. That settles earlier unknown ones, because the state
-    /// now shows their effect.
+    /// Records that this proposal has a known outcome. That settles earlier unknown ones, because
+    /// the state now shows their effect.
     pub(crate) fn conclusive(&mut self, done: ProposalId) {
         self.caught_up = true;
         let lease_manager = &mut self.lease_manager;
@@ -542,8 +562,8 @@ impl LeaderTerm {
         });
     }
 
-    /// Returns the number of automatic failovers that may have begun but are not in the local state yet. It
-    /// errs on the high side.
+    /// Returns the number of automatic failovers that may have begun but are not in the local state
+    /// yet. It errs on the high side.
     pub(crate) fn failovers_under_way(&self) -> usize {
         let proposed = self
             .proposals
@@ -594,7 +614,8 @@ fn unable(report: &NodeReport) -> impl Iterator<Item = &FloatingIpName> {
         .map(|(ip, _)| ip)
 }
 
-/// For each fault of the owner with this token, the time at which each candidate may replace it; `None` if it is no better.
+/// For each fault of the owner with this token, the time at which each candidate may replace it;
+/// `None` if it is no better.
 #[derive(Debug, Clone)]
 pub(crate) struct DifferenceTimers {
     pub(crate) token: Token,

@@ -1,4 +1,5 @@
-//! Whether the clients of an address are served now. The headline, the record of outages and trials read this.
+//! Whether the clients of an address are served now. The headline, the record of outages and trials
+//! read this.
 
 use super::contact::Contact;
 use super::grade::{self, Impact, Outside};
@@ -38,11 +39,13 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
     let Some(owner) = view.owner(&ip.name) else {
         return Service::Down(Failure::Vacant(None));
     };
+
     let is_gone = owner.revoked || placement::owner_gone(view, ip, owner).is_ok();
     let receiver = provider_calls::receiver(view, ip).unwrap_or(owner.node);
     if ip.provider.is_routed() && (is_gone || receiver != owner.node) {
         return through_provider(view, ip, receiver);
     }
+
     let moving_from = view
         .operation(&ip.name)
         .and_then(|operation| Some(operation.from.as_ref()?.node));
@@ -53,9 +56,11 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
     if !ip.tls_ports.is_empty() && certificates::are_missing(view) {
         return Service::Down(Failure::NoCertificate);
     }
+
     // The node's own findings come first, because they name the cause of a silence.
     let findings = grade::findings(view, ip, owner.node).into_iter();
     let worst = findings.min_by_key(|it| (it.impact, it.evidence.is_from_observers()));
+
     let is_probed = view.spec.upstreams.is_empty() || view.has_good_vote(owner.node).is_some();
     match worst {
         // The probes are older than the new owner.
@@ -86,7 +91,8 @@ pub(crate) fn holds(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> bool
         .is_some_and(|seen| seen.held == Some(owner.token))
 }
 
-/// Judges a routed address by the node that gets its packets. That node serves whether it owns the address or not.
+/// Judges a routed address by the node that gets its packets. That node serves whether it owns the
+/// address or not.
 fn through_provider(view: &View<'_>, ip: &FloatingIpSpec, receiver: NodeId) -> Service {
     let own = grade::findings(view, ip, receiver).into_iter();
     let mut own =

@@ -1,4 +1,5 @@
-//! Whether an address should leave a site whose upstreams are all unhealthy. The owner sends new clients to the other site meanwhile.
+//! Whether an address should leave a site whose upstreams are all unhealthy. The owner sends new
+//! clients to the other site meanwhile.
 
 use super::view::View;
 use crate::report::StoreView;
@@ -7,16 +8,19 @@ use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{NodeId, Owner};
 
-/// Time that meeting servers may need to recover after a Redis outage, before the probes that show it.
+/// Time that meeting servers may need to recover after a Redis outage, before the probes that show
+/// it.
 const RECOVERY: Duration = Duration::from_secs(10);
-/// Time that the clients of a hung upstream get to reconnect. A move would disconnect them a second time.
+/// Time that the clients of a hung upstream get to reconnect. A move would disconnect them a second
+/// time.
 const RECONNECT: Duration = Duration::from_secs(10);
 
-/// Whether the Redis of the meeting servers is unusable now. A health page behind the session store then fails at every site, one
-/// instance after the other.
+/// Whether the Redis of the meeting servers is unusable now. A health page behind the session store
+/// then fails at every site, one instance after the other.
 pub(crate) fn is_redis_down(view: &View<'_>) -> bool {
     let heard = || view.heard_reports();
-    // Without endpoints, the meeting servers usually share the Redis of the cluster's own session store.
+    // Without endpoints, the meeting servers usually share the Redis of the cluster's own session
+    // store.
     let is_store_down = heard().any(|report| matches!(report.store, StoreView::Unreachable { .. }))
         && !heard().any(|report| report.store == StoreView::Reachable);
     is_store_down
@@ -24,7 +28,8 @@ pub(crate) fn is_redis_down(view: &View<'_>) -> bool {
         || redis::alarm(view) == Some(Alarm::RedisMissing)
 }
 
-/// Returns the cause if every upstream at a node's site is unhealthy, and another site is demonstrably better.
+/// Returns the cause if every upstream at a node's site is unhealthy, and another site is
+/// demonstrably better.
 pub(crate) fn fault(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<String> {
     // A second entrance uses the instances of the first.
     let site = view
@@ -36,23 +41,28 @@ pub(crate) fn fault(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Optio
     {
         return None;
     }
+
     let wanted = view.healthy_min().max(1);
     let better = view
         .spec
         .owner_sites(ip)
         .into_iter()
         .find(|site| view.health(site).healthy >= wanted)?;
-    let (upstreams, healthy) = (view.health(site).upstreams, view.health(better).healthy);
+    let upstreams = view.health(site).upstreams;
+    let healthy = view.health(better).healthy;
     Some(format!(
-        "all {upstreams} upstreams of site {site} are unhealthy; site {better} has {healthy} healthy ones"
+        "all {upstreams} upstreams of site {site} are unhealthy; site {better} has {healthy} \
+         healthy ones"
     ))
 }
 
-/// Returns the reason to stay. There is none if the owner cannot connect to any upstream of its site.
+/// Returns the reason to stay. There is none if the owner cannot connect to any upstream of its
+/// site.
 pub(crate) fn reason_to_stay(view: &View<'_>, owner: &Owner) -> Option<NoMoveReason> {
     if !view.leader_term.report(owner.node)?.1.site_reachable {
         return None;
     }
+
     let health = &view.spec.health;
     let recovery = RECOVERY + health.interval.0.saturating_mul(health.rise) + health.timeout.0;
     if is_redis_down(view)

@@ -1,8 +1,9 @@
-//! Derives verdicts from health votes, by a majority of the live observers. One node's bad link therefore
-//! ejects no upstream. The owner's site decides a tie, because all clients come through it.
+//! Derives verdicts from health votes, by a majority of the live observers. One node's bad link
+//! therefore ejects no upstream. The owner's site decides a tie, because all clients come through
+//! it.
 //!
-//! The probes apply rise and fall; this module only counts votes. It recounts an upstream when one of its
-//! votes or its verdict changes, and all upstreams when the set of observers changes.
+//! The probes apply rise and fall; this module only counts votes. It recounts an upstream when one
+//! of its votes or its verdict changes, and all upstreams when the set of observers changes.
 
 use crate::report::{DETAIL_LENGTH_MAX, NodeReport, UpstreamView};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +11,8 @@ use std::time::Duration;
 use twinsite_model::state::EVIDENCE_MAX;
 use twinsite_model::{BootTime, Incarnation, NewVerdict, NodeId, UpstreamName, Verdict};
 
-/// Maximum number of verdicts in one command. With the longest evidence, they fill half of a log entry.
+/// Maximum number of verdicts in one command. With the longest evidence, they fill half of a log
+/// entry.
 const VERDICTS_MAX: usize = 256;
 
 /// The observers' health votes, and the upstreams that need a recount.
@@ -36,7 +38,8 @@ pub(crate) struct Observers {
     pub(crate) all: BTreeSet<NodeId>,
     /// Those that decide a tie.
     pub(crate) deciding: BTreeSet<NodeId>,
-    /// Time for which a tie must last before it ejects an upstream. Its rooms would outlast a shorter cut.
+    /// Time for which a tie must last before it ejects an upstream. Its rooms would outlast a
+    /// shorter cut.
     pub(crate) tie_delay: Duration,
 }
 
@@ -57,9 +60,11 @@ pub struct ProbeEvidence {
 }
 
 impl HealthVotes {
-    /// Stores the votes of a report, unless a newer report had votes. That report repeated all unacknowledged ones.
+    /// Stores the votes of a report, unless a newer report had votes. That report repeated all
+    /// unacknowledged ones.
     pub(crate) fn take(&mut self, received: BootTime, report: &NodeReport) {
-        let (node, changes) = (report.node, &report.vote_changes);
+        let node = report.node;
+        let changes = &report.vote_changes;
         let known = self.sources.get(&node).copied();
         let is_restarted = known.is_some_and(|(incarnation, _)| incarnation < report.incarnation);
         let has_votes = report.upstreams.is_some()
@@ -68,6 +73,7 @@ impl HealthVotes {
         if !(has_votes || is_restarted) || known >= Some((report.incarnation, report.seq)) {
             return;
         }
+
         self.sources.insert(node, (report.incarnation, report.seq));
         let all = report.upstreams.iter().flatten();
         if is_restarted || report.upstreams.is_some() {
@@ -129,6 +135,7 @@ impl HealthVotes {
                 probed_at: received - view.age,
             },
         );
+
         let counts = self.counts.entry(node).or_default();
         counts[usize::from(view.healthy)] += 1;
         if let Some(before) = &before {
@@ -144,7 +151,8 @@ impl HealthVotes {
         Some(self.votes.get(upstream)?.get(&node)?.healthy)
     }
 
-    /// Whether a node finds any upstream healthy, besides the `ignored` ones; `None` if it has no such votes.
+    /// Whether a node finds any upstream healthy, besides the `ignored` ones; `None` if it has no
+    /// such votes.
     pub(crate) fn has_good_vote<'a>(
         &self,
         node: NodeId,
@@ -157,8 +165,8 @@ impl HealthVotes {
         (counts != [0, 0]).then_some(counts[1] > 0)
     }
 
-    /// Schedules a recount of upstreams whose committed verdict changed. A command with an unknown outcome
-    /// may have been applied after the last count.
+    /// Schedules a recount of upstreams whose committed verdict changed. A command with an unknown
+    /// outcome may have been applied after the last count.
     pub(crate) fn count_again(&mut self, upstreams: Vec<UpstreamName>) {
         self.changed.extend(upstreams);
     }
@@ -168,8 +176,9 @@ impl HealthVotes {
         self.observers = Observers::default();
     }
 
-    /// Returns the verdicts that differ from `known`, counting only `observers`. `name` supplies node names
-    /// for the evidence. Verdicts beyond the limit of one command stay for the next call.
+    /// Returns the verdicts that differ from `known`, counting only `observers`. `name` supplies
+    /// node names for the evidence. Verdicts beyond the limit of one command stay for the next
+    /// call.
     pub(crate) fn due(
         &mut self,
         now: BootTime,
@@ -181,6 +190,7 @@ impl HealthVotes {
             self.observers.clone_from(observers);
             self.changed = self.votes.keys().cloned().collect();
         }
+
         let overdue = self.ejections.iter().filter(|(_, at)| now >= **at);
         self.changed
             .extend(overdue.map(|(upstream, _)| upstream.clone()));
@@ -190,6 +200,7 @@ impl HealthVotes {
         {
             due.extend(self.differing(now, &upstream, &known, &name));
         }
+
         due
     }
 
@@ -206,6 +217,7 @@ impl HealthVotes {
             .unwrap_or(now + self.observers.tie_delay);
         let votes = self.votes.get(upstream)?;
         self.work += votes.len() as u64;
+
         let tally = Tally::of(votes, &self.observers.all);
         let deciding = if tally.is_tie() {
             Tally::of(votes, &self.observers.deciding)
@@ -216,10 +228,12 @@ impl HealthVotes {
         if health == known(upstream)? {
             return None;
         }
+
         if tally.is_tie() && health == Verdict::Unhealthy && now < ejects_at {
             self.ejections.insert(upstream.clone(), ejects_at);
             return None;
         }
+
         let evidence = evidence(votes, &self.observers.all, name);
         Some(NewVerdict {
             upstream: upstream.clone(),
@@ -412,6 +426,7 @@ mod tests {
         opinions.take(NOW, &report(1, &[("m1", true)]));
         opinions.take(NOW, &changes(2, &[], &[]));
         assert_eq!(due(&mut opinions, &[1], Verdict::Unknown).len(), 1);
+
         opinions.take(
             NOW,
             &NodeReport {
@@ -466,6 +481,7 @@ mod tests {
                     .collect::<Vec<_>>(),
             ),
         );
+
         assert_eq!(
             [(); 4].map(|()| due(&mut opinions, &[1], Verdict::Unknown).len()),
             [256, 256, 88, 0]
@@ -481,6 +497,7 @@ mod tests {
             opinions.take(NOW, &report(node, &views));
         }
         due(&mut opinions, &[1, 2, 3, 4, 5], Verdict::Healthy);
+
         let changed = changes(2, &[("m7", false)], &[]);
         let before = opinions.work;
         opinions.take(NOW, &changed);

@@ -58,7 +58,8 @@ impl<'a> View<'a> {
         is_fresh.then_some(report)
     }
 
-    /// Returns the reports of the nodes that are heard. They may be incomplete: see [`Self::awaits`].
+    /// Returns the reports of the nodes that are heard. They may be incomplete: see
+    /// [`Self::awaits`].
     pub(crate) fn heard_reports(&self) -> impl Iterator<Item = &'a NodeReport> + use<'a> {
         let view = *self;
         self.spec
@@ -87,8 +88,8 @@ impl<'a> View<'a> {
         self.contact(node).heard()?.floating_ips.get(ip)
     }
 
-    /// Whether a node reports, but lacks a revision that was committed a lease before its report. Such a node is not
-    /// receiving from the leader.
+    /// Whether a node reports, but lacks a revision that was committed a lease before its report.
+    /// Such a node is not receiving from the leader.
     pub(crate) fn lags(&self, node: NodeId) -> bool {
         self.contact(node).is_heard() && self.leader_term.lags(node, self.timing)
     }
@@ -111,8 +112,8 @@ impl<'a> View<'a> {
             .collect()
     }
 
-    /// Returns the observers, and those that decide a tie of their votes. These are at the site of all `receivers`, the
-    /// nodes that get the clients' packets.
+    /// Returns the observers, and those that decide a tie of their votes. These are at the site of
+    /// all `receivers`, the nodes that get the clients' packets.
     pub(crate) fn voting_observers(&self, receivers: impl Iterator<Item = NodeId>) -> Observers {
         let sites: BTreeSet<_> = receivers.filter_map(|node| self.site_of(node)).collect();
         let decides = |node: &&NodeId| {
@@ -123,6 +124,7 @@ impl<'a> View<'a> {
         let all = self.observers();
         let deciding = all.iter().filter(decides).copied().collect();
         let long_delay = self.timing.detection_time().max(self.index.probe_round());
+
         // A cut that has closed an entrance has lasted that long already.
         let mut closures = self
             .spec
@@ -134,6 +136,7 @@ impl<'a> View<'a> {
         } else {
             long_delay
         };
+
         Observers {
             all,
             deciding,
@@ -189,7 +192,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether a node finds any upstream healthy; `None` if it has no votes. TCP upstreams count only if there are no others.
+    /// Whether a node finds any upstream healthy; `None` if it has no votes. TCP upstreams count
+    /// only if there are no others.
     pub(crate) fn has_good_vote(&self, node: NodeId) -> Option<bool> {
         let ignored = self
             .index
@@ -218,8 +222,8 @@ impl<'a> View<'a> {
 
     /// Whether every live node has had time to report since the election.
     ///
-    /// The alarms and their readers wait for this time, because a node's health votes may need several reports.
-    /// A decision about a node uses [`Self::contact`].
+    /// The alarms and their readers wait for this time, because a node's health votes may need
+    /// several reports. A decision about a node uses [`Self::contact`].
     pub(crate) fn settled(&self) -> bool {
         self.now >= self.settled_at()
     }

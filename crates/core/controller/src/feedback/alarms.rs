@@ -1,4 +1,5 @@
-//! Alarms: conditions that need an operator. An alarm is raised when its condition persists, and cleared when it ends.
+//! Alarms: conditions that need an operator. An alarm is raised when its condition persists, and
+//! cleared when it ends.
 
 use super::notice::{Alarm, Drift, Obstacle};
 use crate::evidence::grade::{self, Evidence, Impact, Outside};
@@ -50,6 +51,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     if let Some(until) = breaker::open_until(view.state, &view.spec.policy, view.wall()) {
         alarms.insert(Alarm::BreakerOpen { until });
     }
+
     for site in view
         .spec
         .sites
@@ -60,6 +62,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
             site: site.name.clone(),
         });
     }
+
     for route in &view.spec.tcp_routes {
         if route
             .upstreams
@@ -71,8 +74,10 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
             });
         }
     }
+
     alarms.extend(redis::alarms(view));
     alarms.extend(lesser_faults(view).chain(probe_warnings(view)));
+
     let misannounced = (journal::misannounced(view).len() + invalid_announcements(view)) as u32;
     for ip in &view.spec.floating_ips {
         if let Some(closure) = view.state.closure(&ip.name) {
@@ -83,6 +88,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
             });
             continue;
         }
+
         let owner = view.owner(&ip.name).map(|owner| owner.node);
         let mut others = view.spec.nodes.iter().filter(|node| Some(node.id) != owner);
         if !ip.is_fixed() && !others.any(|node| rules::unfit(view, ip, node).is_none()) {
@@ -90,11 +96,13 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
                 ip: ip.name.clone(),
             });
         }
+
         let obstacle = obstacle(view, ip);
         alarms.extend(obstacle.map(|obstacle| Alarm::NotServed {
             ip: ip.name.clone(),
             obstacle,
         }));
+
         let seen = view
             .spec
             .nodes
@@ -105,6 +113,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
             ip: ip.name.clone(),
             hardware,
         }));
+
         let unable = provider_calls::unable(view, &ip.name);
         alarms.extend(unable.map(|(node, _)| Alarm::ProviderUnable {
             ip: ip.name.clone(),
@@ -115,6 +124,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
                 .candidates(ip)
                 .filter_map(|node| node_unable(view, ip, node.id)),
         );
+
         // A running move raises no alarm as long as some node can call the provider.
         let is_stuck = view.operation(&ip.name).is_none()
             || provider_calls::no_caller_reason(view, ip).is_some();
@@ -123,6 +133,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
                 ip: ip.name.clone(),
             });
         }
+
         let upstreams = without_media(view, ip);
         if !upstreams.is_empty() && view.operation(&ip.name).is_none() {
             alarms.insert(Alarm::MediaLost {
@@ -130,12 +141,14 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
                 upstreams,
             });
         }
+
         if let Some(operation) = unverified(view, ip) {
             alarms.insert(Alarm::NotVerified {
                 ip: ip.name.clone(),
                 operation,
             });
         }
+
         if view.operation(&ip.name).is_none() {
             alarms.extend(
                 owner
@@ -149,10 +162,12 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
             }));
         }
     }
+
     alarms
 }
 
-/// Returns the raised alarms about failing probes whose address is moving. Only the end of the move shows whether it has helped.
+/// Returns the raised alarms about failing probes whose address is moving. Only the end of the move
+/// shows whether it has helped.
 pub(crate) fn awaiting_moves<'v>(view: &'v View<'_>) -> impl Iterator<Item = Alarm> + 'v {
     let awaits_move = |alarm: &&Alarm| {
         let Alarm::Drift {
@@ -179,6 +194,7 @@ fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm
             Impact::BlackHole | Impact::Lossy => Some(Drift::OutsideLossy),
             Impact::Unconfirmed | Impact::Served => None,
         });
+
     let mut outages = difference::current(view, ip)
         .into_iter()
         .filter(|it| it.finding.impact < Impact::Lossy);
@@ -189,6 +205,7 @@ fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm
             it.finding.why
         ))
     });
+
     let own = found
         .into_iter()
         .find(|it| !it.evidence.is_from_observers() && it.impact == Impact::NotServed);
@@ -199,6 +216,7 @@ fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm
         ip: ip.name.clone(),
         obstacle,
     });
+
     not_served
         .into_iter()
         .chain(drift.map(|what| Alarm::Drift {
@@ -251,6 +269,7 @@ fn lesser_faults<'v>(view: &'v View<'_>) -> impl Iterator<Item = Alarm> + 'v {
             .first_entrances()
             .any(|ip| view.owner(&ip.name).is_some_and(|owner| owner.node == node))
     };
+
     reports.flat_map(move |report| {
         report
             .faults
@@ -295,7 +314,8 @@ pub(super) fn probing_time(view: &View<'_>) -> Duration {
 }
 
 /// Returns the time in which a failure is blamed on the change that has this many later ones.
-/// It is short for a rollback, because undoing that would restore a specification that was rejected.
+/// It is short for a rollback, because undoing that would restore a specification that was
+/// rejected.
 pub(super) fn suspect_time(view: &View<'_>, later_changes: usize) -> Duration {
     let earlier = view
         .state
@@ -309,6 +329,7 @@ pub(super) fn suspect_time(view: &View<'_>, later_changes: usize) -> Duration {
         .into_iter()
         .chain(earlier)
         .skip(later_changes);
+
     let is_rollback = specs
         .next()
         .is_some_and(|new| specs.any(|former| former == new));
@@ -330,12 +351,14 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
     if !blocked.cause.unserved {
         return None;
     }
+
     let forbids = |rule| {
         blocked
             .rules
             .iter()
             .any(|result| result.rule == rule && !result.holds())
     };
+
     let failed = &view.state.floating_ips.get(&ip.name)?.failed_owners;
     Some(if forbids(SafetyRule::NotPaused) {
         Obstacle::Paused
@@ -353,8 +376,8 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
     })
 }
 
-/// Returns the healthy instances that media sent to an address does not reach. Only probes from outside the
-/// owner's site count, because a local probe may succeed where external traffic fails.
+/// Returns the healthy instances that media sent to an address does not reach. Only probes from
+/// outside the owner's site count, because a local probe may succeed where external traffic fails.
 fn without_media(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<UpstreamName> {
     let owner_site = view
         .owner(&ip.name)
@@ -387,11 +410,13 @@ fn unverified(view: &View<'_>, ip: &FloatingIpSpec) -> Option<twinsite_model::Op
     (is_unverified && !Outside::of(view, ip).is_reached()).then_some(last.id)
 }
 
-/// Returns the differences between the committed owner, the kernels' state, the external probes and the announcements.
+/// Returns the differences between the committed owner, the kernels' state, the external probes and
+/// the announcements.
 fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift> {
     let Some(owner) = view.owner(&ip.name) else {
         return Vec::new();
     };
+
     let mut drifts = Vec::new();
     for report in view.heard_reports() {
         let seen = report.floating_ips.get(&ip.name);
@@ -399,6 +424,7 @@ fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift>
         if report.node == owner.node && held != Some(owner.token) {
             drifts.push(Drift::OwnerDoesNotHold { owner: owner.node });
         }
+
         if let Some(token) = held
             && report.node != owner.node
         {
@@ -407,6 +433,7 @@ fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift>
                 token,
             });
         }
+
         if let Some(OutsideView::Answered { node, token }) =
             seen.and_then(|seen| seen.outside.as_ref())
             && (*node, *token) != (owner.node, owner.token)
@@ -417,10 +444,12 @@ fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift>
             });
         }
     }
+
     if misannounced > 0 {
         drifts.push(Drift::AnnouncedDiffers {
             instances: misannounced,
         });
     }
+
     drifts
 }

@@ -1,4 +1,5 @@
-//! Alarms before certificates expire: those of the nodes, as they report them, and those of automatic HTTPS.
+//! Alarms before certificates expire: those of the nodes, as they report them, and those of
+//! automatic HTTPS.
 
 use super::notice::Alarm;
 use crate::evidence::view::View;
@@ -6,7 +7,8 @@ use crate::report::CertificateView;
 use std::time::Duration;
 use twinsite_model::WallTime;
 
-/// Time before expiry at which a certificate is due for renewal. Two months allow for holidays and a second attempt.
+/// Time before expiry at which a certificate is due for renewal. Two months allow for holidays and
+/// a second attempt.
 pub const RENEWAL_DUE: Duration = Duration::from_secs(60 * DAY_MS / 1_000);
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
@@ -17,8 +19,8 @@ impl CertificateView {
     }
 }
 
-/// Returns the alarm while a certificate is due for renewal. It names only the day of the first expiry, so
-/// that it stays the same alarm while the nodes are renewed one by one.
+/// Returns the alarm while a certificate is due for renewal. It names only the day of the first
+/// expiry, so that it stays the same alarm while the nodes are renewed one by one.
 pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
     let members = view
         .leader_term
@@ -38,6 +40,7 @@ pub(crate) fn order_alarms(view: &View<'_>) -> Vec<Alarm> {
         let ordered = view.spec.acme_certificates();
         due.retain(|(hosts, _)| ordered.contains(hosts));
     }
+
     let alarms = due
         .into_iter()
         .map(|(hosts, record)| Alarm::CertificateNotRenewed {
@@ -47,7 +50,8 @@ pub(crate) fn order_alarms(view: &View<'_>) -> Vec<Alarm> {
     alarms.collect()
 }
 
-/// Whether the cluster has TLS ports, and no certificate for them. Each node judges its certificate files itself.
+/// Whether the cluster has TLS ports, and no certificate for them. Each node judges its certificate
+/// files itself.
 pub(crate) fn are_missing(view: &View<'_>) -> bool {
     let has_ordered = view
         .state

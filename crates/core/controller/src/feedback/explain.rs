@@ -31,6 +31,7 @@ pub(crate) fn explain(
         let (heard, missing) = alarms::voters(view, me);
         alarms::tolerated(heard.len(), heard.len() + missing.len())
     };
+
     Some(Explanation {
         ip: name.clone(),
         by_leader: leads,
@@ -103,6 +104,7 @@ fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoM
     if view.leader_term.is_busy(&Subject::Journal(ip.name.clone())) {
         return vec![NoMoveReason::Proposing];
     }
+
     match placement::decide(view, ip) {
         PlacementDecision::Stay(_) => stays(view, ip),
         PlacementDecision::Listen(at) => vec![NoMoveReason::LeaderYoung {
@@ -119,6 +121,7 @@ fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoM
                 rules,
                 unfit,
             } = *blocked;
+
             vec![if rules.is_empty() {
                 NoMoveReason::NoCandidate {
                     reason: cause.reason,
@@ -138,6 +141,7 @@ fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     let Some(owner) = view.owner(&ip.name) else {
         return Vec::new();
     };
+
     let pending =
         provider_calls::pending(view, ip).map(|why| NoMoveReason::FailoverPending { why });
     let mut quiet: Vec<_> = pending.into_iter().collect();
@@ -153,12 +157,14 @@ fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     {
         quiet.push(site_health::reason_to_stay(view, owner).unwrap_or(NoMoveReason::NoSiteBetter));
     }
+
     let has_better = timed.is_some();
     let fault = timed.or_else(|| grade::fault(view, ip, owner.node));
     quiet.extend(fault.map(|fault| NoMoveReason::OwnerBroken {
         why: fault.why,
         has_better,
     }));
+
     let last = view
         .leader_term
         .lease_manager
@@ -173,6 +179,7 @@ fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     } else if quiet.is_empty() {
         quiet.push(NoMoveReason::OwnerWell);
     }
+
     quiet
 }
 
@@ -198,7 +205,8 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
         unserved: true,
         reason: Reason::OwnerSilent,
     };
-    let (mut forbidden, mut why) = (Vec::new(), Vec::new());
+    let mut forbidden = Vec::new();
+    let mut why = Vec::new();
     if view.spec.policy.observe_only {
         why.push("observe_only is set: moves are only logged".to_owned());
     }
@@ -227,6 +235,7 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
                 .push(node.name.as_str());
             continue;
         }
+
         let candidate = placement::candidate(view, ip, node, OperationKind::Failover, urgency, &[]);
         match candidate {
             Some(candidate) if candidate.passes() && can_move => {
@@ -305,6 +314,7 @@ fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation>
             ..Preference::default()
         },
     );
+
     let mut rank = 0;
     let explained = ranked.into_iter().map(|node| {
         let unfit = rules::unfit(view, ip, node);
@@ -315,6 +325,7 @@ fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation>
             .into_iter()
             .next()
             .map(|finding| finding.why);
+
         CandidateExplanation {
             node: node.id,
             rank: own_rank,

@@ -13,7 +13,8 @@ use twinsite_model::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
     pub ip: FloatingIpName,
-    /// Whether the explaining node is the leader. A follower knows only the committed state, without reports.
+    /// Whether the explaining node is the leader. A follower knows only the committed state,
+    /// without reports.
     pub by_leader: bool,
     /// The owner, and why it is the owner.
     pub owner: Option<OwnerExplanation>,
@@ -25,7 +26,8 @@ pub struct Explanation {
     pub failover: Forecast,
     /// Every node that may own, and whether it could own the address.
     pub candidates: Vec<CandidateExplanation>,
-    /// Number of further voter failures that the quorum survives. `None` on a follower, and while a voter is awaited.
+    /// Number of further voter failures that the quorum survives. `None` on a follower, and while a
+    /// voter is awaited.
     pub tolerated_failures: Option<u32>,
 }
 
@@ -94,7 +96,8 @@ pub enum NoMoveReason {
     },
     /// The owner's site has no healthy upstream, and no other site is demonstrably better.
     NoSiteBetter,
-    /// The owner's site has no healthy upstream, and the Redis of the meeting servers is down or has just returned.
+    /// The owner's site has no healthy upstream, and the Redis of the meeting servers is down or
+    /// has just returned.
     RedisOutage,
     /// The owner's site has no healthy upstream, and a move would close tunnels that still work.
     OpenTunnels,

@@ -1,4 +1,5 @@
-//! The most important fact about the cluster. Every display shows this one, so that they cannot disagree.
+//! The most important fact about the cluster. Every display shows this one, so that they cannot
+//! disagree.
 
 use super::explanation::Forecast;
 use super::notice::{Alarm, Drift};
@@ -84,6 +85,7 @@ pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
             ))
         })
     });
+
     let problems = problems::all(view, me);
     Summary {
         headline: headline(view, me, &problems),
@@ -114,6 +116,7 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     let down = problems.iter().find(|it| {
         !matches!(it.cause.direct(), Cause::NoCertificate { .. }) && !it.unserved.is_empty()
     });
+
     let settled = ips.iter().filter(|ip| view.operation(&ip.name).is_none());
     let worst = settled
         .map(|ip| (grade::impact(view, ip), &ip.name))
@@ -135,6 +138,7 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
         (Some((Impact::Lossy, ip)), _) => return Headline::Lossy(ip.clone()),
         _ => {}
     }
+
     if let Some(alarm) = view
         .leader_term
         .alarms
@@ -146,6 +150,7 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     if !view.settled() || matches!(worst, Some((Impact::Unconfirmed, _))) {
         return Headline::Unconfirmed;
     }
+
     if view
         .spec
         .first_entrances()
@@ -153,6 +158,7 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     {
         return Headline::NoFailover;
     }
+
     match problems.len() {
         0 if ips.is_empty() => Headline::Healthy,
         0 => Headline::Ready,

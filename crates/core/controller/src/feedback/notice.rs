@@ -43,7 +43,8 @@ pub enum Notice {
         /// One line for each node that is not a candidate.
         unfit: Vec<String>,
     },
-    /// The owner was silent for more than half of a lease, and renewed in time: it was nearly replaced.
+    /// The owner was silent for more than half of a lease, and renewed in time: it was nearly
+    /// replaced.
     NearlyMoved {
         ip: FloatingIpName,
         owner: NodeId,
@@ -95,7 +96,8 @@ pub enum Alarm {
         ip: FloatingIpName,
         operation: OperationId,
     },
-    /// The committed owner, the held address, the external probes and the announcements are inconsistent.
+    /// The committed owner, the held address, the external probes and the announcements are
+    /// inconsistent.
     Drift {
         ip: FloatingIpName,
         /// The inconsistency.
@@ -107,7 +109,8 @@ pub enum Alarm {
         /// The host's hardware address.
         hardware: HardwareAddress,
     },
-    /// The provider does not route an address to its committed owner. The previous owner keeps serving if it can.
+    /// The provider does not route an address to its committed owner. The previous owner keeps
+    /// serving if it can.
     FailoverPending { ip: FloatingIpName },
     /// A node has provider credentials for an address, but could not move it.
     ProviderUnable { ip: FloatingIpName, node: NodeId },
@@ -163,7 +166,8 @@ pub enum Alarm {
         /// The node that hosts the primary.
         node: NodeId,
     },
-    /// A server of the managed Redis responds, but rejects writes, soon will, or is out of the owner's reach.
+    /// A server of the managed Redis responds, but rejects writes, soon will, or is out of the
+    /// owner's reach.
     RedisImpaired {
         /// The node that hosts the server.
         node: NodeId,
@@ -274,7 +278,8 @@ pub enum Obstacle {
     },
 }
 
-/// An inconsistency between the committed owner, the held address, the external probes and the announcements.
+/// An inconsistency between the committed owner, the held address, the external probes and the
+/// announcements.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Drift {
     /// The committed owner does not hold the address.

@@ -41,7 +41,8 @@ pub struct Plan {
     pub keeps_connections: bool,
     /// The tunnels that would reconnect all the same, because their forwarded media cannot follow.
     pub stranded_tunnels: u32,
-    /// The nodes at which kept connections have failed. The move would try to keep them, without a promise.
+    /// The nodes at which kept connections have failed. The move would try to keep them, without a
+    /// promise.
     pub failed_relays: Vec<NodeId>,
     /// The nodes that carry connections from before earlier moves, with their number.
     pub keepers: Vec<(NodeId, u32)>,
@@ -69,6 +70,7 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
     let load = owner
         .and_then(|owner| view.contact(owner.node).heard())
         .map(|report| report.load);
+
     let fence = fence(view, ip, choice.kind, request);
     let commit = commit(view);
     let steps = steps(view, ip, choice.kind, &fence, commit);
@@ -78,6 +80,7 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         .nodes
         .iter()
         .filter_map(|node| Some((node.id, view.contact(node.id).heard()?.load)));
+
     let tries_to_keep =
         keeps_connections(choice.kind, manual_moves::reason(request)) && can_keep(view, ip, target);
     let has_failed = |node: &NodeId| {
@@ -93,6 +96,7 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         .chain(target)
         .filter(has_failed)
         .collect();
+
     Ok(Plan {
         keeps_connections: tries_to_keep && failed_relays.is_empty(),
         failed_relays,
@@ -117,12 +121,14 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
     })
 }
 
-/// Whether a move keeps connections, where the hosts can. A move for a fault does not, because they would stay with the fault.
+/// Whether a move keeps connections, where the hosts can. A move for a fault does not, because they
+/// would stay with the fault.
 pub const fn keeps_connections(kind: OperationKind, reason: Reason) -> bool {
     kind.drains() && matches!(reason, Reason::Operator | Reason::Preference)
 }
 
-/// Whether both nodes relay. Calls reconnect all the same if their media goes to the address and is not forwarded.
+/// Whether both nodes relay. Calls reconnect all the same if their media goes to the address and is
+/// not forwarded.
 fn can_keep(view: &View<'_>, ip: &FloatingIpSpec, target: Option<NodeId>) -> bool {
     let relays = |node: Option<NodeId>| {
         node.and_then(|node| view.contact(node).heard())
@@ -136,8 +142,8 @@ fn can_keep(view: &View<'_>, ip: &FloatingIpSpec, target: Option<NodeId>) -> boo
     !ip.address.is_loopback() && ends.into_iter().all(relays) && !loses_media
 }
 
-/// Predicts the outage. A planned move is estimated from earlier ones; a move from a silent owner waits for
-/// the rest of the lease.
+/// Predicts the outage. A planned move is estimated from earlier ones; a move from a silent owner
+/// waits for the rest of the lease.
 fn outage(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -155,6 +161,7 @@ fn outage(
             MoveTrigger::Planned,
         );
     }
+
     let wait = if responds {
         Duration::ZERO
     } else {
@@ -182,6 +189,7 @@ fn fence(
     let Some(owner) = view.owner(&ip.name) else {
         return step("no node owns the address".to_owned(), Duration::ZERO);
     };
+
     let name = view.name(owner.node);
     if request.kind == (MoveKind::Forced { attested: true }) {
         return step(
@@ -189,6 +197,7 @@ fn fence(
             Duration::ZERO,
         );
     }
+
     match placement::owner_gone(view, ip, owner) {
         Err(_) if view.contact(owner.node).is_heard() => {
             let what = if kind.drains() {
@@ -236,6 +245,7 @@ fn steps(
         "the rules are checked again, and the decision is committed",
         commit,
     )];
+
     if kind.drains() {
         let limit = view.spec.policy.drain_timeout.0;
         let owner = view
@@ -248,6 +258,7 @@ fn steps(
         }
         steps.push(step(Step::Drain, &what, limit));
     }
+
     steps.push(fence.clone());
     steps.push(step(
         Step::Move,
@@ -259,6 +270,7 @@ fn steps(
         "the target reports that it holds the address",
         observe,
     ));
+
     if view.spec.media.enabled {
         steps.push(step(
             Step::Announce,
@@ -266,6 +278,7 @@ fn steps(
             journal::announce_limit(view),
         ));
     }
+
     steps.push(step(
         Step::Verify,
         "another node reaches the address and sees the new token",

@@ -1,5 +1,5 @@
-//! Predicts the outage of an address: from the statistics of past moves if there are enough, and otherwise
-//! from the timings.
+//! Predicts the outage of an address: from the statistics of past moves if there are enough, and
+//! otherwise from the timings.
 
 use crate::evidence::view::View;
 use std::time::Duration;
@@ -33,7 +33,8 @@ impl Prediction {
 /// Usual time of a commit: a round trip between two sites, and a write to disk.
 const COMMIT: Duration = Duration::from_millis(10);
 
-/// Estimates the time from the fence until the target holds the address: four commits, and the call of a provider.
+/// Estimates the time from the fence until the target holds the address: four commits, and the call
+/// of a provider.
 pub(crate) fn usual_handover(view: &View<'_>, ip: &FloatingIpSpec) -> Duration {
     let provider = if ip.provider.needs_calls() {
         view.timing.provider_call
@@ -56,8 +57,8 @@ pub(crate) fn after_release(
     }
 }
 
-/// Predicts the outage when the owner's host goes silent. It always includes the full wait for the lease,
-/// regardless of past moves.
+/// Predicts the outage when the owner's host goes silent. It always includes the full wait for the
+/// lease, regardless of past moves.
 pub(crate) fn after_silence(
     view: &View<'_>,
     ip: &FloatingIpSpec,

@@ -26,7 +26,8 @@ pub struct Problem {
     pub unserved: Vec<FloatingIpName>,
     /// The conditions of alarms that it explains, the most important first.
     pub conditions: Vec<Alarm>,
-    /// The raised alarm whose notification covers all others. `None` while that is still to be raised.
+    /// The raised alarm whose notification covers all others. `None` while that is still to be
+    /// raised.
     pub lead: Option<Alarm>,
     pub repair: Option<Repair>,
 }
@@ -43,7 +44,8 @@ pub enum Cause {
     /// These nodes do not report.
     Missing {
         nodes: Vec<NodeId>,
-        /// Number of further voter failures that the quorum survives; `None` if no voter is missing.
+        /// Number of further voter failures that the quorum survives; `None` if no voter is
+        /// missing.
         tolerated: Option<u32>,
     },
     /// These nodes cannot move an address at its provider.
@@ -82,7 +84,8 @@ pub enum Repair {
 
 /// Returns the problems, the most important first.
 pub(crate) fn all(view: &View<'_>, me: NodeId) -> Vec<Problem> {
-    let (mut left, mut groups) = (symptoms::all(view, me), Vec::new());
+    let mut left = symptoms::all(view, me);
+    let mut groups = Vec::new();
     while let Some(first) = left.first().cloned() {
         let cause = cause_of(view, me, &first, &left);
         let explained: Vec<_> = left
@@ -90,6 +93,7 @@ pub(crate) fn all(view: &View<'_>, me: NodeId) -> Vec<Problem> {
             .collect();
         groups.push((cause, explained));
     }
+
     let groups = changes::blame(view, groups).into_iter();
     let mut problems: Vec<_> = groups
         .map(|(cause, symptoms)| problem(view, cause, &symptoms))
@@ -119,6 +123,7 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
             why: why.to_owned(),
         };
     }
+
     match first {
         Symptom::Paused => Cause::Paused,
         Symptom::Missing(nodes) => {
@@ -155,6 +160,7 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
             let Some((_, why)) = unable.iter().find(|(other, _)| other == node) else {
                 return Cause::Alarm(alarm.clone());
             };
+
             let nodes = unable
                 .iter()
                 .filter(|(_, other)| other == why)
@@ -218,6 +224,7 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
                 view.owner(ip)
                     .is_some_and(|owner| nodes.contains(&owner.node))
             };
+
             match (symptom, symptom.node_fault()) {
                 (_, Some((node, other))) => {
                     other == why || (nodes.contains(&node) && symptom.unserved().is_some())
@@ -265,6 +272,7 @@ fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> boo
             .iter()
             .filter_map(|node| Some(view.node(*node)?.peer.ip()))
             .collect();
+
         let is_on_lost_host = |address: &str| {
             address
                 .parse()
@@ -276,11 +284,13 @@ fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> boo
                 .upstreams_at(site, Verdict::Unhealthy)
                 .all(|it| is_on_lost_host(&it.address) || view.spec.may_be_replica(&it.name))
     };
+
     let gets_packets = |ip| {
         view.ip(ip)
             .and_then(|ip| provider_calls::receiver(view, ip))
             .is_some_and(|node| lost.contains(&node))
     };
+
     match symptom {
         Symptom::Alarm(
             Alarm::RedundancyLost { .. }
@@ -328,6 +338,7 @@ fn follows_from_upstreams(
             && !has_healthy_upstream(view)
             && sites.all(|site| is_meant(&site.name))
     };
+
     match symptom {
         Symptom::Unhealthy(site) | Symptom::Alarm(Alarm::SiteUnhealthy { site }) => is_meant(site),
         Symptom::Alarm(Alarm::RequestsFail { .. } | Alarm::NoStandby { .. }) => is_total(),
@@ -359,6 +370,7 @@ fn problem(view: &View<'_>, cause: Cause, symptoms: &[Symptom]) -> Problem {
             None
         }
     });
+
     let unserved: Vec<_> = down.collect();
     let mut conditions: Vec<_> = symptoms
         .iter()
@@ -371,6 +383,7 @@ fn problem(view: &View<'_>, cause: Cause, symptoms: &[Symptom]) -> Problem {
             !alarm.is_critical(),
         )
     });
+
     let mut ips = unserved
         .iter()
         .chain(conditions.iter().filter_map(Alarm::ip));
@@ -378,6 +391,7 @@ fn problem(view: &View<'_>, cause: Cause, symptoms: &[Symptom]) -> Problem {
         .next()
         .filter(|first| ips.all(|other| other == *first))
         .cloned();
+
     let is_critical = !unserved.is_empty()
         || conditions.iter().any(Alarm::is_critical)
         || symptoms.contains(&Symptom::NoCertificate);

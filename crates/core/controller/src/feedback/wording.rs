@@ -100,6 +100,7 @@ impl Summary {
             (Cause::Alarm(alarm), _) | (_, Some(alarm)) => consequence(alarm).to_owned(),
             (_, None) => "An unhealthy upstream gets no new clients.".to_owned(),
         };
+
         let causes = match &problem.cause {
             Cause::Change { effects, .. } => &effects[..],
             cause => std::slice::from_ref(cause),
@@ -108,6 +109,7 @@ impl Summary {
             .iter()
             .filter(|cause| **cause != problem.cause)
             .map(|cause| cause.title(state));
+
         let mut consequences: Vec<_> = effects
             .chain(
                 problem
@@ -117,11 +119,13 @@ impl Summary {
             )
             .collect();
         consequences.dedup();
+
         let mut title = problem.cause.title(state);
         // Without an outage, nothing else says what has begun.
         if matches!(problem.cause, Cause::Change { .. }) && !is_down && !consequences.is_empty() {
             title = format!("{}. {title}", consequences.remove(0));
         }
+
         let more = consequences.len().saturating_sub(ITEMS_MAX);
         consequences.truncate(ITEMS_MAX);
         consequences.extend((more > 0).then(|| format!("{more} more")));
@@ -215,6 +219,7 @@ fn remedy(state: &State, problem: &Problem) -> String {
         .ip
         .as_ref()
         .filter(|_| problem.repair == Some(Repair::Failover));
+
     let text = match &problem.cause {
         Cause::Change { .. } if problem.repair.is_none() => {
             "`twinsite spec history` lists the changes. Apply a file without that one."
@@ -223,7 +228,8 @@ fn remedy(state: &State, problem: &Problem) -> String {
             later_changes: 1.., ..
         } if let Some(Repair::Rollback(revision)) = problem.repair => {
             return format!(
-                "`twinsite spec rollback --revision {revision}` undoes that, and the changes after it."
+                "`twinsite spec rollback --revision {revision}` undoes that, and the changes \
+                 after it."
             );
         }
         Cause::Change { .. } if state.running_trial().is_some() && problem.is_critical => {
@@ -238,7 +244,8 @@ fn remedy(state: &State, problem: &Problem) -> String {
             "After the repair, `twinsite check --all` shows whether a move would work."
         }
         Cause::NoCertificate { .. } => {
-            "`twinsite certificate list` shows the order, and `twinsite certificate renew` repeats it."
+            "`twinsite certificate list` shows the order, and `twinsite certificate renew` \
+             repeats it."
         }
         Cause::Upstreams(_) => "`twinsite upstream list` shows each probe.",
         _ if let Some(ip) = failover => {
@@ -254,7 +261,8 @@ fn remedy(state: &State, problem: &Problem) -> String {
     text.to_owned()
 }
 
-/// Words an alarm as a consequence, without its reason. Returns `None` if one of the causes says as much.
+/// Words an alarm as a consequence, without its reason. Returns `None` if one of the causes says as
+/// much.
 fn follows(state: &State, causes: &[Cause], alarm: &Alarm) -> Option<String> {
     let is_said = |cause: &Cause| match (cause, alarm) {
         (Cause::Alarm(own), _) => own == alarm,
@@ -262,6 +270,7 @@ fn follows(state: &State, causes: &[Cause], alarm: &Alarm) -> Option<String> {
         | (Cause::NoCertificate { .. }, Alarm::CertificateNotRenewed { .. }) => true,
         _ => false,
     };
+
     match alarm {
         Alarm::RedundancyLost { .. }
         | Alarm::ProviderUnable { .. }
@@ -295,6 +304,7 @@ fn change(state: &State, later_changes: usize) -> Option<String> {
         .last()
         .map(|it| &*it.spec)
         .or(state.wanted_spec().map(AsRef::as_ref))?;
+
     let former = earlier.next()?;
     let changes = diff::changes(&former.spec, new);
     let more = if changes.len() > 1 {
@@ -302,7 +312,8 @@ fn change(state: &State, later_changes: usize) -> Option<String> {
     } else {
         String::new()
     };
-    let (by, at) = (author(&former.replaced_by), former.until.to_minute());
+    let by = author(&former.replaced_by);
+    let at = former.until.to_minute();
     Some(format!(
         "It began after {by} changed the specification at {at}: {}{more}",
         changes.first()?.key
@@ -338,6 +349,7 @@ fn lost_site(state: &State, nodes: &[NodeId]) -> String {
     let Some(spec) = &state.spec else {
         return String::new();
     };
+
     let is_lost = |site: &&twinsite_model::spec::SiteSpec| {
         let mut here = spec
             .nodes

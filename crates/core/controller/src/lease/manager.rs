@@ -1,4 +1,5 @@
-//! The leader's side of the lease protocol: decides which owner may keep serving. See `docs/explanation/how-it-works.md`.
+//! The leader's side of the lease protocol: decides which owner may keep serving. See
+//! `docs/explanation/how-it-works.md`.
 
 use super::messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 use crate::input::{CallId, ProposalId, QuorumRoundError, RoundId};
@@ -9,12 +10,12 @@ use twinsite_model::{
     State, Timing, Token,
 };
 
-/// Maximum number of queued renewals, far above one per address and retry. Further renewals are rejected, and
-/// their senders retry.
+/// Maximum number of queued renewals, far above one per address and retry. Further renewals are
+/// rejected, and their senders retry.
 const WAITING_MAX: usize = 4_096;
 
-/// Grants leases during one leader term. The record of grants is lost with the term, so the next leader waits
-/// for them to expire.
+/// Grants leases during one leader term. The record of grants is lost with the term, so the next
+/// leader waits for them to expire.
 #[derive(Debug, Clone)]
 pub(crate) struct LeaseManager {
     /// Time of the election. Every grant of an earlier leader followed a quorum round before it.
@@ -52,8 +53,8 @@ struct AddressLeases {
     proposed: BTreeSet<ProposalId>,
 }
 
-/// The latest grant for one address, with the latest expiry of all grants in this term. A specification that
-/// shortens the lease must not shorten the wait for earlier grants.
+/// The latest grant for one address, with the latest expiry of all grants in this term. A
+/// specification that shortens the lease must not shorten the wait for earlier grants.
 #[derive(Debug, Clone, Copy)]
 struct Grant {
     token: Token,
@@ -93,7 +94,8 @@ impl GrantOutcome {
 }
 
 impl LeaseManager {
-    /// Creates the state for a new term. `bound` is the longest lease that any leader may have granted.
+    /// Creates the state for a new term. `bound` is the longest lease that any leader may have
+    /// granted.
     pub(crate) fn new(elected_at: BootTime, bound: LeaseBound, faults: DisabledRules) -> Self {
         let mut lease_manager = Self {
             elected_at,
@@ -108,8 +110,8 @@ impl LeaseManager {
         lease_manager
     }
 
-    /// Extends the wait for earlier leaders' grants to `bound`. The specification that allowed such a lease
-    /// may have been committed before the election, but applied here only after it.
+    /// Extends the wait for earlier leaders' grants to `bound`. The specification that allowed such
+    /// a lease may have been committed before the election, but applied here only after it.
     pub(crate) fn extend_wait(&mut self, bound: LeaseBound) {
         if self.faults.has(DisabledRule::NewTermDoesNotWait) {
             return;
@@ -123,8 +125,8 @@ impl LeaseManager {
         self.earlier_fenced = self.earlier_fenced.max(self.elected_at + wait);
     }
 
-    /// Queues a renewal. It is decided after a quorum round that begins after its arrival. `round` is the ID
-    /// to use if a round must begin now.
+    /// Queues a renewal. It is decided after a quorum round that begins after its arrival. `round`
+    /// is the ID to use if a round must begin now.
     pub(crate) fn renew(
         &mut self,
         now: BootTime,
@@ -142,6 +144,7 @@ impl LeaseManager {
             self.answer(now, timing, state, (call, renewal), &mut grant_outcome);
             return grant_outcome;
         }
+
         let memory = self.addresses.entry(renewal.ip.clone()).or_default();
         if state
             .owner(&renewal.ip)
@@ -157,6 +160,7 @@ impl LeaseManager {
                 (false, false) => memory.unheard_since,
             };
         }
+
         match &mut self.round {
             Some(running) if self.faults.has(DisabledRule::GrantFromOlderRound) => {
                 running.judged.push((call, renewal));
@@ -179,8 +183,8 @@ impl LeaseManager {
         Some(id)
     }
 
-    /// Handles the end of a round; `state` is applied up to its read index. `next` is the ID to use if
-    /// another round must begin.
+    /// Handles the end of a round; `state` is applied up to its read index. `next` is the ID to use
+    /// if another round must begin.
     pub(crate) fn round_done(
         &mut self,
         now: BootTime,
@@ -193,6 +197,7 @@ impl LeaseManager {
         let Some(done) = self.round.take_if(|running| running.id == round) else {
             return grant_outcome; // The round was abandoned or belongs to an earlier term.
         };
+
         for (call, renewal) in done.judged {
             self.forget_call(&renewal.ip, call);
             match outcome {
@@ -206,7 +211,8 @@ impl LeaseManager {
         grant_outcome
     }
 
-    /// Abandons a round that has run for two leases. Its renewals are rejected, and their senders retry.
+    /// Abandons a round that has run for two leases. Its renewals are rejected, and their senders
+    /// retry.
     pub(crate) fn give_up_round(
         &mut self,
         now: BootTime,
@@ -245,6 +251,7 @@ impl LeaseManager {
             grant_outcome.refuse(call, &renewal, why);
             return;
         }
+
         let silent_for = self
             .last_grant(&renewal.ip, renewal.token)
             .map(|last| now.since(last));
@@ -256,6 +263,7 @@ impl LeaseManager {
                 lease: timing.lease,
             },
         ));
+
         // After a change to a shorter lease, the owner may still renew at its former pace.
         let lease = state.lease_bound().lease.max(timing.lease);
         if let Some(silent_for) = silent_for.filter(|silent_for| *silent_for > lease / 2) {
@@ -285,6 +293,7 @@ impl LeaseManager {
         if owner.revoked && !self.faults.has(DisabledRule::GrantAfterRevoke) {
             return Err(RenewalRefusal::Revoked);
         }
+
         let Some(memory) = self.addresses.get(&renewal.ip) else {
             return Ok(());
         };
@@ -295,6 +304,7 @@ impl LeaseManager {
         {
             return Err(RenewalRefusal::Released);
         }
+
         let ignores_proposed = self.faults.has(DisabledRule::GrantAfterProposedRevoke)
             || self.faults.has(DisabledRule::GrantAfterRevoke);
         if !memory.proposed.is_empty() && !ignores_proposed {
@@ -304,7 +314,8 @@ impl LeaseManager {
     }
 
     fn note_grant(&mut self, now: BootTime, timing: &Timing, renewal: &Renewal) {
-        let (ended, fenced) = (now + timing.lease, now + wait(timing, &self.faults));
+        let ended = now + timing.lease;
+        let fenced = now + wait(timing, &self.faults);
         let memory = self.addresses.entry(renewal.ip.clone()).or_default();
         let before = memory.grant.replace(Grant {
             token: renewal.token,
@@ -322,7 +333,8 @@ impl LeaseManager {
     /// Records a final release by an owner or its guardian. Returns whether it was new.
     pub(crate) fn released(&mut self, release: &Release) -> bool {
         let memory = self.addresses.entry(release.ip.clone()).or_default();
-        // After a graceful release, the guardian also reports when the process exits. The first report counts.
+        // After a graceful release, the guardian also reports when the process exits. The first
+        // report counts.
         let incarnation = (release.token, release.incarnation);
         let is_news = !memory.released.contains_key(&incarnation);
         memory.released.entry(incarnation).or_insert(release.by);
@@ -375,7 +387,8 @@ impl LeaseManager {
         (grant.token == token).then_some(grant.at)
     }
 
-    /// Returns the time at which every lease has expired on every clock within the drift bound, assuming no further grants.
+    /// Returns the time at which every lease has expired on every clock within the drift bound,
+    /// assuming no further grants.
     pub(crate) fn fence_at(&self, ip: &FloatingIpName) -> BootTime {
         if self.faults.has(DisabledRule::SkipWait) {
             return self.elected_at;
@@ -394,9 +407,10 @@ impl LeaseManager {
             .fold(self.earlier_fenced, BootTime::max)
     }
 
-    /// Returns the time at which the owner counts as silent: all grants have expired by this leader's clock,
-    /// and no renewal is pending. An owner that keeps renewing but reports no lease is not receiving the
-    /// responses, and also counts as silent. `seen` is the time at which this term first saw it as the owner.
+    /// Returns the time at which the owner counts as silent: all grants have expired by this
+    /// leader's clock, and no renewal is pending. An owner that keeps renewing but reports no lease
+    /// is not receiving the responses, and also counts as silent. `seen` is the time at which this
+    /// term first saw it as the owner.
     pub(crate) fn silent_at(
         &self,
         ip: &FloatingIpName,
@@ -408,6 +422,7 @@ impl LeaseManager {
         if let Some(since) = memory.and_then(|memory| memory.unheard_since) {
             return since + 2 * timing.lease;
         }
+
         let granted = memory
             .and_then(|memory| memory.grant)
             .filter(|grant| grant.token == owner.token);

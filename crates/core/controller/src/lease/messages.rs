@@ -13,9 +13,11 @@ pub struct Renewal {
     pub incarnation: Incarnation,
     /// The owner's token.
     pub token: Token,
-    /// Sequence number within this incarnation. The response repeats it, so that the owner can look up the send time.
+    /// Sequence number within this incarnation. The response repeats it, so that the owner can look
+    /// up the send time.
     pub seq: u64,
-    /// Whether the owner has a valid lease when it sends this. If that stays false, the responses are not reaching it.
+    /// Whether the owner has a valid lease when it sends this. If that stays false, the responses
+    /// are not reaching it.
     pub holding: bool,
 }
 
@@ -65,8 +67,8 @@ pub enum RenewalRefusal {
 }
 
 impl RenewalRefusal {
-    /// Whether this token will never be granted again, so that the caller must stop. Otherwise it may serve
-    /// until its lease ends, and retry.
+    /// Whether this token will never be granted again, so that the caller must stop. Otherwise it
+    /// may serve until its lease ends, and retry.
     pub const fn is_final(self) -> bool {
         matches!(self, Self::NotOwner | Self::Revoked | Self::Released)
     }
@@ -77,9 +79,9 @@ impl RenewalRefusal {
     }
 }
 
-/// Notice that an owner, or its guardian after the process exited, has released the address. No socket,
-/// address or element is left. A release is final for its token, and is repeated until the state shows
-/// another owner.
+/// Notice that an owner, or its guardian after the process exited, has released the address. No
+/// socket, address or element is left. A release is final for its token, and is repeated until the
+/// state shows another owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Release {
     pub ip: FloatingIpName,

@@ -1,5 +1,5 @@
-//! The breaker limits the automatic failovers per time window; beyond the limit an operator must act. See
-//! `docs/guides/moves.md`.
+//! The breaker limits the automatic failovers per time window; beyond the limit an operator must
+//! act. See `docs/guides/moves.md`.
 
 use twinsite_model::spec::PolicySpec;
 use twinsite_model::{State, WallTime};
@@ -9,7 +9,8 @@ pub(crate) fn counted(state: &State, policy: &PolicySpec, wall: WallTime) -> usi
     state.automatic_failovers_within(policy.failover_window.0, wall.max(state.wall))
 }
 
-/// Returns the time at which the breaker closes, or `None` if it is closed. With a limit of zero it is always open.
+/// Returns the time at which the breaker closes, or `None` if it is closed. With a limit of zero it
+/// is always open.
 pub(crate) fn open_until(state: &State, policy: &PolicySpec, wall: WallTime) -> Option<WallTime> {
     let max = policy.failovers_max as usize;
     let counted = counted(state, policy, wall);
@@ -33,6 +34,7 @@ mod tests {
         let mut state = State::default();
         let at = |seconds: u64| WallTime(seconds * 1_000);
         state.automatic_failovers = [at(100), at(200)].into();
+
         let window = policy.failover_window.0;
         assert_eq!(
             open_until(&state, &policy, at(300)),

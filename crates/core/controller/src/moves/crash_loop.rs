@@ -1,5 +1,6 @@
-//! Detects a program that crashes on every owner in turn, such as a faulty release. The address then waits
-//! for a missing voter that could own it and runs another version. Any other node is no better than the available ones.
+//! Detects a program that crashes on every owner in turn, such as a faulty release. The address
+//! then waits for a missing voter that could own it and runs another version. Any other node is no
+//! better than the available ones.
 
 use crate::evidence::view::View;
 use std::time::Duration;
@@ -11,8 +12,9 @@ const SHORT_RUN: Duration = Duration::from_mins(1);
 /// Longest time that the address waits for a voter with another version.
 const VOTERS_WAIT: Duration = Duration::from_secs(30);
 
-/// Returns the program version if two successive owners each replaced a lost owner and exited soon after.
-/// `reason` is the reason for replacing the last one. A lost host is not a sign of a faulty program.
+/// Returns the program version if two successive owners each replaced a lost owner and exited soon
+/// after. `reason` is the reason for replacing the last one. A lost host is not a sign of a faulty
+/// program.
 pub(crate) fn fatal_version<'a>(
     view: &View<'a>,
     ip: &FloatingIpSpec,
@@ -26,6 +28,7 @@ pub(crate) fn fatal_version<'a>(
     if !program_ended(reason) || !program_ended(made.reason) {
         return None;
     }
+
     let replaced_at = made.steps.first()?.started;
     let short = ended.since(owner.since) < SHORT_RUN && replaced_at.since(before.since) < SHORT_RUN;
     short
@@ -49,7 +52,8 @@ fn replaced<'a>(view: &View<'a>, ip: &FloatingIpSpec, owner: &Owner) -> Option<&
     (lost.incarnation >= before.incarnation).then_some(before)
 }
 
-/// Deadline of the wait for a voter with another version; `None` if none is missing, or the deadline has passed.
+/// Deadline of the wait for a voter with another version; `None` if none is missing, or the
+/// deadline has passed.
 pub(crate) fn waits_until(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -69,6 +73,7 @@ pub(crate) fn waits_until(
             .get(&node)
             .is_some_and(|recorded| recorded.version != fatal)
     };
+
     let mut missing = view
         .spec
         .candidates(ip)

@@ -1,5 +1,5 @@
-//! The one rule that moves an address from a running owner: an impaired or dead owner yields to a candidate with a better
-//! grade, after a delay and the back-off.
+//! The one rule that moves an address from a running owner: an impaired or dead owner yields to a
+//! candidate with a better grade, after a delay and the back-off.
 
 use crate::evidence::grade::{self, Evidence, Finding, Grade, Outside};
 use crate::evidence::leader_term::DifferenceTimers;
@@ -24,7 +24,8 @@ const BACK_OFF: [Duration; 3] = [
 ];
 /// Time without a move that resets the back-off.
 const QUIET: Duration = Duration::from_hours(1);
-/// The line in a move's evidence that marks it as an attempt. Stored histories contain it, so it must stay the same.
+/// The line in a move's evidence that marks it as an attempt. Stored histories contain it, so it
+/// must stay the same.
 pub const ATTEMPT: &str = "only probes from outside show this fault";
 
 /// A fault of the owner, with the candidates that are better.
@@ -39,6 +40,7 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
     let Some(owner) = view.owner(&ip.name).filter(|owner| !owner.revoked) else {
         return Vec::new();
     };
+
     let is_held = view
         .observed(owner.node, &ip.name)
         .is_some_and(|seen| seen.held == Some(owner.token));
@@ -47,6 +49,7 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
             && (finding.evidence == Evidence::Site
                 || (is_held && view.state.format >= Format::AVAILABILITY))
     };
+
     let differences = grade::findings(view, ip, owner.node)
         .into_iter()
         .filter(may_move)
@@ -72,7 +75,8 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
 
 /// Returns the timers of an address after a report; `None` if its owner has no fault.
 pub(crate) fn timers(view: &View<'_>, ip: &FloatingIpSpec) -> Option<DifferenceTimers> {
-    let (owner, mut due) = (view.owner(&ip.name)?, BTreeMap::new());
+    let owner = view.owner(&ip.name)?;
+    let mut due = BTreeMap::new();
     for Difference {
         finding: Finding { evidence, .. },
         better,
@@ -89,6 +93,7 @@ pub(crate) fn timers(view: &View<'_>, ip: &FloatingIpSpec) -> Option<DifferenceT
             due.insert((evidence, node), better.contains(&node).then_some(at));
         }
     }
+
     (!due.is_empty()).then_some(DifferenceTimers {
         token: owner.token,
         due,
@@ -125,10 +130,11 @@ fn delay(view: &View<'_>, ip: &FloatingIpSpec, evidence: Evidence) -> Duration {
 
 /// Returns a difference that has lasted long enough, preferably one that the back-off allows.
 ///
-/// The owner and the candidate must both have reported after that time. An older report may predate a repair of the
-/// owner, or the same fault at the candidate.
+/// The owner and the candidate must both have reported after that time. An older report may predate
+/// a repair of the owner, or the same fault at the candidate.
 pub(crate) fn due(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Difference> {
-    let (timers, owner) = (running(view, ip)?, view.owner(&ip.name)?);
+    let timers = running(view, ip)?;
+    let owner = view.owner(&ip.name)?;
     let reported_at = |node| view.leader_term.report(node).map(|(at, _)| at);
     let lasting = current(view, ip).into_iter().filter_map(|mut found| {
         found.better.retain(|node| {
@@ -174,7 +180,8 @@ impl Difference {
             .min()?
     }
 
-    /// Returns the end of a candidate's back-off, if it is still to come. The history of moves outlives a leader.
+    /// Returns the end of a candidate's back-off, if it is still to come. The history of moves
+    /// outlives a leader.
     pub(crate) fn back_off(
         &self,
         view: &View<'_>,
@@ -187,6 +194,7 @@ impl Difference {
         {
             return None;
         }
+
         let moves = view
             .state
             .history
@@ -195,6 +203,7 @@ impl Difference {
             .filter(|made| made.ip == ip.name && made.token.is_some());
         let moves =
             moves.filter(|made| matches!(made.reason, Reason::Unreachable | Reason::SiteUnhealthy));
+
         let mut later = view.wall();
         let recent: Vec<_> = moves
             .filter_map(|made| Some((made.from.as_ref()?.node, made.ended?.0, made)))
@@ -204,6 +213,7 @@ impl Difference {
         let own = losses()
             .next()
             .map(|(_, at, _)| at.plus(BACK_OFF[losses().count().min(BACK_OFF.len()) - 1]));
+
         // Failing probes get one attempt if it costs calls to a provider, or connections that work.
         let is_costly = evidence.is_from_observers()
             && (ip.provider.is_routed()

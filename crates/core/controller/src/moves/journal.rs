@@ -1,5 +1,5 @@
-//! The journal of a move: derives the next commands from the recorded step. The logic is level-triggered, so
-//! that a new leader can resume at any step.
+//! The journal of a move: derives the next commands from the recorded step. The logic is
+//! level-triggered, so that a new leader can resume at any step.
 
 use super::next::NextAction;
 use super::placement::{self, Preference};
@@ -68,6 +68,7 @@ impl Journal<'_> {
         {
             return NextAction::propose([commands]);
         }
+
         match self.operation.current() {
             Some(Step::Drain) => self.drain(&target),
             Some(Step::Fence) => self.fence(&target),
@@ -89,6 +90,7 @@ impl Journal<'_> {
                     .collect::<Vec<_>>(),
             );
         }
+
         match self.operation.current() {
             Some(Step::Observe) => self.observe(),
             Some(Step::Announce) => self.announce(),
@@ -129,7 +131,8 @@ impl Journal<'_> {
             Err(silent_at) => silent_at,
         };
 
-        // Once the owner is fenced, a move to a lost target can no longer be aborted without an outage.
+        // Once the owner is fenced, a move to a lost target can no longer be aborted without an
+        // outage.
         if let Fitness::Unknown { until } = target {
             return NextAction::wait(Some(silent_at.min(*until)), FIRST_REPORTS);
         }
@@ -184,6 +187,7 @@ impl Journal<'_> {
             .view
             .observed(self.operation.target, &self.ip.name)
             .and_then(|view| view.held);
+
         let target = self.view.name(self.operation.target);
         let routed = self.ip.provider.needs_calls();
         let limit = observe_limit(self.view, routed);
@@ -229,26 +233,36 @@ impl Journal<'_> {
 
     /// Verify step: waits until the farthest observer sees the new token, and reaches every port.
     fn verify(&self) -> NextAction {
-        self.settle(Step::Verify, None, self.view.timing.verify_timeout(), || {
-            let can_look = |node: &NodeSpec| grade::can_probe(self.view, self.ip, node);
-            let observers = self.view.spec.nodes.iter().filter(|node| can_look(node));
-            match Outside::of(self.view, self.ip).verifier() {
+        self.settle(
+            Step::Verify,
+            None,
+            self.view.timing.verify_timeout(),
+            || {
+                let can_look = |node: &NodeSpec| grade::can_probe(self.view, self.ip, node);
+                let observers = self.view.spec.nodes.iter().filter(|node| can_look(node));
+                match Outside::of(self.view, self.ip).verifier() {
                 // An observer that has not reported yet may be the farthest.
                 Some(_) if self.view.awaits(observers).is_some() => Err(FIRST_REPORTS.to_owned()),
                 None if self.view.state.closure(&self.ip.name).is_some() => {
                     Ok("it is closed, so no node probes it".to_owned())
                 }
-                Some(node) => Ok(format!("{} reached the address and saw the new token", node.name)),
+                Some(node) => Ok(format!(
+                    "{} reached the address and saw the new token",
+                    node.name
+                )),
                 None if !self.view.spec.nodes.iter().any(can_look) => Ok(
-                    "the provider says so; every node has the address itself, and none can look from outside"
+                    "the provider says so; every node has the address itself, and none can look \
+                     from outside"
                         .to_owned(),
                 ),
                 None => Err("another node to see the new token through the address".to_owned()),
             }
-        })
+            },
+        )
     }
 
-    /// Finishes a step when its condition holds or its time is up. Then starts the next step or closes the operation.
+    /// Finishes a step when its condition holds or its time is up. Then starts the next step or
+    /// closes the operation.
     fn settle(
         &self,
         step: Step,
@@ -278,6 +292,7 @@ impl Journal<'_> {
         let Some(node) = self.view.node(self.operation.target) else {
             return Fitness::Gone("the target is not in the specification any more".to_owned());
         };
+
         let recorded = self
             .view
             .state
@@ -287,14 +302,18 @@ impl Journal<'_> {
         if recorded != Some(self.operation.target_incarnation) {
             return Fitness::Gone(format!("{} has restarted", node.name));
         }
+
         let ended = self
             .view
             .leader_term
             .has_ended(node.id, self.operation.target_incarnation);
         let draining = self.operation.current() == Some(Step::Drain);
+
         // Abandon an unready target if the owner still serves, or if another candidate is ready.
-        // A move for a fault has compared the grades, and its former owner looks better as soon as it is fenced.
+        // A move for a fault has compared the grades, and its former owner looks better as soon as
+        // it is fenced.
         let is_for_fault = self.operation.reason == Reason::Unreachable;
+
         // The probes that failed during a reload are no evidence about the successor.
         let is_successor = self.ip.provider.is_routed()
             && self.operation.reason == Reason::OwnerStopped
@@ -303,6 +322,7 @@ impl Journal<'_> {
                 .from
                 .as_ref()
                 .is_some_and(|from| from.node == node.id);
+
         let unready = if is_for_fault || is_successor {
             rules::unprepared(self.view, node)
         } else {
@@ -314,6 +334,7 @@ impl Journal<'_> {
                     .other_target(OldSite::Left)
                     .is_some_and(|(_, _, ready)| ready)
         });
+
         match rules::absent(self.view, node).or(unready) {
             None => Fitness::Fit,
             Some(_) if self.operation.overrides.contains(&SafetyRule::TargetReady) && !ended => {
@@ -323,8 +344,8 @@ impl Journal<'_> {
         }
     }
 
-    /// Handles a target that is lost before it gets the token. Aborts the move if the owner is healthy, and
-    /// picks another target otherwise.
+    /// Handles a target that is lost before it gets the token. Aborts the move if the owner is
+    /// healthy, and picks another target otherwise.
     fn abort_or_retarget(&self, why: &str) -> Option<Command> {
         let drains = self.operation.current() == Some(Step::Drain);
         let other = self.other_target(OldSite::Left);
@@ -335,8 +356,9 @@ impl Journal<'_> {
                 detail: format!("the target is gone before the owner was touched: {why}"),
             });
         }
-        // The address is unserved and no other site has a candidate. The old site may have recovered, and
-        // trying it costs no service.
+
+        // The address is unserved and no other site has a candidate. The old site may have
+        // recovered, and trying it costs no service.
         let (target, target_incarnation, _) =
             other.or_else(|| self.other_target(OldSite::Allowed))?;
         Some(Command::Retarget {
@@ -356,8 +378,8 @@ impl Journal<'_> {
         self.operation.fence.is_none() && placement::owner_gone(self.view, self.ip, from).is_err()
     }
 
-    /// Returns the best alternative target and whether it is ready. Prefers a node that passes all rules.
-    /// Falls back to any live node, because the address is already unserved.
+    /// Returns the best alternative target and whether it is ready. Prefers a node that passes all
+    /// rules. Falls back to any live node, because the address is already unserved.
     fn other_target(&self, old_site: OldSite) -> Option<(NodeId, Incarnation, bool)> {
         let view = self.view;
         let old = self.operation.from.as_ref();
@@ -374,12 +396,14 @@ impl Journal<'_> {
             unserved: true,
             reason: self.operation.reason,
         };
+
         let fit = placement::ranked(view, self.ip, preference)
             .into_iter()
             .filter(|node| {
                 let wrong_site = leaves && Some(&node.site) == old_site;
                 rules::absent(view, node).is_none() && !wrong_site
             });
+
         let candidates = fit.filter_map(|node| {
             placement::candidate(
                 view,
@@ -390,6 +414,7 @@ impl Journal<'_> {
                 &self.operation.overrides,
             )
         });
+
         let target = (self.operation.target, self.operation.target_incarnation);
         let others =
             candidates.filter(|candidate| (candidate.node, candidate.incarnation) != target);
@@ -404,7 +429,8 @@ impl Journal<'_> {
         Some((best.node, best.incarnation, ready))
     }
 
-    /// Returns the evidence if the new owner has failed too. This move then ends, so that the next can begin.
+    /// Returns the evidence if the new owner has failed too. This move then ends, so that the next
+    /// can begin.
     fn new_owner_gone(&self) -> Option<String> {
         let owner: Option<&Owner> = self.view.owner(&self.ip.name);
         let Some(owner) = owner.filter(|owner| Some(owner.token) == self.operation.token) else {
@@ -480,7 +506,8 @@ enum Fitness {
     Gone(String),
 }
 
-/// Returns how the old owner was fenced. If it is not fenced yet, returns the expected time and the awaited condition.
+/// Returns how the old owner was fenced. If it is not fenced yet, returns the expected time and the
+/// awaited condition.
 pub(crate) fn fenced(
     view: &View<'_>,
     ip: &FloatingIpName,
@@ -489,6 +516,7 @@ pub(crate) fn fenced(
     let Some(from) = &operation.from else {
         return Ok((Fence::NoOwner, "there was no owner".to_owned()));
     };
+
     let lease_manager = &view.leader_term.lease_manager;
     if lease_manager.is_released(ip, from) {
         return Ok((
@@ -502,6 +530,7 @@ pub(crate) fn fenced(
             format!("{} attested that the machine is off", operation.by),
         ));
     }
+
     let at = lease_manager.fence_at(ip);
     if view.now < at {
         let what = format!(
@@ -511,6 +540,7 @@ pub(crate) fn fenced(
         );
         return Err((at, what));
     }
+
     if !view.leader_term.caught_up {
         // An entry that is not applied yet may have allowed a longer lease.
         return Err((
@@ -518,6 +548,7 @@ pub(crate) fn fenced(
             "this leader to apply the entries committed before its election".to_owned(),
         ));
     }
+
     Ok((
         Fence::LeaseEnded,
         format!("every lease of token {} has ended", from.token),

@@ -27,6 +27,7 @@ pub(crate) fn begin(view: &View<'_>, request: &MoveRequest) -> Result<Command, O
     if let Some(refusal) = choice.refusal {
         return Err(refusal);
     }
+
     let target = choice
         .target
         .ok_or(OperatorRefusal::NoCandidate(Vec::new()))?;
@@ -67,8 +68,8 @@ fn idle_address<'a>(
     Ok(ip)
 }
 
-/// Selects the target and checks whether the move is allowed. Fails if the request names an invalid target,
-/// or if first reports are missing.
+/// Selects the target and checks whether the move is allowed. Fails if the request names an invalid
+/// target, or if first reports are missing.
 pub(crate) fn choose(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -77,7 +78,8 @@ pub(crate) fn choose(
     let owner = view.owner(&ip.name);
     let wanted = matching_nodes(view, ip, request, owner)?;
 
-    // The rules compare the candidates, and use the probes and the provider credentials of all nodes.
+    // The rules compare the candidates, and use the probes and the provider credentials of all
+    // nodes.
     if view.awaits(&view.spec.nodes).is_some() {
         return Err(OperatorRefusal::LeaderYoung);
     }
@@ -110,6 +112,7 @@ pub(crate) fn choose(
             unfit.push(why);
             continue;
         }
+
         let candidate = placement::candidate(view, ip, node, kind, urgency, &request.overrides);
         let Some(candidate) = candidate else {
             unfit.push(format!("{} has never reported", node.name));
@@ -148,6 +151,7 @@ fn matching_nodes<'a>(
     if ip.is_fixed() {
         return Err(OperatorRefusal::Fixed(ip.name.clone()));
     }
+
     let sites = view.spec.owner_sites(ip);
     let owner = owner.map(|owner| owner.node);
     let ranked = placement::ranked(
@@ -158,6 +162,7 @@ fn matching_nodes<'a>(
             ..Preference::default()
         },
     );
+
     let others = ranked.into_iter().filter(|node| Some(node.id) != owner);
     match &request.to {
         MoveTarget::Node(id) => {

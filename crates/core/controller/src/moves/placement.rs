@@ -160,6 +160,7 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
         Ok(cause) => cause,
         Err(wake) => return PlacementDecision::Stay(wake),
     };
+
     // A candidate that is silent while a whole process starts is probably down.
     let is_replaced = cause.reason == Reason::OwnerStopped
         && owner.is_some_and(|owner| has_successor(view, owner));
@@ -172,12 +173,14 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
     {
         return PlacementDecision::CalledOff(*at + CALLED_OFF);
     }
+
     if let Some(until) = owner
         .filter(|_| cause.unserved)
         .and_then(|owner| crash_loop::waits_until(view, ip, owner, cause.reason))
     {
         return PlacementDecision::Listen(until);
     }
+
     let cause = match owner {
         Some(owner) => match after_crash(view, ip, owner, cause) {
             Ok(cause) => cause,
@@ -185,6 +188,7 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
         },
         None => cause,
     };
+
     let reload_ends = owner.and_then(|owner| reload_deadline(view, ip, owner));
     match choose(view, ip, owner, &cause) {
         Err(_) if let Some(until) = reload_ends => PlacementDecision::Listen(until),
@@ -203,8 +207,9 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
     }
 }
 
-/// Returns the time before which a process gets no further token, because it has given up its last one immediately.
-/// It does so while it starts a driver or stops, and would otherwise get hundreds in a second.
+/// Returns the time before which a process gets no further token, because it has given up its last
+/// one immediately. It does so while it starts a driver or stops, and would otherwise get hundreds
+/// in a second.
 fn retry_at(
     view: &View<'_>,
     owner: Option<&Owner>,
@@ -218,9 +223,11 @@ fn retry_at(
     (!left.is_zero()).then(|| view.now + left)
 }
 
-/// Whether the move waits for nodes that may have started with the cluster and have not probed their upstreams yet.
+/// Whether the move waits for nodes that may have started with the cluster and have not probed
+/// their upstreams yet.
 ///
-/// The first placement waits for all of them. Otherwise the fastest node would get the address, and not the preferred site.
+/// The first placement waits for all of them. Otherwise the fastest node would get the address, and
+/// not the preferred site.
 fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bool {
     let is_starting = |node: &NodeSpec| {
         view.contact(node.id)
@@ -238,8 +245,9 @@ fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bo
     view.now < view.ready_at() && (is_founding || view.node(target.node).is_some_and(is_starting))
 }
 
-/// Delays the move of a routed address after a crash, to wait for the node's restart. The new incarnation
-/// needs no provider call, which takes longer than a restart. Returns the end of the wait as the error.
+/// Delays the move of a routed address after a crash, to wait for the node's restart. The new
+/// incarnation needs no provider call, which takes longer than a restart. Returns the end of the
+/// wait as the error.
 fn after_crash(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -253,6 +261,7 @@ fn after_crash(
         let line = format!("{} runs again after a crash", view.name(owner.node));
         return Ok(Cause::unserved(Reason::OwnerRestarted, line));
     }
+
     let until = view
         .leader_term
         .lease_manager
@@ -271,10 +280,12 @@ fn has_successor(view: &View<'_>, owner: &Owner) -> bool {
         .is_some_and(|recorded| recorded.incarnation > owner.incarnation)
 }
 
-/// Returns the time until which a routed address waits for the successor of its reloading owner, if that is still to come.
-/// The former process serves its connections meanwhile, and the successor needs no provider call.
+/// Returns the time until which a routed address waits for the successor of its reloading owner, if
+/// that is still to come. The former process serves its connections meanwhile, and the successor
+/// needs no provider call.
 fn reload_deadline(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<BootTime> {
-    let (term, leases) = (view.leader_term, &view.leader_term.lease_manager);
+    let term = view.leader_term;
+    let leases = &view.leader_term.lease_manager;
     let is_reloading = leases.released_by(&ip.name, owner) == Some(ReleaseSource::ReloadingHolder);
     let until = leases
         .last_grant(&ip.name, owner.token)
@@ -284,7 +295,8 @@ fn reload_deadline(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Optio
     (is_reloading && view.now < until).then_some(until)
 }
 
-/// Returns the reason to move the address. Otherwise returns the time at which one may arise without new input.
+/// Returns the reason to move the address. Otherwise returns the time at which one may arise
+/// without new input.
 fn cause(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -301,6 +313,7 @@ fn cause(
             "nobody owns the address".to_owned(),
         ));
     };
+
     let silent_at = match owner_gone(view, ip, owner) {
         Ok(cause) => return Ok(cause),
         Err(silent_at) => silent_at,
@@ -308,10 +321,12 @@ fn cause(
     if let Some(cause) = owner_ineligible(view, ip, owner) {
         return Ok(cause);
     }
+
     let cause = broken_owner(view, ip, owner).or_else(|| preference(view, ip, owner));
     if let Some(cause) = cause {
         return Ok(cause);
     }
+
     let attached_by = view
         .leader_term
         .unattached
@@ -320,7 +335,8 @@ fn cause(
     Err([Some(silent_at), attached_by].into_iter().flatten().min())
 }
 
-/// Returns the reason why the owner can no longer serve, or else the time at which it will count as silent.
+/// Returns the reason why the owner can no longer serve, or else the time at which it will count as
+/// silent.
 pub(crate) fn owner_gone(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -347,12 +363,14 @@ pub(crate) fn owner_gone(
         }
         None => {}
     }
+
     if has_successor(view, owner) {
         return Ok(Cause::unserved(
             Reason::OwnerRestarted,
             format!("{name} runs as a later incarnation"),
         ));
     }
+
     let silent_at = view.silent_at(&ip.name, owner);
     if view.now >= silent_at {
         let line = format!(
@@ -360,6 +378,7 @@ pub(crate) fn owner_gone(
         );
         return Ok(Cause::unserved(Reason::OwnerSilent, line));
     }
+
     Err(silent_at)
 }
 
@@ -374,6 +393,7 @@ fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
         let line = format!("the specification does not let {name} own the address");
         return Some(Cause::served(Reason::OwnerIneligible, line));
     }
+
     let (_, since) = view.leader_term.unattached.get(&ip.name)?;
     (view.now >= *since + unattached_limit(view)).then(|| {
         Cause::unserved(
@@ -386,7 +406,8 @@ fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
 /// Returns a cause if the owner has been worse than another candidate for long enough.
 fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
     let difference = difference::due(view, ip)?;
-    let (name, why) = (view.name(owner.node), &difference.finding.why);
+    let name = view.name(owner.node);
+    let why = &difference.finding.why;
     let mut cause = match difference.finding.evidence {
         Evidence::Site => Cause::served(Reason::SiteUnhealthy, why.clone()),
         _ => Cause::served(
@@ -397,26 +418,30 @@ fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<C
     if difference.finding.evidence.is_from_observers() {
         cause.evidence.push(difference::ATTEMPT.to_owned());
     }
+
     Some(Cause {
         difference: Some(difference),
         ..cause
     })
 }
 
-/// Returns a cause if the preferred site has been fully healthy for the configured time. This uses the wall
-/// clock, because safety does not depend on it.
+/// Returns a cause if the preferred site has been fully healthy for the configured time. This uses
+/// the wall clock, because safety does not depend on it.
 fn preference(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
     let Failback::After(stable) = ip.failback else {
         return None;
     };
+
     let preferred = *view.spec.owner_sites(ip).first()?;
     if view.site_of(owner.node)? == preferred {
         return None;
     }
+
     let long_ago = |since| view.wall().since(since) >= stable.0;
     if !long_ago(owner.since) {
         return None;
     }
+
     let health = view.health(preferred);
     let well = health.healthy == health.upstreams && long_ago(health.changed);
     let mut nodes = view
@@ -432,6 +457,7 @@ fn preference(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cau
                 .get(&node.id)
                 .is_some_and(|incarnation| long_ago(incarnation.since))
     });
+
     (well && node_well).then(|| {
         Cause::served(
             Reason::Preference,
@@ -458,12 +484,14 @@ pub(crate) fn ranked<'a>(
         .filter(failed)
         .map(|node| &node.site)
         .collect();
+
     let version = |node: &NodeSpec| {
         view.state
             .nodes
             .get(&node.id)
             .map(|recorded| recorded.version.as_str())
     };
+
     let rank = |node: &NodeSpec| {
         Some(Rank {
             site_position: sites.iter().position(|site| **site == node.site)?,
@@ -482,6 +510,7 @@ pub(crate) fn ranked<'a>(
             id: node.id,
         })
     };
+
     let is_named = |node: &NodeSpec| ip.node.as_ref().is_none_or(|name| *name == node.name);
     let owners = view
         .spec
@@ -495,12 +524,13 @@ pub(crate) fn ranked<'a>(
     ranked.into_iter().map(|(_, node)| node).collect()
 }
 
-/// Returns the failed owners. This includes the current owner if it is gone without having served, which the
-/// state records only with the next move.
+/// Returns the failed owners. This includes the current owner if it is gone without having served,
+/// which the state records only with the next move.
 fn failures(view: &View<'_>, ip: &FloatingIpSpec) -> FailedOwners {
     let Some(entry) = view.state.floating_ips.get(&ip.name) else {
         return FailedOwners::default();
     };
+
     let mut failures = entry.failed_owners.clone();
     let gone = |owner: &&Owner| {
         owner_gone(view, ip, owner).is_ok() && !view.state.has_served(&ip.name, owner, view.wall())
@@ -510,6 +540,7 @@ fn failures(view: &View<'_>, ip: &FloatingIpSpec) -> FailedOwners {
     {
         failures.add(owner, owner.since.max(failures.last));
     }
+
     failures
 }
 
@@ -524,8 +555,8 @@ fn has_failed(view: &View<'_>, failures: &FailedOwners, node: &NodeSpec) -> bool
         && !DisabledRules::for_thread().has(DisabledRule::FailedOwnersForgotten)
 }
 
-/// Returns the best target for a move with this cause. Otherwise returns the rule results of the best
-/// candidate, and the reasons that exclude the other nodes.
+/// Returns the best target for a move with this cause. Otherwise returns the rule results of the
+/// best candidate, and the reasons that exclude the other nodes.
 fn choose(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -538,14 +569,17 @@ fn choose(
     let preferred = view.spec.owner_sites(ip).first().copied();
     let preference = Preference {
         near: owner_site.filter(|_| !leaves && cause.reason != Reason::Preference),
-        // A restarted node gets its address back. An owner that failed in another way is the last choice.
+        // A restarted node gets its address back. An owner that failed in another way is the last
+        // choice.
         first: owner_node.filter(|_| cause.reason == Reason::OwnerRestarted),
         last: owner_node.filter(|_| cause.reason != Reason::OwnerRestarted),
         fatal_version: owner
             .and_then(|owner| crash_loop::fatal_version(view, ip, owner, cause.reason)),
     };
+
     let reloading = owner.filter(|owner| reload_deadline(view, ip, owner).is_some());
     let mut unfit = Vec::new();
+
     let mut best = None;
     for node in ranked(view, ip, preference) {
         if reloading.is_some_and(|owner| node.id != owner.node || !has_successor(view, owner))
@@ -559,6 +593,7 @@ fn choose(
         {
             continue;
         }
+
         let obstacle = match cause.difference {
             _ if cause.unserved && reloading.is_none() => rules::absent(view, node),
             None if !cause.unserved => rules::unfit(view, ip, node),
@@ -571,6 +606,7 @@ fn choose(
             unfit.push(why);
             continue;
         }
+
         let kind = kind_of(cause.reason, owner_node == Some(node.id));
         let urgency = MoveUrgency {
             automatic: true,
@@ -580,6 +616,7 @@ fn choose(
         let Some(candidate) = candidate(view, ip, node, kind, urgency, &[]) else {
             continue;
         };
+
         if candidate.passes() {
             return Ok(candidate);
         }
@@ -588,8 +625,9 @@ fn choose(
     Err((best.unwrap_or_default(), unfit))
 }
 
-/// Returns the reason for skipping a node that recently failed to serve the address. All other nodes come
-/// first. An address that no node can hold is therefore retried in rounds, with a growing back-off.
+/// Returns the reason for skipping a node that recently failed to serve the address. All other
+/// nodes come first. An address that no node can hold is therefore retried in rounds, with a
+/// growing back-off.
 fn failed_lately(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -606,6 +644,7 @@ fn failed_lately(
     if cause.unserved && can_hold(view, ip, node) {
         return None;
     }
+
     let failures = failures(view, ip);
     let next = if cause.unserved {
         failures.next_hold()
@@ -620,9 +659,9 @@ fn failed_lately(
     })
 }
 
-/// Whether a node is ready, and either held the address at its last attempt or was repaired recently. An
-/// unserved address moves there without back-off, because the failure may be over and the attempt harms no
-/// client.
+/// Whether a node is ready, and either held the address at its last attempt or was repaired
+/// recently. An unserved address moves there without back-off, because the failure may be over and
+/// the attempt harms no client.
 fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
     let mut attempts = view
         .state
@@ -630,6 +669,7 @@ fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
         .iter()
         .rev()
         .filter(|made| made.ip == ip.name && made.token.is_some());
+
     let is_held = |step: &StepRecord| {
         step.step == Step::Observe && matches!(step.finished, Some((_, StepResult::Done)))
     };
@@ -644,8 +684,8 @@ fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
     (held || repaired) && rules::unready(view, ip, node).is_none()
 }
 
-/// Skips an incarnation that lost the address because it receives no responses from the leader. It would lose
-/// the address again, even though its reports arrive.
+/// Skips an incarnation that lost the address because it receives no responses from the leader. It
+/// would lose the address again, even though its reports arrive.
 fn misses_grants(
     view: &View<'_>,
     owner: Option<&Owner>,
@@ -663,7 +703,8 @@ fn kind_of(reason: Reason, same_node: bool) -> OperationKind {
         Reason::NoOwner => OperationKind::Placement,
         Reason::Recovery => OperationKind::Forced,
         Reason::Preference => OperationKind::Failback,
-        // Returning an address to the same node is not a failover, so the pause and the breaker do not apply.
+        // Returning an address to the same node is not a failover, so the pause and the breaker do
+        // not apply.
         _ if same_node => OperationKind::Placement,
         _ => OperationKind::Failover,
     }
@@ -724,13 +765,15 @@ impl ProposedMove {
         }
     }
 
-    /// Returns for how long the address has been unserved; `None` if it is served, or its owner has reported its end.
+    /// Returns for how long the address has been unserved; `None` if it is served, or its owner has
+    /// reported its end.
     fn detection(&self, view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Duration> {
         if let Some(found) = &self.cause.difference {
             return found
                 .lasted(view, ip, self.target.node)
                 .filter(|_| self.cause.is_outage());
         }
+
         let renewed = view
             .leader_term
             .lease_manager
@@ -739,7 +782,8 @@ impl ProposedMove {
             (Reason::OwnerSilent | Reason::OwnerRestarted, Some(renewed)) => {
                 Some(view.now.since(renewed))
             }
-            // The former leader fell silent too. Its successor needed an election, and then waited for the lease.
+            // The former leader fell silent too. Its successor needed an election, and then waited
+            // for the lease.
             (Reason::OwnerSilent, None) => Some(view.timing.election_max + view.timing.wait()),
             _ => None,
         }

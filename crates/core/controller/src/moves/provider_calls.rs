@@ -1,10 +1,12 @@
-//! Reconciles the provider's routing of an address with its committed owner, through provider calls (see
-//! `twinsite_model::state::provider_call`). The logic is level-triggered: it compares the observed routing with the owner,
-//! regardless of the cause of a difference. A new leader resumes from the journal.
+//! Reconciles the provider's routing of an address with its committed owner, through provider calls
+//! (see `twinsite_model::state::provider_call`). The logic is level-triggered: it compares the
+//! observed routing with the owner, regardless of the cause of a difference. A new leader resumes
+//! from the journal.
 //!
-//! At most one call is in flight. The next call is assigned once the last one has ended and a node has
-//! queried the provider since. The provider may still be busy with that call, or with one made from its
-//! console. The newest view of any node counts, regardless of its age, so that a rate limit on reads blocks no move.
+//! At most one call is in flight. The next call is assigned once the last one has ended and a node
+//! has queried the provider since. The provider may still be busy with that call, or with one made
+//! from its console. The newest view of any node counts, regardless of its age, so that a rate
+//! limit on reads blocks no move.
 
 use super::next::NextAction;
 use crate::evidence::view::View;
@@ -16,7 +18,8 @@ use twinsite_model::{
     ProviderCall, ProviderCallId, ProviderCallOutcome,
 };
 
-/// Pause between provider calls, so that a rejecting provider is not flooded. It is longer once every node has failed.
+/// Pause between provider calls, so that a rejecting provider is not flooded. It is longer once
+/// every node has failed.
 fn pause(view: &View<'_>, is_any_able: bool) -> Duration {
     view.timing.provider_call / if is_any_able { 4 } else { 1 }
 }
@@ -34,11 +37,12 @@ pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, faults: &DisabledRules)
     let Some(entry) = view.state.floating_ips.get(&ip.name) else {
         return NextAction::default();
     };
+
     match &entry.call {
         Some(call) => track_call(view, &ip.name, call, faults),
         None => match &entry.owner {
-            // The survivor of a forced recovery does not know which calls were made under newer tokens of the
-            // previous generation. An owner of that generation is replaced soon.
+            // The survivor of a forced recovery does not know which calls were made under newer
+            // tokens of the previous generation. An owner of that generation is replaced soon.
             Some(owner) if !owner.revoked && owner.token.generation == view.state.generation => {
                 compare(view, &ip.name, owner, entry.last_call)
             }
@@ -63,6 +67,7 @@ fn track_call(
     if let Some(outcome) = reported_outcome(view, ip, call) {
         return end(outcome);
     }
+
     let since = view.leader_term.provider_call_since(ip).unwrap_or(view.now);
     let over = since + view.timing.outlast(call.timeout);
     if call.recalled {
@@ -75,6 +80,7 @@ fn track_call(
             format!("all requests of provider call {} to time out", call.id),
         );
     }
+
     let owned = view
         .owner(ip)
         .is_some_and(|owner| owner.token == call.token && !owner.revoked);
@@ -90,13 +96,15 @@ fn track_call(
             call: call.id,
         }]);
     }
+
     NextAction::wait(
         Some(over),
         format!("{} to call the provider", view.name(call.by)),
     )
 }
 
-/// Returns the outcome reported by the assigned node. It stays valid regardless of the report's age.
+/// Returns the outcome reported by the assigned node. It stays valid regardless of the report's
+/// age.
 fn reported_outcome(
     view: &View<'_>,
     ip: &FloatingIpName,
@@ -107,7 +115,8 @@ fn reported_outcome(
     (report.incarnation == call.incarnation && id == call.id).then_some(end)
 }
 
-/// Returns each node with a fresh report that has credentials and knows a routing, with that routing at its present age.
+/// Returns each node with a fresh report that has credentials and knows a routing, with that
+/// routing at its present age.
 fn routing_reports<'a>(
     view: &'a View<'a>,
     ip: &'a FloatingIpName,
@@ -152,32 +161,36 @@ pub(crate) fn unable<'a>(
     )
 }
 
-/// Returns the reason why no node can reach the provider of an address. Returns `None` if one can, or if the
-/// address is not routed.
+/// Returns the reason why no node can reach the provider of an address. Returns `None` if one can,
+/// or if the address is not routed.
 pub(crate) fn no_caller_reason(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
     let is_reached =
         |(node, seen): (_, RoutingView)| seen.is_current() || !is_unable(view, &ip.name, node);
     if !ip.provider.needs_calls() || routing_reports(view, &ip.name).any(is_reached) {
         return None;
     }
+
     let why: Vec<_> = unable(view, &ip.name)
         .map(|(node, why)| format!("{}: {why}", view.name(node)))
         .collect();
     let provider = ip.provider.as_str();
     Some(if why.is_empty() {
         format!(
-            "no reporting node has credentials: write [provider.{provider}] in the node.toml of some"
+            "no reporting node has credentials: write [provider.{provider}] in the node.toml of \
+             some"
         )
     } else {
         format!("no node gets an answer of the provider: {}", why.join("; "))
     })
 }
 
-/// Returns the reason why a move requested now would fail at the provider, or `None` if some node's credentials work.
+/// Returns the reason why a move requested now would fail at the provider, or `None` if some node's
+/// credentials work.
 pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
     if !ip.provider.needs_calls() {
         return None;
     }
+
     let mut able = view
         .spec
         .nodes
@@ -186,6 +199,7 @@ pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> 
     if able.any(|known| known.routing.is_some() && known.provider == Some(ProviderView::Able)) {
         return None;
     }
+
     no_caller_reason(view, ip).or_else(|| {
         let why = unable(view, &ip.name).map(|(node, why)| format!("{}: {why}", view.name(node)));
         Some(format!(
@@ -231,7 +245,8 @@ pub(crate) fn route(view: &View<'_>, ip: &FloatingIpName) -> Route {
     }
 }
 
-/// Returns the node that gets the packets of an address. That is the former owner while a provider still routes them there.
+/// Returns the node that gets the packets of an address. That is the former owner while a provider
+/// still routes them there.
 pub(crate) fn receiver(view: &View<'_>, ip: &FloatingIpSpec) -> Option<NodeId> {
     let routed = ip
         .provider
@@ -258,6 +273,7 @@ pub(crate) fn digest(view: &View<'_>) -> ProviderDigest {
         }
         digest.views.insert(ip.name.clone(), seen);
     }
+
     for (_, report) in view.leader_term.reports() {
         digest.requests.merge(&report.provider_requests);
     }
@@ -290,11 +306,13 @@ fn compare(
             }
         }
     }
-    // Rotate through the nodes, starting with the owner, so that a failing node is not chosen every time. A
-    // node that reports a problem is chosen only if there is no other.
+
+    // Rotate through the nodes, starting with the owner, so that a failing node is not chosen every
+    // time. A node that reports a problem is chosen only if there is no other.
     let mut able: Vec<_> = routing_reports(view, ip).map(|(node, _)| node).collect();
     let is_any_able = able.iter().any(|node| !is_unable(view, ip, *node));
     able.retain(|node| !is_any_able || !is_unable(view, ip, *node));
+
     let may_ask = since.map_or(BootTime::default(), |since| {
         since + pause(view, is_any_able)
     });
@@ -304,6 +322,7 @@ fn compare(
             "the minimum interval between provider calls to pass",
         );
     }
+
     able.sort_by_key(|node| (*node != owner.node, *node));
     let Some(by) = able.get(last.0 as usize % able.len().max(1)).copied() else {
         return NextAction::default();
@@ -311,6 +330,7 @@ fn compare(
     let Some(recorded) = view.state.nodes.get(&by) else {
         return NextAction::default();
     };
+
     NextAction::propose([Command::SendProviderCall {
         ip: ip.clone(),
         by,

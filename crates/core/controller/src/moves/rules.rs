@@ -15,7 +15,8 @@ use twinsite_model::{DisabledRule, DisabledRules, Format, OperationKind, Reason,
 pub(crate) struct MoveUrgency {
     /// Whether the controller decided the move, rather than an operator.
     pub(crate) automatic: bool,
-    /// Whether the address is unserved. Precautionary rules then only rank the candidates: a bad owner beats none.
+    /// Whether the address is unserved. Precautionary rules then only rank the candidates: a bad
+    /// owner beats none.
     pub(crate) unserved: bool,
     /// Why the address moves.
     pub(crate) reason: Reason,
@@ -43,6 +44,7 @@ pub(crate) fn evaluate(
         SafetyRule::BreakerClosed => breaker_closed(view, ip, kind, urgency),
         SafetyRule::ProviderReady => provider_ready(view, ip, urgency),
     };
+
     let result = |rule| {
         let (satisfied, detail) = answer(rule);
         RuleResult {
@@ -55,13 +57,15 @@ pub(crate) fn evaluate(
     SafetyRule::ALL.into_iter().map(result).collect()
 }
 
-const NO_LOGINS: &str = "the Redis of the logins does not respond, so every participant who reconnects would be thrown out; repair Redis first";
+const NO_LOGINS: &str = "the Redis of the logins does not respond, so every participant who reconnects would be \
+     thrown out; repair Redis first";
 /// Suffix for a finding that does not block the move, because the address is unserved.
 const BETTER_THAN_NOBODY: &str = "; allowed because the address is currently unserved";
 
 fn target_healthy(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (bool, String) {
     let site = &target.site;
-    let (healthy, wanted) = (view.health(site).healthy, view.healthy_min());
+    let healthy = view.health(site).healthy;
+    let wanted = view.healthy_min();
     let found = format!("site {site} has {healthy} healthy upstreams; {wanted} are needed");
     match healthy >= wanted {
         true => (true, found),
@@ -102,8 +106,9 @@ pub(crate) fn lacks_store(view: &View<'_>, target: &NodeSpec) -> bool {
             .any(|node| store(node) == Some(&StoreView::Reachable))
 }
 
-/// Whether a node has a lesser fault. Failing requests and overload do not count, because only a node with clients can have them.
-/// Neither does the history of another node, nor a fault of the relay, which new connections do not use.
+/// Whether a node has a lesser fault. Failing requests and overload do not count, because only a
+/// node with clients can have them. Neither does the history of another node, nor a fault of the
+/// relay, which new connections do not use.
 pub(crate) fn is_degraded(view: &View<'_>, node: &NodeSpec) -> bool {
     let report = view.contact(node.id).heard();
     report.is_some_and(|report| {
@@ -175,7 +180,8 @@ pub(crate) fn absent(view: &View<'_>, node: &NodeSpec) -> Option<String> {
     }
 }
 
-/// Returns the reason why a live node would probably not serve this address. Such a node remains the last resort.
+/// Returns the reason why a live node would probably not serve this address. Such a node remains
+/// the last resort.
 pub(crate) fn unready(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> Option<String> {
     unprepared(view, node).or_else(|| {
         Some(format!(
@@ -206,6 +212,7 @@ fn not_paused(view: &View<'_>, kind: OperationKind, urgency: MoveUrgency) -> (bo
                 pause.until,
                 twinsite_diagnostics::one_line(&pause.reason)
             );
+
             if !urgency.automatic || kind == OperationKind::Placement {
                 (true, format!("{detail} (applies to automatic moves only)"))
             } else if urgency.reason == Reason::OwnerStopped {
@@ -223,8 +230,8 @@ fn not_paused(view: &View<'_>, kind: OperationKind, urgency: MoveUrgency) -> (bo
     }
 }
 
-/// After too many failovers, blocks the moves that can wait: those away from an owner that is alive, holds
-/// the address and is reachable.
+/// After too many failovers, blocks the moves that can wait: those away from an owner that is
+/// alive, holds the address and is reachable.
 fn breaker_closed(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -245,6 +252,7 @@ fn breaker_closed(
     {
         return (true, detail);
     }
+
     let owner = view.owner(&ip.name);
     // A limit of zero is an operator's decision, so it blocks every automatic failover.
     let can_wait = view.state.format < Format::AVAILABILITY && kind == OperationKind::Failover
@@ -252,6 +260,7 @@ fn breaker_closed(
         || DisabledRules::for_thread().has(DisabledRule::LostOwnerWaitsForBreaker)
         || urgency.reason.leaves_living_owner()
         || (urgency.reason == Reason::Unreachable && !urgency.unserved);
+
     let same_loss =
         owner.is_some_and(|owner| view.state.is_counted(owner, urgency.reason, view.wall()));
     if can_wait && !same_loss {
@@ -267,8 +276,9 @@ fn breaker_closed(
     }
 }
 
-/// Draining an address that no node can then move at the provider would cause an outage. An unserved address
-/// is exempt: its move is committed, and completes as soon as the provider responds.
+/// Draining an address that no node can then move at the provider would cause an outage. An
+/// unserved address is exempt: its move is committed, and completes as soon as the provider
+/// responds.
 fn provider_ready(view: &View<'_>, ip: &FloatingIpSpec, urgency: MoveUrgency) -> (bool, String) {
     match provider_calls::unmovable(view, ip) {
         Some(why) if urgency.unserved => (

@@ -1,6 +1,6 @@
-//! Withdraws addresses that the specification changes or removes while a node may still serve them. A move
-//! first fences the last token. The specification then takes effect: a changed address goes to its target,
-//! and the move of a removed address is aborted.
+//! Withdraws addresses that the specification changes or removes while a node may still serve them.
+//! A move first fences the last token. The specification then takes effect: a changed address goes
+//! to its target, and the move of a removed address is aborted.
 
 use super::next::NextAction;
 use super::placement::{self, Preference};
@@ -32,7 +32,8 @@ impl RequiredChange<'_> {
     }
 }
 
-/// Returns the change that the specification requires of an address, if the current owner blocks it.
+/// Returns the change that the specification requires of an address, if the current owner blocks
+/// it.
 fn required_change<'a>(view: &View<'a>, ip: &FloatingIpName) -> Option<RequiredChange<'a>> {
     let Some(in_force) = view.ip(ip) else {
         return Some(RequiredChange::Gone);
@@ -91,11 +92,13 @@ fn begin(
     let Some((target, target_incarnation)) = target else {
         return NextAction::wait(None, "a running node to become available");
     };
+
     let reason = if view.state.format >= Format::AVAILABILITY {
         Reason::Reconfigured
     } else {
         Reason::OwnerIneligible
     };
+
     NextAction::propose([Command::BeginOperation {
         ip: ip.clone(),
         kind: OperationKind::Placement,
@@ -136,12 +139,14 @@ fn end(
     operation: &Operation,
     wanted: RequiredChange<'_>,
 ) -> NextAction {
-    let (id, why) = (operation.id, wanted.why());
+    let id = operation.id;
+    let why = wanted.why();
     let abort = || Command::AbortOperation {
         ip: ip.clone(),
         operation: id,
         detail: why.to_owned(),
     };
+
     let finish = |step| Command::FinishStep {
         ip: ip.clone(),
         operation: id,
@@ -150,7 +155,8 @@ fn end(
         detail: why.to_owned(),
     };
     if operation.token.is_some() {
-        // The target already has the address. End this move, then withdraw the address from the target.
+        // The target already has the address. End this move, then withdraw the address from the
+        // target.
         let close = Command::CloseOperation {
             ip: ip.clone(),
             operation: id,
@@ -165,14 +171,16 @@ fn end(
                 .collect::<Vec<_>>(),
         );
     }
+
     if operation.fence.is_some() {
         return NextAction::propose([abort()]);
     }
+
     match operation.current() {
         Some(Step::Fence) => match journal::fenced(view, ip, operation) {
             Ok((fence, detail)) => {
-                // Propose only the fence, because a move aborted before its fence completes would restart
-                // endlessly. The journal of a changed address continues from here.
+                // Propose only the fence, because a move aborted before its fence completes would
+                // restart endlessly. The journal of a changed address continues from here.
                 NextAction::propose([Command::CompleteFence {
                     ip: ip.clone(),
                     operation: id,

@@ -1,8 +1,8 @@
 //! Decides which servers have a good copy of the data.
 //!
-//! Every server replaces its data with that of the next primary, also one that returns much later. The leader cannot
-//! distinguish a lost server from one that is cut off or still loading. So only an operator may discard a silent server's data
-//! in favour of an empty or stale copy.
+//! Every server replaces its data with that of the next primary, also one that returns much later.
+//! The leader cannot distinguish a lost server from one that is cut off or still loading. So only
+//! an operator may discard a silent server's data in favour of an empty or stale copy.
 
 use super::servers::{
     COUNTS_WITHIN, has_followed, is_at_owner, last_primary_contact, server, servers,
@@ -13,8 +13,8 @@ use std::cmp::Reverse;
 use std::time::Duration;
 use twinsite_model::{DisabledRule, DisabledRules, NodeId, NodeName, RedisMode, RedisPrimary};
 
-/// A server is in step if it has all writes that are older than this. The time covers the detection of a fault,
-/// an election and the first pause between takeovers. Long leases extend it.
+/// A server is in step if it has all writes that are older than this. The time covers the detection
+/// of a fault, an election and the first pause between takeovers. Long leases extend it.
 const IN_STEP_WITHIN: Duration = Duration::from_secs(30);
 const IN_STEP_LEASES: u32 = 10;
 
@@ -29,7 +29,9 @@ pub(super) fn is_in_step(
         // No server falls further behind while all commands wait.
         limit += view.now.since(view.leader_term.redis_since());
     }
-    // Replication may work while the probes that measure its progress fail. The primary then judges the lag.
+
+    // Replication may work while the probes that measure its progress fail. The primary then judges
+    // the lag.
     let is_counted = last.mode == RedisMode::Paired
         && (is_pair(view) || seen.condition.progress.is_none())
         && has_followed(view, last, (node, seen), COUNTS_WITHIN)
@@ -46,7 +48,8 @@ pub(super) fn is_good(
     (node, seen): (NodeId, RedisServerView),
 ) -> bool {
     let is_original = seen.incarnation == last.incarnation || (node == last.node && seen.keys > 0);
-    // A paired primary rejects writes without its replica. Only this evidence survives a restart of all hosts.
+    // A paired primary rejects writes without its replica. Only this evidence survives a restart of
+    // all hosts.
     let was_required =
         last.mode == RedisMode::Paired && is_pair(view) && !lacks_all_keys(view, last, seen);
     is_original || was_required || is_in_step(view, last, (node, seen))
@@ -86,7 +89,8 @@ fn lag(
         .min()
 }
 
-/// Returns the host of a silent server that may have the only good copy. No primary is then chosen automatically.
+/// Returns the host of a silent server that may have the only good copy. No primary is then chosen
+/// automatically.
 pub(super) fn awaited<'v>(view: &View<'v>) -> Option<&'v NodeName> {
     let last = view.state.redis.primary.as_ref();
     let best = best(view, last)?;
@@ -95,27 +99,32 @@ pub(super) fn awaited<'v>(view: &View<'v>) -> Option<&'v NodeName> {
     {
         return None;
     }
-    // A server keeps its data while its node is being replaced, so an entry without a node counts too.
+
+    // A server keeps its data while its node is being replaced, so an entry without a node counts
+    // too.
     let node = |name: &NodeName| view.spec.node_named(name).map(|node| node.id);
     let hosts = view.spec.redis.servers.iter().map(|server| &server.node);
     let silent = hosts.filter(|name| node(name).and_then(|node| server(view, node)).is_none());
     silent.max_by_key(|name| node(name) == last.map(|last| last.node))
 }
 
-/// Returns the best server that responds, if it waits for a silent one, and describes the operator's choice.
+/// Returns the best server that responds, if it waits for a silent one, and describes the
+/// operator's choice.
 pub(super) fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
     let silent = awaited(view)?;
     let (node, _) = best(view, view.state.redis.primary.as_ref())?;
     let why = format!(
-        "it does not become primary, because the Redis beside {silent} may have the only good copy; \
-         bring that server and its node back, or discard its data with `twinsite redis switch {}`",
+        "it does not become primary, because the Redis beside {silent} may have the only good \
+         copy; bring that server and its node back, or discard its data with `twinsite redis \
+         switch {}`",
         view.name(node)
     );
     Some((node, why))
 }
 
-/// Returns the server with the most data. First choice is the last primary, then the most advanced replica
-/// that followed it closely. Next is the last primary's disk, because replicas of a solo primary are stale.
+/// Returns the server with the most data. First choice is the last primary, then the most advanced
+/// replica that followed it closely. Next is the last primary's disk, because replicas of a solo
+/// primary are stale.
 pub(super) fn best(
     view: &View<'_>,
     last: Option<&RedisPrimary>,
@@ -135,6 +144,7 @@ pub(super) fn best(
             (Some(last), _) if last.node == *node && server.keys > 0 => (1, 0),
             _ => (0, 0),
         };
+
         let is_good = last.is_some_and(|last| is_good(view, last, (*node, *server)));
         (
             is_good,

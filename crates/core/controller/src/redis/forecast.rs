@@ -36,10 +36,13 @@ fn obstacle<'r>(
                     .to_owned(),
             );
         };
+
         if server.condition.disk_failing.is_some() {
             return Some(DISK_FAILS.to_owned());
         }
-        // One surviving endpoint that reaches the server is enough. The alarm names the other hosts.
+
+        // One surviving endpoint that reaches the server is enough. The alarm names the other
+        // hosts.
         let probes =
             survivors().filter_map(|host| Some((host, *seen(host.id)?.access.get(&node.id)?)));
         first_if_all(probes.map(|(host, access)| match access {
@@ -48,6 +51,7 @@ fn obstacle<'r>(
         }))
         .or_else(|| (!is_good((node.id, server))).then(|| NOT_IN_STEP.to_owned()))
     };
+
     let mut servers = survivors()
         .filter(|node| spec.redis_server(node.id).is_some())
         .peekable();
@@ -56,6 +60,7 @@ fn obstacle<'r>(
             "no other host has a Redis; add a [[redis.server]] at another site".to_owned(),
         );
     }
+
     first_if_all(servers.map(|node| {
         Some(format!(
             "the Redis beside {} cannot take over: {}",
@@ -82,7 +87,8 @@ mod tests {
     const OWNER: NodeId = NodeId(1);
     const STANDBY: NodeId = NodeId(3);
 
-    /// Returns the obstacle to losing the first of two hosts with a server, after `change` of the second one's report.
+    /// Returns the obstacle to losing the first of two hosts with a server, after `change` of the
+    /// second one's report.
     fn after(servers: &[NodeId], change: impl FnOnce(&mut RedisView)) -> Option<String> {
         let mut spec =
             from_toml(include_str!("../../../../../deploy/example/cluster.toml")).unwrap();
@@ -93,6 +99,7 @@ mod tests {
         spec.redis.servers = names
             .map(|node| RedisServerSpec { node, address })
             .collect();
+
         let server = RedisServerView {
             incarnation: RedisIncarnation(1),
             part: RedisRole::Replica { linked: false },
@@ -102,6 +109,7 @@ mod tests {
             silence: None,
             condition: RedisCondition::default(),
         };
+
         let access = BTreeMap::from([
             (OWNER, RedisAccess::Reached),
             (STANDBY, RedisAccess::Reached),
@@ -127,6 +135,7 @@ mod tests {
             "",
             "an older node does not probe"
         );
+
         assert!(
             after(&[OWNER], |_| ())
                 .unwrap()
@@ -138,10 +147,12 @@ mod tests {
             ),
             "the Redis beside sbg-1 cannot take over: wrong password"
         );
+
         let full = both(|seen| {
             seen.server.as_mut().unwrap().condition.disk_failing = Some(Duration::ZERO)
         });
         assert!(full.contains("cannot write to its disk"), "{full}");
+
         let locked_out = both(|seen| {
             let failed = RedisAccess::Failed {
                 cause: RedisAccessFailure::Login,

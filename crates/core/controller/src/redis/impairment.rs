@@ -1,7 +1,7 @@
 //! Servers that respond to their node, but cannot serve clients: takeovers and alarms.
 //!
-//! A primary is healthy when it accepts a write and the endpoint on the owner's host reaches it. Only a
-//! difference changes the primary: a replica without the fault must exist.
+//! A primary is healthy when it accepts a write and the endpoint on the owner's host reaches it.
+//! Only a difference changes the primary: a replica without the fault must exist.
 
 use super::copies;
 use super::servers::{follows_closely, server, servers};
@@ -55,8 +55,8 @@ fn is_unreached(view: &View<'_>, node: NodeId) -> bool {
     matches!(owner_access(view, node), Some(RedisAccess::Failed { lasted, .. }) if lasted >= takeover_delay(view))
 }
 
-/// Whether a server has no known fault that would make it an impaired primary. Memory does not count,
-/// because all servers hold the same data.
+/// Whether a server has no known fault that would make it an impaired primary. Memory does not
+/// count, because all servers hold the same data.
 pub(super) fn is_fit(view: &View<'_>, node: NodeId, server: RedisServerView) -> bool {
     let is_reached = !matches!(owner_access(view, node), Some(RedisAccess::Failed { .. }));
     (is_reached && server.condition.disk_failing.is_none())
@@ -82,6 +82,7 @@ pub(super) fn takeover(
                 .heard()
                 .is_some_and(|report| !report.draining)
     });
+
     let (to, why) = if let Some(owner) = waiting_owner(view, primary) {
         // The owner's clients have no Redis at all, so the loss of the last writes is better.
         let reached = replicas.filter(|replica| {
@@ -104,8 +105,8 @@ pub(super) fn takeover(
     (!backs_off(view)).then(|| (to, format!("{TAKEOVER_PREFIX}{why}")))
 }
 
-/// Returns the owner if neither its endpoint nor its probes reach the primary. The endpoint also waits for
-/// other reasons, and its open connection may work while the probes fail.
+/// Returns the owner if neither its endpoint nor its probes reach the primary. The endpoint also
+/// waits for other reasons, and its open connection may work while the probes fail.
 fn waiting_owner(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
     let owner = owner_contact(view)
         .heard()
@@ -129,8 +130,8 @@ fn rejects_writes(view: &View<'_>, seen: RedisServerView) -> bool {
             && is_disabled(DisabledRule::RedisMovesForMemory))
 }
 
-/// Whether the last takeover is too recent for another one. Failed attempts count too, because each one
-/// pauses all commands.
+/// Whether the last takeover is too recent for another one. Failed attempts count too, because each
+/// one pauses all commands.
 fn backs_off(view: &View<'_>) -> bool {
     let takeovers = view
         .state
@@ -144,13 +145,14 @@ fn backs_off(view: &View<'_>) -> bool {
     let Some(newest) = ages.next() else {
         return false;
     };
+
     let earlier = ages.filter(|age| *age < BACKOFF_WINDOW);
     let backoff = earlier.fold(BACKOFF_MIN, |backoff, _| (4 * backoff).min(BACKOFF_MAX));
     newest < backoff && !is_disabled(DisabledRule::RedisTakeoversUnlimited)
 }
 
-/// Whether the target of a takeover becomes primary even without a hand-over, because the owner's host
-/// still reaches only the target.
+/// Whether the target of a takeover becomes primary even without a hand-over, because the owner's
+/// host still reaches only the target.
 pub(super) fn is_forced(
     view: &View<'_>,
     last: &RedisPrimary,
@@ -163,7 +165,8 @@ pub(super) fn is_forced(
             .is_some_and(|target| is_fit(view, to, target) && keeps_data(view, last, (to, target)))
 }
 
-/// Returns a replica that would replace an unreached primary if it were in step, and describes the operator's choice.
+/// Returns a replica that would replace an unreached primary if it were in step, and describes the
+/// operator's choice.
 fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
     let primary = view.state.redis.usable()?;
     server(view, primary.node).filter(|seen| seen.incarnation == primary.incarnation)?;
@@ -173,15 +176,14 @@ fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
     let (is_in_step, node) = reached
         .map(|replica| (keeps_data(view, primary, replica), replica.0))
         .max()?;
-    let (owner, host, replica) = (
-        view.name(owner_contact(view).heard()?.node),
-        view.name(primary.node),
-        view.name(node),
-    );
+
+    let owner = view.name(owner_contact(view).heard()?.node);
+    let host = view.name(primary.node);
+    let replica = view.name(node);
     let why = format!(
-        "it is not in step, so it does not replace the primary beside {host}, which {owner} cannot use; \
-         repair that connection, or move the floating IP to {host}, \
-         or stop that primary and discard its data with `twinsite redis switch {replica}`"
+        "it is not in step, so it does not replace the primary beside {host}, which {owner} \
+         cannot use; repair that connection, or move the floating IP to {host}, or stop that \
+         primary and discard its data with `twinsite redis switch {replica}`"
     );
     (!is_in_step).then_some((node, why))
 }

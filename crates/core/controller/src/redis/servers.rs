@@ -5,7 +5,8 @@ use crate::report::{RedisRole, RedisServerView};
 use std::time::Duration;
 use twinsite_model::{BootTime, NodeId, RedisPrimary};
 
-/// A replica that has been silent for longer does not count for its primary (`min-replicas-max-lag`).
+/// A replica that has been silent for longer does not count for its primary
+/// (`min-replicas-max-lag`).
 pub(super) const COUNTS_WITHIN: Duration = Duration::from_secs(3);
 
 /// Returns a node's Redis server from its fresh report.
@@ -43,8 +44,8 @@ pub(super) fn is_at_owner(view: &View<'_>, node: NodeId) -> bool {
     owner.is_some_and(|owner| view.site_of(owner.node) == view.site_of(node))
 }
 
-/// Whether a replica received data during this primary's time, or within `shortly` before it. Otherwise its
-/// offset belongs to another primary's history and is meaningless.
+/// Whether a replica received data during this primary's time, or within `shortly` before it.
+/// Otherwise its offset belongs to another primary's history and is meaningless.
 pub(super) fn has_followed(
     view: &View<'_>,
     last: &RedisPrimary,
@@ -64,7 +65,8 @@ pub(super) fn follows_closely(server: RedisServerView) -> bool {
             .is_some_and(|silence| silence <= COUNTS_WITHIN)
 }
 
-/// Returns a lower bound on a replica's last contact with its primary. The data that it received then may be much older.
+/// Returns a lower bound on a replica's last contact with its primary. The data that it received
+/// then may be much older.
 pub(super) fn last_primary_contact(
     view: &View<'_>,
     node: NodeId,

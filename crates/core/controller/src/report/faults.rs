@@ -1,9 +1,11 @@
-//! Lesser faults of a node. They raise an alarm and order the candidates. Only missing files and a failing program lower a grade.
+//! Lesser faults of a node. They raise an alarm and order the candidates. Only missing files and a
+//! failing program lower a grade.
 
 use std::collections::BTreeMap;
 use strum::IntoStaticStr;
 
-/// A node's lesser faults, each with one line that has the cause and the remedy. The line stays the same while the fault lasts.
+/// A node's lesser faults, each with one line that has the cause and the remedy. The line stays the
+/// same while the fault lasts.
 pub type NodeFaults = BTreeMap<FaultKind, String>;
 
 /// The subject of a lesser fault.

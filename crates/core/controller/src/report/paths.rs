@@ -26,11 +26,13 @@ pub enum PathView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum PathFault {
-    /// The address's interface has no carrier. For a routed address, that is the interface of the route.
+    /// The address's interface has no carrier. For a routed address, that is the interface of the
+    /// route.
     NoCarrier,
     /// The host had a route to clients beyond its segment, and has lost it.
     LostRoute,
-    /// The host has had no working route beyond its segment since the node started. That is normal on a closed network.
+    /// The host has had no working route beyond its segment since the node started. That is normal
+    /// on a closed network.
     NoRoute,
     /// The gateway has stopped responding.
     GatewaySilent,
@@ -47,7 +49,8 @@ impl PathFault {
         Self::TargetSilent,
     ];
 
-    /// Whether it is a fault in any network. A closed network has no route, and a probe target can die.
+    /// Whether it is a fault in any network. A closed network has no route, and a probe target can
+    /// die.
     pub const fn is_certain(self) -> bool {
         !matches!(self, Self::NoRoute | Self::TargetSilent)
     }

@@ -19,7 +19,8 @@ pub struct RedisView {
     pub endpoint_silent: bool,
     /// Product and release series of the node's server; empty if unknown.
     pub server_version: String,
-    /// Results of the probes from this host, by the server's node. Empty on a host without an endpoint.
+    /// Results of the probes from this host, by the server's node. Empty on a host without an
+    /// endpoint.
     pub access: BTreeMap<NodeId, RedisAccess>,
 }
 
@@ -69,8 +70,8 @@ pub struct RedisServerView {
     pub keys: u64,
     /// Age of this observation.
     pub age: Duration,
-    /// Upper bound on the time since a replica's last contact with its primary, when observed; `None` if
-    /// there was no contact yet.
+    /// Upper bound on the time since a replica's last contact with its primary, when observed;
+    /// `None` if there was no contact yet.
     pub silence: Option<Duration>,
     /// The server's faults and progress. An older node reports the default.
     pub condition: RedisCondition,
@@ -79,7 +80,8 @@ pub struct RedisServerView {
 /// The properties of a Redis server that its node derives from several observations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RedisCondition {
-    /// Time for which the server has been unable to write to its disk. A primary then rejects writes.
+    /// Time for which the server has been unable to write to its disk. A primary then rejects
+    /// writes.
     pub disk_failing: Option<Duration>,
     /// The server's memory, compared with `maxmemory`.
     pub memory: RedisMemory,

@@ -3,14 +3,16 @@
 use super::{NodeReport, RedisAccess, RedisAccessFailure, RedisMemory, RedisView};
 use twinsite_model::{NodeId, State};
 
-/// Describes the faults of a node's Redis server, the worst first, each with its remedy. A text stays the same
-/// while its fault lasts. The result is empty for a server that does not respond to its own node.
+/// Describes the faults of a node's Redis server, the worst first, each with its remedy. A text
+/// stays the same while its fault lasts. The result is empty for a server that does not respond to
+/// its own node.
 pub fn redis_impairments(state: &State, reports: &[&NodeReport], node: NodeId) -> Vec<String> {
     let own = reports.iter().find(|report| report.node == node);
     let (Some(spec), Some(server)) = (&state.spec, own.and_then(|report| report.redis.server))
     else {
         return Vec::new();
     };
+
     let is_primary = state
         .redis
         .usable()
@@ -24,6 +26,7 @@ pub fn redis_impairments(state: &State, reports: &[&NodeReport], node: NodeId) -
             is_primary,
         )
     });
+
     let (exhausted, low) = match server.condition.memory {
         RedisMemory::Sufficient => (None, None),
         RedisMemory::Low => (None, Some(MEMORY_LOW.to_owned())),
@@ -36,9 +39,12 @@ pub fn redis_impairments(state: &State, reports: &[&NodeReport], node: NodeId) -
         .collect()
 }
 
-pub(crate) const DISK_FAILS: &str = "it cannot write to its disk; free space in its `dir`, then send it `BGREWRITEAOF`, and see `journalctl -u redis-server@twinsite`";
-const MEMORY_EXHAUSTED: &str = "it has reached `maxmemory` and rejects writes; raise `maxmemory` on all servers, or delete keys";
-const MEMORY_LOW: &str = "it is close to `maxmemory`, where it evicts keys or rejects writes; raise `maxmemory` on all servers";
+pub(crate) const DISK_FAILS: &str = "it cannot write to its disk; free space in its `dir`, then send it `BGREWRITEAOF`, and see \
+     `journalctl -u redis-server@twinsite`";
+const MEMORY_EXHAUSTED: &str = "it has reached `maxmemory` and rejects writes; raise `maxmemory` on all servers, or delete \
+     keys";
+const MEMORY_LOW: &str = "it is close to `maxmemory`, where it evicts keys or rejects writes; raise `maxmemory` on \
+     all servers";
 
 /// Describes why the meeting servers on a host cannot use a server.
 fn host_fault(host: &str, seen: &RedisView, node: NodeId, is_primary: bool) -> Option<String> {
@@ -49,7 +55,8 @@ fn host_fault(host: &str, seen: &RedisView, node: NodeId, is_primary: bool) -> O
             "the endpoint on {host} does not run; start `twinsite-redis-endpoint` there"
         )),
         _ if seen.endpoint_waits => Some(format!(
-            "the endpoint on {host} cannot use it; see `journalctl -u twinsite-redis-endpoint` there"
+            "the endpoint on {host} cannot use it; see `journalctl -u twinsite-redis-endpoint` \
+             there"
         )),
         _ => None,
     }
@@ -63,7 +70,8 @@ pub(crate) fn access_fault(host: &str, cause: RedisAccessFailure) -> String {
             )
         }
         RedisAccessFailure::Login => format!(
-            "{host} cannot log in to it; correct credentials/redis.password there, and restart the node and the endpoint"
+            "{host} cannot log in to it; correct credentials/redis.password there, and restart \
+             the node and the endpoint"
         ),
     }
 }

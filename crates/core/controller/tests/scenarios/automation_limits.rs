@@ -43,6 +43,7 @@ fn the_breaker_blocks_and_reports_moves_from_a_live_owner() {
         owner_ends(&mut cluster, ReleaseSource::Guardian);
         assert_ne!(cluster.owner_node(), before);
     }
+
     let before = cluster.owner();
     let site = cluster.core.state.owner_site(&ip()).unwrap().to_string();
     cluster.fail_upstreams(&site);
@@ -52,6 +53,7 @@ fn the_breaker_blocks_and_reports_moves_from_a_live_owner() {
         forbidden(&cluster),
         Some((Reason::SiteUnhealthy, vec![SafetyRule::BreakerClosed]))
     );
+
     let is_blocked_by_breaker = |notice: &&Notice| matches!(notice, Notice::Blocked { rules, .. } if failing(rules) == [SafetyRule::BreakerClosed]);
     assert_eq!(
         cluster.notices.iter().filter(is_blocked_by_breaker).count(),
@@ -63,6 +65,7 @@ fn the_breaker_blocks_and_reports_moves_from_a_live_owner() {
             .iter()
             .any(|n| matches!(n, Notice::AlarmRaised(Alarm::BreakerOpen { .. })))
     );
+
     cluster
         .request(OperatorAction::Propose(Command::ResetBreaker))
         .unwrap();
@@ -97,6 +100,7 @@ fn a_limit_of_zero_blocks_all_automatic_failovers() {
         forbidden(&cluster),
         Some((Reason::OwnerSilent, vec![SafetyRule::BreakerClosed]))
     );
+
     let alarm = Alarm::NotServed {
         ip: ip(),
         obstacle: Obstacle::Policy,
@@ -108,14 +112,17 @@ fn a_limit_of_zero_blocks_all_automatic_failovers() {
     );
 }
 
-/// Operators must know of a conflict. The address does not move, because the next owner would have the same conflict.
+/// Operators must know of a conflict. The address does not move, because the next owner would have
+/// the same conflict.
 #[test]
 fn an_address_conflict_raises_an_alarm_without_a_move() {
     let mut cluster = Cluster::new(|_| {});
-    let (owner, hardware) = (cluster.owner(), HardwareAddress([2, 0, 0, 0, 0, 7]));
+    let owner = cluster.owner();
+    let hardware = HardwareAddress([2, 0, 0, 0, 0, 7]);
     let alarm = Alarm::AddressConflict { ip: ip(), hardware };
     let has_notice = |cluster: &Cluster, notice: &Notice| cluster.notices.contains(notice);
     cluster.foreign_host = Some(hardware);
+
     let raised = Notice::AlarmRaised(alarm.clone());
     cluster.run_until("the alarm", |cluster| has_notice(cluster, &raised));
     cluster.foreign_host = None;
@@ -133,6 +140,7 @@ fn a_rolling_upgrade_does_not_open_the_breaker() {
         owner_ends(&mut cluster, ReleaseSource::Holder);
         assert_ne!(cluster.owner_node(), before);
     }
+
     assert!(
         cluster
             .core
@@ -143,6 +151,7 @@ fn a_rolling_upgrade_does_not_open_the_breaker() {
             .all(|operation| operation.reason == Reason::OwnerStopped)
     );
     assert!(cluster.core.state.automatic_failovers.is_empty());
+
     // The guardian reports the same exit a moment later, which must not count as a crash.
     let owner = cluster.owner().unwrap();
     cluster.silent.insert(owner.node);
@@ -164,6 +173,7 @@ fn a_pause_blocks_automatic_moves_until_it_expires() {
         refused.to_string().contains("more than 30days from now"),
         "{refused}"
     );
+
     cluster.request(pause(3 * SECOND)).unwrap();
     let began = cluster.now;
     cluster.silent.insert(GRA_1);
@@ -173,6 +183,7 @@ fn a_pause_blocks_automatic_moves_until_it_expires() {
         forbidden(&cluster),
         Some((Reason::OwnerSilent, vec![SafetyRule::NotPaused]))
     );
+
     cluster.run_until("the move", |cluster| cluster.owner_node() != Some(GRA_1));
     let after = cluster.since(began);
     assert!(after >= 3 * SECOND && after < 4 * SECOND, "{after:?}");
@@ -187,6 +198,7 @@ fn an_address_released_during_a_pause_is_still_placed() {
         reason: "update".to_owned(),
     };
     cluster.request(pause).unwrap();
+
     let owner = cluster.owner().unwrap();
     cluster.emptied.insert(owner.node);
     cluster.release(&ip(), &owner, ReleaseSource::Holder);
@@ -212,6 +224,7 @@ fn a_pause_ends_even_where_the_states_clock_is_ahead() {
             reason: "update".to_owned(),
         })
         .unwrap();
+
     let took = cluster.run_until("the end of the pause", |cluster| {
         cluster.core.state.pause.is_none()
     });
@@ -224,6 +237,7 @@ fn observe_only_reports_moves_without_making_them() {
     let mut spec = twinsite_model::ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
     spec.policy.observe_only = true;
     cluster.commit(Command::ApplySpec { spec: spec.into() });
+
     let wanted = cluster.moves_wanted();
     cluster.silent.insert(GRA_1);
     cluster.run(2 * SECOND);

@@ -62,15 +62,18 @@ fn an_address_no_node_can_hold_is_retried_with_back_off() {
     let before = cluster.core.state.history.len();
     cluster.unable.extend(CANDIDATES);
     cluster.run(4 * SECOND);
+
     let tried = owners_since(&cluster, before);
     assert_eq!(
         tried,
         [GRA_2, SBG_1, SBG_2, GRA_1],
         "after a failure the other site is next"
     );
+
     cluster.run(60 * SECOND);
     let tried = owners_since(&cluster, before).len();
     assert!((4..=20).contains(&tried), "{tried} moves in a minute");
+
     let alarm = Alarm::NotServed {
         ip: ip(),
         obstacle: Obstacle::OwnersFailed { applied: None },
@@ -80,6 +83,7 @@ fn an_address_no_node_can_hold_is_retried_with_back_off() {
         "{:?}",
         cluster.notices
     );
+
     // One node can hold it again: it gets the address in the next round and keeps it.
     cluster.unable.remove(&GRA_2);
     cluster.run_until("an owner that holds it", |cluster| {
@@ -95,6 +99,7 @@ fn a_changed_specification_resets_the_back_off() {
     cluster.unable.extend(CANDIDATES);
     cluster.run(30 * SECOND);
     cluster.unable.clear();
+
     let mut spec = twinsite_model::ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
     spec.floating_ips[0].failback = Failback::Never;
     cluster
@@ -112,9 +117,11 @@ fn an_unreachable_address_moves_to_a_reachable_node() {
     cluster.unreachable.insert(GRA_1);
     let took = cluster.run_until("the move", |cluster| cluster.owner_node() != Some(GRA_1));
     assert!((3 * SECOND..5 * SECOND).contains(&took), "{took:?}");
+
     cluster.run_until("the end of the move", Cluster::is_settled);
     let last = cluster.core.state.history.back().unwrap();
     assert_eq!(last.reason, Reason::Unreachable);
+
     cluster.run(30 * SECOND);
     assert_eq!(
         cluster.core.state.history.back().unwrap().reason,
@@ -212,7 +219,8 @@ fn an_address_that_was_never_reachable_does_not_move() {
     assert_eq!(cluster.owner(), owner);
 }
 
-/// Crashes three owners in a row, and returns the time until the next owner. `missing` is silent during the last crash.
+/// Crashes three owners in a row, and returns the time until the next owner. `missing` is silent
+/// during the last crash.
 fn downtime_after_crashes(mut cluster: Cluster, missing: Option<NodeId>) -> Duration {
     let mut crash = |missing: Option<NodeId>| {
         cluster.silent.extend(missing);
@@ -220,9 +228,11 @@ fn downtime_after_crashes(mut cluster: Cluster, missing: Option<NodeId>) -> Dura
         let owner = cluster.owner().unwrap();
         cluster.silent.insert(owner.node);
         cluster.release(&ip(), &owner, ReleaseSource::Guardian);
+
         let took = cluster.run_until("the next owner", |cluster| {
             cluster.owner_node() != Some(owner.node) && cluster.is_settled()
         });
+
         // The crashed node restarts, so that only the last owner and `missing` are silent.
         cluster.silent.remove(&owner.node);
         cluster.record_incarnation(owner.node, owner.incarnation.0 + 1);
@@ -234,7 +244,8 @@ fn downtime_after_crashes(mut cluster: Cluster, missing: Option<NodeId>) -> Dura
 
 fn with_another_version(node: NodeId) -> Cluster {
     let mut cluster = Cluster::new(|_| {});
-    let (incarnation, version) = (Incarnation(900), "0.0.1-other".to_owned());
+    let incarnation = Incarnation(900);
+    let version = "0.0.1-other".to_owned();
     cluster.commit(Command::RecordIncarnation {
         node,
         incarnation,
@@ -278,6 +289,7 @@ fn a_node_that_cannot_receive_gets_no_address() {
         Some(SBG_1),
         "gra-2 is nearer, and does not hear what is agreed"
     );
+
     let alarm = |notice: &Notice| matches!(notice, Notice::AlarmRaised(Alarm::NoStandby { .. }));
     assert!(!cluster.notices.iter().any(alarm));
     assert!(Incarnation(501) <= cluster.core.state.nodes[&WITNESS].incarnation);
@@ -294,6 +306,7 @@ fn clients_veto_a_move_only_at_the_silent_port() {
         Some(GRA_1),
         "only the observers are blocked"
     );
+
     cluster.client_port = Some(443);
     let took = cluster.run_until("the move", |cluster| cluster.owner_node() != Some(GRA_1));
     assert!(took < 5 * SECOND, "{took:?}");
@@ -328,7 +341,8 @@ fn a_repaired_node_gets_an_unserved_address_without_a_pause() {
     assert!(took < SECOND, "{took:?}");
 }
 
-/// Time for which a test watches that no move happens. Only a strict run watches for more than two minutes.
+/// Time for which a test watches that no move happens. Only a strict run watches for more than two
+/// minutes.
 fn observation(minutes: u32) -> Duration {
     60 * SECOND
         * if twinsite_test_support::is_strict() {

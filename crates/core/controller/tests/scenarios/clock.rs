@@ -89,6 +89,7 @@ fn a_follower_that_started_with_a_wrong_clock_keeps_the_pause() {
         &cluster.core.state,
         Input::Applied,
     );
+
     cluster.record_incarnation(WITNESS, 9_000);
     follower.step(
         BootTime(cluster.now),
@@ -96,6 +97,7 @@ fn a_follower_that_started_with_a_wrong_clock_keeps_the_pause() {
         &cluster.core.state,
         Input::Applied,
     );
+
     let elected = cluster.core.begin_term(WITNESS);
     (cluster.core.leader, cluster.wall_ahead) = (follower, YEAR);
     cluster.send(elected);
@@ -122,6 +124,7 @@ fn nothing_else_is_proposed_until_a_correction_is_applied() {
     cluster.core.state.wall.0 += YEAR;
     cluster.run(9 * SECOND);
     cluster.now += 2 * SECOND;
+
     let effects = cluster.decide(Input::Tick);
     let mut proposals = effects.iter().filter_map(|effect| match effect {
         ControllerEffect::Propose {
@@ -135,6 +138,7 @@ fn nothing_else_is_proposed_until_a_correction_is_applied() {
         "{command:?}"
     );
     assert_eq!(proposals.next(), None);
+
     cluster.send(Input::ProposalDone {
         ticket,
         outcome: Err(ProposalFailure::Unknown),
@@ -152,7 +156,8 @@ fn nothing_else_is_proposed_until_a_correction_is_applied() {
 #[test]
 fn other_tasks_propose_no_time_ahead_of_the_cluster() {
     let mut cluster = Cluster::new(|_| {});
-    let (now, right) = (BootTime(cluster.now), cluster.wall());
+    let now = BootTime(cluster.now);
+    let right = cluster.wall();
     cluster.wall_ahead = YEAR;
     assert_eq!(
         cluster.core.leader.proposal_time(now, cluster.wall()),
@@ -172,6 +177,7 @@ fn an_earlier_format_follows_a_step_without_a_correction() {
         .for_each(|recorded| recorded.format_max = Format::SCALE);
     cluster.wall_ahead = YEAR;
     assert_time_is_the_wall_clock(&mut cluster);
+
     cluster.wall_ahead = 0;
     let began = pause(&mut cluster);
     cluster.run((began + PAUSE * 8 / 7 + SECOND).saturating_sub(cluster.now));

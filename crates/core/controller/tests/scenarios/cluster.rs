@@ -34,7 +34,8 @@ pub(crate) const SBG_1: NodeId = NodeId(3);
 pub(crate) const SBG_2: NodeId = NodeId(4);
 pub(crate) const WITNESS: NodeId = NodeId(5);
 
-/// Returns the example specification with fast timings, reduced to the parts that the controller needs.
+/// Returns the example specification with fast timings, reduced to the parts that the controller
+/// needs.
 pub(crate) fn spec() -> ClusterSpec {
     let mut spec = from_toml(include_str!("../../../../../deploy/example/cluster.toml")).unwrap();
     spec.profile = Profile::Lan;
@@ -92,7 +93,8 @@ pub(crate) struct Cluster {
     pub(crate) deaf: BTreeSet<NodeId>,
     /// Nodes at which external clients cannot reach the address.
     pub(crate) unreachable: BTreeSet<NodeId>,
-    /// Port of the owner at which clients keep arriving. Observers of an unreachable owner find port 80 silent.
+    /// Port of the owner at which clients keep arriving. Observers of an unreachable owner find
+    /// port 80 silent.
     pub(crate) client_port: Option<u16>,
     /// Nodes whose certificate for clients has expired.
     pub(crate) expired: BTreeSet<NodeId>,
@@ -148,6 +150,7 @@ impl Provider {
             view.provider = unable("no answer");
             return;
         }
+
         let outcome = if self.refuses {
             ProviderCallOutcome::Refused
         } else {
@@ -161,6 +164,7 @@ impl Provider {
             Some(_) if self.slow => self.busy = true,
             to => self.to = to.or(self.to),
         }
+
         self.calls.report(node, entry, self.to, self.busy, view);
         if self.last_read.is_some() {
             view.routing.clone_from(&self.last_read);
@@ -172,7 +176,8 @@ impl Provider {
 }
 
 impl Cluster {
-    /// Creates a cluster in which all nodes are alive, the witness leads, and the preferred site holds the address.
+    /// Creates a cluster in which all nodes are alive, the witness leads, and the preferred site
+    /// holds the address.
     pub(crate) fn new(change: impl FnOnce(&mut ClusterSpec)) -> Self {
         let mut cluster = Self::unplaced(change);
         cluster.run_until("the address is placed", Self::is_settled);
@@ -181,8 +186,10 @@ impl Cluster {
 
     /// Like `new`, but before the first placement.
     pub(crate) fn unplaced(change: impl FnOnce(&mut ClusterSpec)) -> Self {
-        let (mut spec, now) = (spec(), Duration::from_secs(1_000));
+        let mut spec = spec();
+        let now = Duration::from_secs(1_000);
         change(&mut spec);
+
         let mut cluster = Self {
             core: InMemoryCluster::new(spec, WallTime(WALL).plus(now)),
             wall_ahead: 0,
@@ -222,6 +229,7 @@ impl Cluster {
             held: Vec::new(),
             answers: BTreeMap::new(),
         };
+
         cluster.elect();
         cluster
     }
@@ -364,6 +372,7 @@ impl Cluster {
                 self.send(Input::Report(Box::new(report)));
             }
         }
+
         let mut owners = self.core.owners();
         owners.retain(|(_, owner)| self.acts(owner));
         for (ip, owner) in owners {
@@ -396,6 +405,7 @@ impl Cluster {
         if self.announcement_reader.is_none_or(|reader| reader == node) {
             report.announced.clone_from(&self.announced);
         }
+
         let ends = self.wall().plus(Duration::from_hours(365 * 24));
         report.certificate = Some(CertificateView {
             serial: serial(node),
@@ -411,6 +421,7 @@ impl Cluster {
             .unprobed
             .contains(&node)
             .then(|| "no upstream has been probed yet".to_owned());
+
         let spec = self.core.state.spec.as_ref().unwrap();
         report.peers_heard = spec.nodes.iter().map(|node| node.id).collect();
         if spec.node(node).unwrap().kind.serves() {
@@ -424,6 +435,7 @@ impl Cluster {
             };
             report.upstreams = Some(spec.upstreams.iter().map(view).collect());
         }
+
         for (ip, entry) in &self.core.state.floating_ips {
             let Some(owner) = &entry.owner else { continue };
             let why = || "it has no certificate for clients".to_owned();
@@ -435,6 +447,7 @@ impl Cluster {
             {
                 self.provider.observe(node, entry, seen);
             }
+
             if owner.node == node {
                 seen.foreign_host = self.foreign_host;
                 seen.last_clients
@@ -454,6 +467,7 @@ impl Cluster {
                 });
             }
         }
+
         if spec.node(node).unwrap().kind.serves() && !spec.redis.is_default() {
             report.redis = self.redis.as_seen(node, &self.core.state, self.now);
         }

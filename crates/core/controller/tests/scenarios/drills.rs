@@ -43,11 +43,13 @@ fn an_operator_begins_a_drill_and_its_runner_ends_it() {
         ("operator anna", SBG_2)
     );
     assert_eq!(running.until.since(running.since), LENGTH);
+
     let refused = cluster.request(begin(&cluster, SBG_1, LENGTH)).unwrap_err();
     assert_eq!(
         refused,
         OperatorRefusal::Refused(Refusal::DrillRunning(running.id))
     );
+
     let summary = "{}".to_owned();
     let end = OperatorAction::Propose(Command::EndDrill {
         drill: running.id,
@@ -145,6 +147,7 @@ fn a_runner_must_be_the_current_incarnation() {
     else {
         unreachable!()
     };
+
     let of_an_earlier_incarnation = OperatorAction::BeginDrill {
         name,
         person,
@@ -160,7 +163,8 @@ fn a_runner_must_be_the_current_incarnation() {
     assert!(cluster.request(begin(&cluster, WITNESS, LENGTH)).is_ok());
 }
 
-/// Fails the owner. Returns the proposed commands without those of drills, the new owner and the failover time.
+/// Fails the owner. Returns the proposed commands without those of drills, the new owner and the
+/// failover time.
 fn after_a_failure(mut cluster: Cluster) -> (Vec<Command>, Option<NodeId>, Duration) {
     let before = cluster.proposed.len();
     cluster.silent.insert(GRA_1);
@@ -168,6 +172,7 @@ fn after_a_failure(mut cluster: Cluster) -> (Vec<Command>, Option<NodeId>, Durat
         cluster.owner_node() != Some(GRA_1)
     });
     cluster.run(Duration::from_secs(3));
+
     let mut proposed = cluster.proposed.split_off(before);
     proposed.retain(|command| !matches!(command, Command::EndDrill { .. }));
     for command in &mut proposed {
@@ -182,6 +187,7 @@ fn after_a_failure(mut cluster: Cluster) -> (Vec<Command>, Option<NodeId>, Durat
         };
         operation.0 = 0;
     }
+
     (proposed, cluster.owner_node(), took)
 }
 
@@ -189,7 +195,8 @@ fn after_a_failure(mut cluster: Cluster) -> (Vec<Command>, Option<NodeId>, Durat
 fn a_failure_in_the_middle_of_a_drill_is_handled_as_always() {
     let mut quiet = Cluster::new(|_| {});
     quiet.run(Duration::from_secs(2));
-    let (drilled, quiet) = (after_a_failure(drilling()), after_a_failure(quiet));
+    let drilled = after_a_failure(drilling());
+    let quiet = after_a_failure(quiet);
     assert_eq!(drilled, quiet);
     assert!(
         quiet

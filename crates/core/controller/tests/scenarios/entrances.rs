@@ -77,12 +77,14 @@ fn a_cut_closes_it_and_a_flapping_link_must_work_for_longer() {
             is_closed(cluster)
         });
         assert!((3 * SECOND..4 * SECOND).contains(&took), "{took:?}");
+
         cluster.run(SECOND / 2);
         assert_eq!(cluster.core.state.verdict(&beyond), Verdict::Unhealthy);
         assert!(matches!(
             summary(&cluster).headline,
             Headline::Problems(_) | Headline::NoFailover
         ));
+
         cluster.cut_off.clear();
         let took = cluster.run_until("the opening", |cluster| !is_closed(cluster));
         assert_eq!(took.as_secs(), back_off);
@@ -123,6 +125,7 @@ fn the_only_ipv4_address_never_closes() {
     let mut cluster = cluster_with("2001:db8::1", "198.51.100.2");
     cut(&mut cluster);
     assert_stays_open(&mut cluster);
+
     for ip in [ip(), second()] {
         let close = Command::CloseEntrance {
             ip,
@@ -150,6 +153,7 @@ fn a_manual_closure_lasts_until_the_first_is_lost() {
     cluster.request(OperatorAction::Propose(close)).unwrap();
     cluster.run(10 * SECOND);
     assert!(is_closed(&cluster));
+
     cluster.silent.extend([GRA_1, GRA_2]);
     let took = cluster.run_until("the opening", |cluster| !is_closed(cluster));
     assert!(took < cluster.wait() + SECOND / 2, "{took:?}");
@@ -166,6 +170,7 @@ fn a_fixed_address_never_moves_and_its_loss_names_the_other_entrance() {
         cluster.request(OperatorAction::Move(request)),
         Err(OperatorRefusal::Fixed(second()))
     );
+
     cluster.silent.insert(SBG_1);
     cluster.run(10 * SECOND);
     assert_eq!(
@@ -174,17 +179,16 @@ fn a_fixed_address_never_moves_and_its_loss_names_the_other_entrance() {
     );
     assert_eq!(
         summary(&cluster).headline_text(&cluster.core.state),
-        "DOWN: second (2001:db8::2) is not served; only clients that reach public (203.0.113.10) are"
+        "DOWN: second (2001:db8::2) is not served; only clients that reach public \
+         (203.0.113.10) are"
     );
 }
 
 #[test]
 fn a_node_that_gives_up_each_token_gets_only_a_few_and_changes_no_forecast() {
     let mut cluster = cluster();
-    let (moves, forecast) = (
-        cluster.core.state.moves.0,
-        FailoverStats::of(&cluster.core.state),
-    );
+    let moves = cluster.core.state.moves.0;
+    let forecast = FailoverStats::of(&cluster.core.state);
     let lease = cluster.core.state.spec.as_ref().unwrap().timing().lease;
     for _ in 0..30 {
         if let Some(owner) = cluster.core.state.owner(&second()).cloned() {
@@ -192,6 +196,7 @@ fn a_node_that_gives_up_each_token_gets_only_a_few_and_changes_no_forecast() {
         }
         cluster.run(lease / 30);
     }
+
     let made = cluster.core.state.moves.0 - moves;
     assert!((1..=12).contains(&made), "{made}");
     assert_eq!(FailoverStats::of(&cluster.core.state), forecast);

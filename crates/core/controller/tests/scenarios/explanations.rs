@@ -11,11 +11,13 @@ fn a_quiet_cluster_explains_itself() {
     cluster.run(Duration::from_secs(1));
     let explanation = cluster.explain();
     assert!(explanation.by_leader);
+
     let owner = explanation.owner.unwrap();
     assert_eq!(
         (owner.node, owner.site.unwrap().as_str(), owner.heard),
         (GRA_1, "gra", true)
     );
+
     let (_, kind, reason) = owner.made_by.unwrap();
     assert_eq!((kind, reason), (OperationKind::Placement, Reason::NoOwner));
     assert!(owner.last_grant_age.unwrap() < Duration::from_millis(50));
@@ -24,6 +26,7 @@ fn a_quiet_cluster_explains_itself() {
         (None, vec![NoMoveReason::OwnerWell])
     );
     assert_eq!(explanation.tolerated_failures, Some(2));
+
     let ranks: Vec<_> = explanation
         .candidates
         .iter()
@@ -38,6 +41,7 @@ fn a_quiet_cluster_explains_itself() {
             (SBG_2, Some(3))
         ]
     );
+
     let Forecast::Possible {
         target,
         after_crash,
@@ -46,6 +50,7 @@ fn a_quiet_cluster_explains_itself() {
     else {
         panic!("{:?}", explanation.failover)
     };
+
     assert_eq!(target, GRA_2);
     assert!(after_crash.about < after_silence.about && after_silence.about > cluster.wait());
     assert_eq!(
@@ -70,10 +75,12 @@ fn predictions_use_past_moves_once_there_are_enough() {
         cluster.run_until("the end", Cluster::is_settled);
         cluster.run(Duration::from_secs(1));
     }
+
     let request = crate::cluster::move_request(MoveKind::Switchover, MoveTarget::Node(GRA_1), &[]);
     let outage = cluster.plan(&request).predicted_outage;
     assert_eq!(outage.moves, 3);
     assert!(outage.about < Duration::from_millis(100), "{outage:?}");
+
     let Forecast::Possible {
         after_crash,
         after_silence,
@@ -82,6 +89,7 @@ fn predictions_use_past_moves_once_there_are_enough() {
     else {
         panic!("impossible")
     };
+
     assert_eq!(after_crash.moves, 0, "no process has ended yet");
     assert_eq!(
         after_silence.moves, 3,
@@ -124,6 +132,7 @@ fn a_missing_standby_is_explained() {
     let Forecast::Impossible { rules, why } = cluster.explain().failover else {
         panic!("possible")
     };
+
     assert_eq!(rules, []);
     assert_eq!(
         why[0],
@@ -149,6 +158,7 @@ fn a_node_with_an_older_format_is_explained_as_unfit() {
         ..NodeReport::empty(GRA_2, incarnation, 1_000_000)
     };
     cluster.send(twinsite_controller::Input::Report(Box::new(report)));
+
     let explanation = cluster.explain();
     let unfit = explanation
         .candidates
@@ -172,16 +182,16 @@ fn a_node_with_an_older_format_is_explained_as_unfit() {
 #[test]
 fn an_instance_that_several_nodes_report_counts_once() {
     use twinsite_controller::{Alarm, AnnouncedView, Drift, Notice};
+
     let mut cluster = Cluster::new(|_| {});
-    let (upstream, token) = (
-        crate::cluster::spec().upstreams[0].name.clone(),
-        cluster.owner().unwrap().token,
-    );
+    let upstream = crate::cluster::spec().upstreams[0].name.clone();
+    let token = cluster.owner().unwrap().token;
     cluster.announced = vec![AnnouncedView {
         upstream,
         address: [192, 0, 2, 99].into(),
         token,
     }];
+
     let alarm = Alarm::Drift {
         ip: crate::cluster::ip(),
         what: Drift::AnnouncedDiffers { instances: 1 },

@@ -28,7 +28,8 @@ fn an_absent_member_holds_back_no_format_once_it_had_time_to_report() {
 fn a_silent_member_with_an_older_program_holds_back_the_format() {
     let mut cluster = founded();
     cluster.silent.insert(SBG_1);
-    let (incarnation, version) = (Incarnation(900), "0.16.0".to_owned());
+    let incarnation = Incarnation(900);
+    let version = "0.16.0".to_owned();
     cluster.commit(Command::RecordIncarnation {
         node: SBG_1,
         incarnation,

@@ -29,6 +29,7 @@ fn a_new_leader_resumes_the_journal_at_the_recorded_step() {
         )))
         .unwrap();
     cluster.run_until("the proof", |cluster| cluster.step() == Some(Step::Verify));
+
     let before = cluster.running().unwrap().clone();
     let proposed = cluster.proposed.len();
     cluster.elect();
@@ -38,11 +39,13 @@ fn a_new_leader_resumes_the_journal_at_the_recorded_step() {
         Some(&before),
         "no step is repeated or abandoned"
     );
+
     cluster.outside = true;
     cluster.run_until("the end", Cluster::is_settled);
     let done = cluster.core.state.operation(before.id).unwrap();
     assert_eq!(done.ended.unwrap().1, Outcome::Verified);
     assert_eq!(done.steps[..6], before.steps[..6]);
+
     let again = |command: &&Command| {
         matches!(
             command,
@@ -55,15 +58,14 @@ fn a_new_leader_resumes_the_journal_at_the_recorded_step() {
 #[test]
 fn a_new_leader_does_not_take_missing_reports_for_a_correct_announcement() {
     let mut cluster = Cluster::new(|_| {});
-    let (upstream, token) = (
-        crate::cluster::spec().upstreams[0].name.clone(),
-        cluster.owner().unwrap().token,
-    );
+    let upstream = crate::cluster::spec().upstreams[0].name.clone();
+    let token = cluster.owner().unwrap().token;
     cluster.announced = vec![AnnouncedView {
         upstream,
         address: [192, 0, 2, 99].into(),
         token,
     }];
+
     cluster
         .request(OperatorAction::Move(move_request(
             MoveKind::Switchover,
@@ -75,6 +77,7 @@ fn a_new_leader_does_not_take_missing_reports_for_a_correct_announcement() {
     cluster.elect();
     cluster.run(Duration::from_secs(1));
     assert_eq!(cluster.step(), Some(Step::Announce));
+
     cluster.announced.clear();
     let took = cluster.run_until("the end", Cluster::is_settled);
     assert!(took < Duration::from_millis(500), "{took:?}");
@@ -94,6 +97,7 @@ fn a_new_leader_restarts_the_wait_of_a_running_fence() {
         .unwrap();
     cluster.run(Duration::from_millis(200));
     assert_eq!(cluster.step(), Some(Step::Fence));
+
     cluster.elect();
     let wait = cluster.wait();
     let took = cluster.run_until("the new owner", |cluster| {
@@ -124,11 +128,13 @@ fn a_new_leader_waits_out_an_earlier_longer_lease() {
     let longer = with_lease(&cluster, 2_000);
     cluster.commit(longer);
     cluster.run(Duration::from_millis(100));
+
     let wait = cluster.wait();
     let shorter = with_lease(&cluster, 320);
     cluster.commit(shorter);
     cluster.elect();
     cluster.silent.insert(GRA_1);
+
     let took = cluster.run_until("another owner", |cluster| {
         cluster.owner_node() != Some(GRA_1)
     });
@@ -139,6 +145,7 @@ fn a_new_leader_waits_out_an_earlier_longer_lease() {
 fn a_lagging_leader_waits_out_an_unapplied_longer_lease() {
     let mut cluster = Cluster::new(|_| {});
     let short = cluster.wait();
+
     // The fence is running when the leader changes, so the new leader would only have to wait.
     cluster.silent.insert(GRA_1);
     cluster
@@ -148,12 +155,14 @@ fn a_lagging_leader_waits_out_an_unapplied_longer_lease() {
             &[],
         )))
         .unwrap();
+
     let behind = cluster.core.state.clone();
     let longer = with_lease(&cluster, 2_000);
     cluster.commit(longer);
     let elected = cluster.now;
     cluster.elect_behind(behind);
     cluster.run(3 * short);
+
     let wanted = cluster.catch_up();
     let fence = |effect: &&ControllerEffect| matches!(effect, ControllerEffect::Propose { proposal, .. } if is_fence(&proposal.command));
     assert_eq!(
@@ -161,6 +170,7 @@ fn a_lagging_leader_waits_out_an_unapplied_longer_lease() {
         None,
         "a leader that has not caught up cannot know how long to wait"
     );
+
     cluster.run_until("the new owner", |cluster| {
         cluster.owner_node() == Some(GRA_2)
     });
@@ -183,6 +193,7 @@ fn nodes_away_from_the_owner_stand_first_and_the_witness_last() {
         order.len(),
         spec.nodes.iter().filter(|node| node.kind.votes()).count()
     );
+
     let named = |id: &NodeId| spec.nodes.iter().find(|node| node.id == *id).unwrap();
     let rank = |node: &NodeSpec| match node.kind {
         NodeKind::Witness => 2,

@@ -1,4 +1,5 @@
-//! The safety rules of the lease. Each property holds for the real code, and fails when its rule is left out.
+//! The safety rules of the lease. Each property holds for the real code, and fails when its rule is
+//! left out.
 
 use crate::cluster::{Cluster, GRA_1, ip, move_request};
 use std::time::Duration;
@@ -84,6 +85,7 @@ fn the_former_pace_of_renewals_is_no_near_failover() {
     cluster.run(Duration::from_secs(5));
     cluster.silent.insert(GRA_1);
     cluster.run(Timing::of(Profile::Wan).renew);
+
     let mut spec = cluster.core.state.spec.clone().unwrap();
     std::sync::Arc::make_mut(&mut spec).profile = Profile::Lan;
     cluster
@@ -105,7 +107,8 @@ fn the_former_pace_of_renewals_is_no_near_failover() {
 fn takeover_after_a_shorter_lease(after: Duration) -> (Duration, Duration) {
     let mut cluster = Cluster::new(|spec| spec.profile = Profile::Wan);
     cluster.run(Duration::from_secs(5));
-    let (owner, last_long_grant) = (cluster.owner_node(), cluster.granted_at);
+    let owner = cluster.owner_node();
+    let last_long_grant = cluster.granted_at;
     let mut spec = cluster.core.state.spec.clone().unwrap();
     std::sync::Arc::make_mut(&mut spec).profile = Profile::Region;
     cluster
@@ -115,6 +118,7 @@ fn takeover_after_a_shorter_lease(after: Duration) -> (Duration, Duration) {
     cluster.lets_go = false;
     cluster.send(failover());
     cluster.elect();
+
     let waited = cluster.run_until("another node owns the address", |cluster| {
         cluster.owner_node() != owner
     });
@@ -265,7 +269,8 @@ fn at(millis: u64) -> BootTime {
 
 /// A holder that requested a lease of 300 ms at time 0, and received it at 100 ms.
 fn holder() -> (LeaseClient, Token) {
-    let (token, incarnation) = (Token::new(1, 1), Incarnation(1));
+    let token = Token::new(1, 1);
+    let incarnation = Incarnation(1);
     let mut holder = LeaseClient::new(ip(), GRA_1, incarnation, Timing::of(Profile::Lan));
     let owner = Owner {
         node: GRA_1,
@@ -274,6 +279,7 @@ fn holder() -> (LeaseClient, Token) {
         since: WallTime(0),
         revoked: false,
     };
+
     holder.step(at(0), LeaseClientInput::State { owner: Some(owner) });
     holder.step(
         at(100),
@@ -300,6 +306,7 @@ fn a_lost_renewal_counts_as_a_delay_and_an_election_does_not() {
         );
         holder.take_renewal_delay()
     };
+
     // Renewal 2 was due at 25 ms, and is lost.
     holder.step(at(125), LeaseClientInput::Tick);
     assert_eq!(grant(&mut holder, 135, 3), Some(Duration::from_millis(110)));

@@ -1,5 +1,5 @@
-//! Scenario tests of the controller's decisions. Each applies faults to a small cluster and checks where the
-//! address ends up.
+//! Scenario tests of the controller's decisions. Each applies faults to a small cluster and checks
+//! where the address ends up.
 
 #![allow(
     clippy::unwrap_used,

@@ -5,7 +5,8 @@ use std::time::Duration;
 use twinsite_model::spec::HumanDuration;
 use twinsite_model::{Command, NewVerdict, Verdict};
 
-/// Rooms are placed at the state's time. If that time did not advance, a new room would look expired.
+/// Rooms are placed at the state's time. If that time did not advance, a new room would look
+/// expired.
 #[test]
 fn the_state_clock_advances_in_an_idle_cluster() {
     let ttl = Duration::from_secs(8);
@@ -28,6 +29,7 @@ fn a_verdict_applied_late_is_corrected() {
         evidence: Vec::new(),
     };
     assert_eq!(cluster.core.state.verdict(&upstream), Verdict::Healthy);
+
     cluster.commit(Command::SetVerdicts {
         verdicts: vec![late],
     });

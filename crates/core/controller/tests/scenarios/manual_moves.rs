@@ -75,6 +75,7 @@ fn a_failing_rule_is_reported_and_overridden_by_name() {
     let OperatorRefusal::RulesFailed(rules) = &refusal else {
         panic!("{refusal}")
     };
+
     let failing: Vec<_> = rules
         .iter()
         .filter(|rule| !rule.holds())
@@ -87,11 +88,13 @@ fn a_failing_rule_is_reported_and_overridden_by_name() {
             .contains(SafetyRule::TargetHealthy.as_str()),
         "{refusal}"
     );
+
     let other = move_request(MoveKind::Switchover, sbg(), &[SafetyRule::BreakerClosed]);
     assert!(
         cluster.request(OperatorAction::Move(other)).is_err(),
         "another rule's name does not help"
     );
+
     let request = move_request(MoveKind::Switchover, sbg(), &[SafetyRule::TargetHealthy]);
     let plan = cluster.plan(&request);
     assert!(
@@ -99,6 +102,7 @@ fn a_failing_rule_is_reported_and_overridden_by_name() {
             .iter()
             .any(|rule| rule.rule == SafetyRule::TargetHealthy && rule.overridden)
     );
+
     cluster.request(OperatorAction::Move(request)).unwrap();
     assert_eq!(
         cluster.running().unwrap().overrides,

@@ -59,7 +59,8 @@ pub(crate) struct Network {
 impl Network {
     /// Adds a node's observations to its report.
     pub(crate) fn observe(&mut self, state: &State, now: Duration, report: &mut NodeReport) {
-        let (me, spec) = (report.node, state.spec.as_ref().unwrap());
+        let me = report.node;
+        let spec = state.spec.as_ref().unwrap();
         for vote in report.upstreams.iter_mut().flatten() {
             let is_local =
                 spec.upstream(&vote.upstream).unwrap().site == spec.node(me).unwrap().site;
@@ -67,9 +68,11 @@ impl Network {
             vote.healthy &=
                 !self.without_upstreams.contains(&me) && (is_local || !self.are_sites_apart);
         }
+
         if self.far_observer.is_none() {
             return;
         }
+
         (report.load.is_full, report.load.is_busy) =
             (self.full.contains(&me), self.busy.contains(&me));
         if self.without_files.contains(&me) {
@@ -77,11 +80,13 @@ impl Network {
                 .faults
                 .insert(FaultKind::Files, "files.root is missing".to_owned());
         }
+
         if self.failing_programs.contains(&me) {
             report
                 .faults
                 .insert(FaultKind::Program, "program.check fails".to_owned());
         }
+
         for ip in &spec.floating_ips {
             let seen = report.floating_ips.entry(ip.name.clone()).or_default();
             let broken = |fault: &PathFault| PathView::Broken {
@@ -94,11 +99,13 @@ impl Network {
             let Some(owner) = state.owner(&ip.name) else {
                 continue;
             };
+
             if owner.node == me {
                 seen.outside = Some(OutsideView::Answered {
                     node: me,
                     token: owner.token,
                 });
+
                 // Clients use the last port.
                 let port = *ip.ports.last().unwrap();
                 seen.last_routed_clients
@@ -182,6 +189,7 @@ impl Network {
                 self.quality((me, owner), port)
             }
         };
+
         let small = |port| {
             if quality(port) == PathQuality::Lossy {
                 PathQuality::Good
@@ -191,6 +199,7 @@ impl Network {
         };
         seen.observer.quality = quality(ip.ports[0]);
         seen.observer.ports = ip.ports.iter().map(|port| (*port, small(*port))).collect();
+
         let counts = |port: &u16| {
             small(*port) == PathQuality::Silent
                 || (*port == ip.ports[0] && small(*port) != PathQuality::Good)

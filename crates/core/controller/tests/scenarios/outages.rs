@@ -19,7 +19,8 @@ fn healthy() -> Cluster {
     cluster
 }
 
-/// Returns the length of the last outage, which must have ended, and whether that is only a lower bound.
+/// Returns the length of the last outage, which must have ended, and whether that is only a lower
+/// bound.
 fn recorded(cluster: &mut Cluster) -> (Duration, bool) {
     cluster.run(10 * SECOND);
     let outage = cluster.core.state.outages.last(&ip()).unwrap();
@@ -82,6 +83,7 @@ fn a_power_cut_counts_although_the_failover_after_it_is_short() {
         cluster.run_until("a failover", |it| it.running().is_some());
         cluster.quorum_gap = Some(gap);
         cluster.run_until("an owner", Cluster::is_settled);
+
         let waited = cluster.since(gap.0);
         let (length, is_lower_bound) = recorded(&mut cluster);
         assert!(

@@ -1,4 +1,5 @@
-//! Every process runs, and clients are not served. Only a difference between candidates moves the address.
+//! Every process runs, and clients are not served. Only a difference between candidates moves the
+//! address.
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, move_request};
 use std::time::Duration;
@@ -62,11 +63,13 @@ fn a_lost_carrier_is_a_counted_failover_after_one_second() {
     cluster.network.faults.insert(GRA_1, PathFault::NoCarrier);
     cluster.run(SECOND / 10);
     assert_eq!(headline(&cluster), Headline::NotServed(ip()));
+
     let took = time_to_move(&mut cluster);
     assert!(
         (SECOND * 9 / 10..SECOND * 3 / 2).contains(&took),
         "{took:?}"
     );
+
     let made = cluster.core.state.history.back().unwrap();
     assert_eq!(
         (made.kind, made.reason),
@@ -109,6 +112,7 @@ fn a_fault_of_all_hosts_raises_an_alarm_and_moves_nothing() {
         cluster.network.faults = CANDIDATES.map(|node| (node, fault)).into();
         cluster.network.dropped.extend(CANDIDATES);
         assert_stays(&mut cluster);
+
         let obstacle = Obstacle::OwnerBroken {
             node: GRA_1,
             why: fault.as_str().to_owned(),
@@ -235,6 +239,7 @@ fn the_probe_of_the_owner_does_not_hide_silence() {
             ip: ip(),
             what: Drift::OutsideSilent
         }));
+
     let reports =
         cluster
             .core
@@ -319,6 +324,7 @@ fn a_hidden_fault_of_a_standby_is_shown_and_needs_an_override() {
         |cluster| cluster.network.dropped.extend([GRA_2]),
         |cluster| cluster.network.without_upstreams.extend([GRA_2]),
     ];
+
     for fault in breaks {
         let mut cluster = cluster(|spec| spec.floating_ips[0].sites.truncate(1));
         fault(&mut cluster);
@@ -328,6 +334,7 @@ fn a_hidden_fault_of_a_standby_is_shown_and_needs_an_override() {
             Alarm::NodeUnable { node: GRA_2, .. }
         )));
         assert_eq!(headline(&cluster), Headline::NoFailover);
+
         let request = |rules| {
             OperatorAction::Move(move_request(MoveKind::Switchover, MoveTarget::Best, rules))
         };

@@ -18,6 +18,7 @@ fn placement_prefers_the_owner_then_its_site() {
         Some(GRA_1),
         "the preferred site's first node"
     );
+
     cluster.run(Duration::from_secs(3));
     assert_eq!(cluster.moves_wanted(), 1, "a healthy owner is left alone");
     cluster.silent.insert(GRA_1);
@@ -25,6 +26,7 @@ fn placement_prefers_the_owner_then_its_site() {
         cluster.is_settled() && cluster.owner_node() == Some(GRA_2)
     });
     cluster.silent.insert(GRA_2);
+
     cluster.run_until("the other site", |cluster| {
         cluster.is_settled() && cluster.owner_node() == Some(SBG_1)
     });
@@ -35,6 +37,7 @@ fn placement_prefers_the_owner_then_its_site() {
         Some(SBG_1),
         "a returning node does not take the address back"
     );
+
     cluster.silent.insert(SBG_1);
     cluster.run_until("staying at the site", |cluster| {
         cluster.owner_node() == Some(SBG_2)
@@ -52,13 +55,16 @@ fn a_silent_owner_is_replaced_after_its_lease_expires() {
     let mut cluster = Cluster::new(default_spec);
     cluster.run(Duration::from_secs(1));
     cluster.silent.insert(GRA_1);
-    let (granted, wait) = (cluster.granted_at, cluster.wait());
+    let granted = cluster.granted_at;
+    let wait = cluster.wait();
     cluster.run_until("another owner", |cluster| {
         cluster.owner_node() != Some(GRA_1)
     });
+
     let took = cluster.since(granted);
     assert!(took >= wait, "{took:?} is less than W = {wait:?}");
     assert!(took < wait + 30 * MS, "{took:?}");
+
     let operation = cluster.running().unwrap();
     assert_eq!(
         (operation.reason, operation.fence),
@@ -74,6 +80,7 @@ fn an_exited_owner_is_replaced_immediately() {
     cluster.silent.insert(GRA_1);
     cluster.release(&ip(), &owner, ReleaseSource::Guardian);
     assert_eq!(cluster.owner_node(), Some(GRA_2), "no time needs to pass");
+
     let operation = cluster.running().unwrap();
     assert_eq!(
         (operation.reason, operation.fence),
@@ -94,6 +101,7 @@ fn an_unhealthy_site_is_the_last_resort() {
     cluster.run_until("the failover", |cluster| {
         cluster.step() == Some(Step::Fence)
     });
+
     // The old owner goes silent, and the other site is lost just before the fence completes.
     cluster.silent.insert(GRA_1);
     cluster.run_until("its silence", |cluster| {
@@ -118,6 +126,7 @@ fn an_unhealthy_site_is_left_only_for_a_better_one() {
         1,
         "two of three upstreams are not the site"
     );
+
     cluster.fail_upstreams("sbg");
     cluster.fail_upstreams("gra");
     cluster.run(Duration::from_secs(2));
@@ -126,6 +135,7 @@ fn an_unhealthy_site_is_left_only_for_a_better_one() {
         (1, Some(GRA_1)),
         "nowhere is better"
     );
+
     let quiet = cluster.explain().quiet;
     assert!(
         matches!(
@@ -140,6 +150,7 @@ fn an_unhealthy_site_is_left_only_for_a_better_one() {
         ),
         "{quiet:?}"
     );
+
     cluster.sick.remove("sbg-meet-2");
     cluster.run_until("the better site", |cluster| {
         cluster.owner_node() == Some(SBG_1)
@@ -162,6 +173,7 @@ fn a_draining_node_is_skipped() {
             .unfit
     };
     assert_eq!(unfit(GRA_2).unwrap(), "gra-2 is being emptied");
+
     cluster.silent.insert(GRA_1);
     cluster.run_until("the other site", |cluster| {
         cluster.owner_node() == Some(SBG_1)
@@ -182,6 +194,7 @@ fn a_near_failover_is_reported_once() {
         silences.collect::<Vec<_>>()
     };
     assert_eq!(near_failover(&cluster), []);
+
     cluster.silent.insert(GRA_1);
     cluster.run(Duration::from_millis(100));
     cluster.silent.clear();
@@ -191,10 +204,12 @@ fn a_near_failover_is_reported_once() {
         [],
         "a third of a lease is harmless"
     );
+
     cluster.silent.insert(GRA_1);
     cluster.run(Duration::from_millis(220));
     cluster.silent.clear();
     cluster.run(Duration::from_secs(1));
+
     let warnings = near_failover(&cluster);
     let [(GRA_1, silent_for)] = warnings[..] else {
         panic!("{warnings:?}")

@@ -1,4 +1,5 @@
-//! Routed addresses: one provider call at a time, under the owner's token, despite node and leader failures.
+//! Routed addresses: one provider call at a time, under the owner's token, despite node and leader
+//! failures.
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, move_request};
 use std::time::Duration;
@@ -64,9 +65,11 @@ fn an_address_is_routed_to_its_owner_by_one_call_and_then_left_alone() {
         Format::NEWEST,
         "no provider call before every member knows them"
     );
+
     let [(_, to)] = sent(&cluster)[..] else {
         panic!("{:?}", sent(&cluster))
     };
+
     assert_eq!(to, GRA_1);
     move_to(&mut cluster, SBG_1);
     cluster.run_until("the move", |cluster| {
@@ -110,7 +113,8 @@ fn calls_rotate_among_nodes_that_reach_the_provider() {
 
     cluster.provider.refuses = true;
     cluster.provider.to = None;
-    let (before, began) = (sent(&cluster).len(), cluster.now);
+    let before = sent(&cluster).len();
+    let began = cluster.now;
     cluster.run_until("some refusals", |cluster| sent(cluster).len() >= before + 4);
     let pause = cluster
         .core
@@ -154,13 +158,16 @@ fn an_unfinished_call_is_cancelled_and_waited_out() {
     cluster.provider.serves = false;
     cluster.provider.to = None;
     cluster.run_until("a provider call", |cluster| pending_call(cluster).is_some());
+
     let by = pending_call(&cluster).unwrap().by;
     cluster.silent.insert(by);
     cluster.provider.unseen_by.insert(by);
     cluster.run_until("the recall", |cluster| {
         pending_call(cluster).is_some_and(|call| call.recalled)
     });
-    let (recalled, timeout) = (cluster.now, pending_call(&cluster).unwrap().timeout);
+
+    let recalled = cluster.now;
+    let timeout = pending_call(&cluster).unwrap().timeout;
     cluster.provider.serves = true;
     cluster.run_until("its end", |cluster| pending_call(cluster).is_none());
     assert!(
@@ -172,6 +179,7 @@ fn an_unfinished_call_is_cancelled_and_waited_out() {
         ended(&cluster).last(),
         Some(&(ProviderCallId(2), ProviderCallOutcome::WaitedOut))
     );
+
     cluster.run_until("the next", |cluster| {
         cluster.provider.to == cluster.owner_node()
     });
@@ -187,6 +195,7 @@ fn a_new_leader_restarts_the_wait_for_a_cancelled_call() {
     cluster.run_until("the recall", |cluster| {
         pending_call(cluster).is_some_and(|call| call.recalled)
     });
+
     let timeout = pending_call(&cluster).unwrap().timeout;
     cluster.run(timeout / 2);
     cluster.elect();
@@ -214,8 +223,8 @@ fn a_call_under_an_older_token_is_cancelled() {
     cluster.run_until("the routing", |cluster| cluster.provider.to == Some(SBG_1));
 }
 
-/// The survivor of a forced recovery may not know the previous generation's newest token, under which a node has called the
-/// provider.
+/// The survivor of a forced recovery may not know the previous generation's newest token, under
+/// which a node has called the provider.
 #[test]
 fn no_call_uses_a_token_from_before_a_forced_recovery() {
     let mut cluster = routed();
@@ -227,6 +236,7 @@ fn no_call_uses_a_token_from_before_a_forced_recovery() {
     });
     cluster.run(Duration::from_secs(5));
     assert_eq!(sent(&cluster).len(), called, "{:?}", cluster.owner());
+
     cluster.record_incarnation(GRA_1, 101);
     cluster.run_until("the routing", |cluster| cluster.provider.to.is_some());
     let newest = cluster.owner().unwrap().token;
@@ -322,6 +332,7 @@ fn a_node_with_bad_credentials_is_the_last_choice() {
     cluster.provider.to = None;
     cluster.run_until("the repair", |cluster| cluster.provider.to == Some(GRA_1));
     assert_ne!(sent(&cluster)[1].0, GRA_1);
+
     cluster.provider.bars.extend([GRA_2, SBG_1, SBG_2, WITNESS]);
     cluster.run(Duration::from_millis(100));
     cluster.provider.to = None;
@@ -336,12 +347,14 @@ fn only_planned_moves_require_working_credentials() {
         .bars
         .extend([GRA_1, GRA_2, SBG_1, SBG_2, WITNESS]);
     cluster.run(Duration::from_millis(100));
+
     let wanted = move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[]);
     let refusal = cluster.request(OperatorAction::Move(wanted)).unwrap_err();
     assert!(
         refusal.to_string().contains("the key may not move it"),
         "{refusal}"
     );
+
     cluster.silent.insert(GRA_1);
     cluster.run_until("the failover", |cluster| {
         cluster.owner_node().is_some_and(|node| node != GRA_1)
@@ -364,6 +377,7 @@ fn provider_routing_verifies_a_move_without_external_probes() {
     cluster.run_until("the move", |cluster| {
         cluster.is_settled() && cluster.owner_node() == Some(SBG_1)
     });
+
     let last = cluster.core.state.history.back().unwrap();
     assert_eq!(
         last.ended.map(|(_, outcome)| outcome),
@@ -375,11 +389,9 @@ fn provider_routing_verifies_a_move_without_external_probes() {
 #[test]
 fn the_last_routing_counts_while_no_node_may_read() {
     let mut cluster = routed();
-    let (after, age, lifetime) = (
-        ProviderCallId(1),
-        Duration::from_mins(30),
-        Duration::from_mins(1),
-    );
+    let after = ProviderCallId(1);
+    let age = Duration::from_mins(30);
+    let lifetime = Duration::from_mins(1);
     cluster.provider.last_read = Some(RoutingView {
         to: Some(GRA_1),
         busy: false,
@@ -397,7 +409,8 @@ fn the_last_routing_counts_while_no_node_may_read() {
     move_to(&mut cluster, SBG_1);
     cluster.run_until("the call", |cluster| cluster.provider.to == Some(SBG_1));
 
-    // The result of that call is unknown. The next call waits for the usual duration of a move, and no longer.
+    // The result of that call is unknown. The next call waits for the usual duration of a move, and
+    // no longer.
     cluster.provider.to = None;
     let limit = 12
         * cluster
@@ -417,10 +430,12 @@ fn the_last_routing_counts_while_no_node_may_read() {
     );
 }
 
-/// Returns the cluster one second after its owner has released the address for a reload, and the number of provider calls.
+/// Returns the cluster one second after its owner has released the address for a reload, and the
+/// number of provider calls.
 fn reloading() -> (Cluster, usize) {
     let mut cluster = routed();
-    let (owner, calls) = (cluster.owner().unwrap(), sent(&cluster).len());
+    let owner = cluster.owner().unwrap();
+    let calls = sent(&cluster).len();
     cluster.silent.insert(GRA_1);
     cluster.release(&ip(), &owner, ReleaseSource::ReloadingHolder);
     cluster.run(Duration::from_secs(1));
@@ -464,6 +479,7 @@ fn the_site_that_still_gets_the_clients_decides_a_tie_of_health_votes() {
     });
     cluster.network.are_sites_apart = true;
     cluster.run(Duration::from_secs(10));
+
     let verdicts = cluster
         .core
         .state

@@ -31,6 +31,7 @@ fn check(
         .core
         .leader
         .set_voters(voters.iter().copied().collect());
+
     cluster.core.leader.dry_run(
         BootTime(cluster.now),
         cluster.wall(),
@@ -58,8 +59,9 @@ fn a_refused_removal_names_the_silent_voters() {
 
     assert_eq!(
         refusal.to_string(),
-        "sbg-1 cannot be removed: the cluster would lose its quorum. Of the 4 voters that remain, 3 are needed, \
-         and heard are: gra-1, wit-1. Not heard: gra-2, sbg-2; bring them back, or remove them first"
+        "sbg-1 cannot be removed: the cluster would lose its quorum. Of the 4 voters that \
+         remain, 3 are needed, and heard are: gra-1, wit-1. Not heard: gra-2, sbg-2; bring them \
+         back, or remove them first"
     );
     cluster.request(OperatorAction::RemoveNode(GRA_2)).unwrap();
 }

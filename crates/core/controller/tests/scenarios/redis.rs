@@ -1,4 +1,5 @@
-//! The managed Redis: two primaries are never in use together, and the server with the most data takes over.
+//! The managed Redis: two primaries are never in use together, and the server with the most data
+//! takes over.
 
 mod copies;
 mod impaired;
@@ -68,6 +69,7 @@ impl Servers {
                 progress.behind += now.saturating_sub(*at);
             }
         }
+
         let reaches = |server: NodeId| !self.unreached.contains(&(node, server));
         let failed = RedisAccess::Failed {
             cause: RedisAccessFailure::Connection,
@@ -83,6 +85,7 @@ impl Servers {
                 },
             )
         };
+
         seen.access = self.known.keys().map(access).collect();
         seen.endpoint_waits = !self.idle_endpoints
             && state
@@ -107,6 +110,7 @@ impl Servers {
             .as_ref()
             .filter(|switch| switch.fenced)
             .and_then(|switch| switch.to);
+
         let hands_over = hands_over.filter(|_| !self.unlinked);
         let leads = hands_over.filter(|to| self.is_primary(*to) && !self.outdated.contains(to));
         let leads = leads.or(redis.primary.as_ref().map(|primary| primary.node));
@@ -121,6 +125,7 @@ impl Servers {
         } else {
             u32::try_from(replicas).unwrap()
         };
+
         let Some(server) = self
             .known
             .get_mut(&node)
@@ -132,6 +137,7 @@ impl Servers {
                 ..RedisView::default()
             };
         };
+
         if self.outdated.contains(&node) {
             return RedisView {
                 endpoint,
@@ -139,6 +145,7 @@ impl Servers {
                 ..RedisView::default()
             };
         }
+
         let is_wanted = match hands_over {
             Some(to) => to == node,
             None => redis
@@ -146,6 +153,7 @@ impl Servers {
                 .as_ref()
                 .is_some_and(|last| (last.node, last.incarnation) == (node, server.incarnation)),
         };
+
         if is_wanted {
             server.part = RedisRole::Primary { replicas };
             server.offset = 1_000;
@@ -161,6 +169,7 @@ impl Servers {
         } else if let RedisRole::Replica { linked } = &mut server.part {
             *linked = false;
         }
+
         RedisView {
             endpoint,
             server: Some(*server),
@@ -264,6 +273,7 @@ fn a_replica_replaces_a_dead_server_before_permits_expire() {
         "{:?}",
         cluster.since(began)
     );
+
     let moved = cluster.core.state.redis.moves.back().unwrap();
     assert_eq!(moved.from, Some(GRA_1));
     assert!(
@@ -284,6 +294,7 @@ fn the_permit_of_a_silent_endpoint_is_waited_out() {
             cluster.redis.dead.insert(GRA_1);
             cluster.redis.deaf.insert(GRA_1);
         }
+
         cluster.run_until("another one", |cluster| {
             primary(cluster).is_some_and(|(node, _)| node == SBG_1)
         });
@@ -362,6 +373,7 @@ fn a_redis_outage_prevents_a_switchover_and_no_failover() {
         .unwrap_err()
         .to_string();
     assert!(refusal.contains("would be thrown out"), "{refusal}");
+
     let plan = cluster.plan(&request(&[twinsite_model::SafetyRule::TargetReachesStore]));
     assert_eq!(plan.refusal, None);
     assert!(
@@ -369,6 +381,7 @@ fn a_redis_outage_prevents_a_switchover_and_no_failover() {
             .iter()
             .any(|rule| rule.overridden && rule.detail.contains("every participant"))
     );
+
     cluster.silent.insert(GRA_1);
     cluster.run_until("a failover", |cluster| {
         cluster.owner_node().is_some_and(|node| node != GRA_1)
@@ -392,6 +405,7 @@ fn an_outage_of_an_external_redis_postpones_a_failback() {
         cluster.redis.without_external.insert(SBG_1);
         cluster.run(3 * minute);
         assert_eq!(cluster.owner_node(), Some(owner_in_outage));
+
         cluster.redis.without_external.clear();
         cluster.run(minute);
         assert_eq!(cluster.owner_node(), Some(GRA_1));
@@ -408,6 +422,7 @@ fn the_primary_follows_the_floating_ip_without_loss() {
             &[],
         )))
         .unwrap();
+
     cluster.run_until("the move", |cluster| {
         cluster.is_settled() && cluster.owner_node() == Some(SBG_1)
     });
@@ -418,7 +433,8 @@ fn the_primary_follows_the_floating_ip_without_loss() {
     cluster.run_until("a pair", |cluster| mode(cluster) == Some(RedisMode::Paired));
 }
 
-/// A node that was partitioned keeps its server as primary until it learns that there has been another one.
+/// A node that was partitioned keeps its server as primary until it learns that there has been
+/// another one.
 #[test]
 fn a_stale_primary_is_not_mistaken_for_a_handover() {
     let mut cluster = managed();
@@ -428,7 +444,9 @@ fn a_stale_primary_is_not_mistaken_for_a_handover() {
     });
     cluster.silent.clear();
     cluster.redis.outdated.insert(GRA_1);
-    let (from, why) = (cluster.core.state.redis.token(), "asked by anna".to_owned());
+
+    let from = cluster.core.state.redis.token();
+    let why = "asked by anna".to_owned();
     cluster.commit(Command::Redis(RedisCommand::Begin {
         from,
         to: Some(GRA_1),
@@ -564,6 +582,7 @@ fn a_pause_blocks_redis_failovers() {
     cluster.redis.dead.insert(GRA_1);
     cluster.run(Duration::from_secs(10));
     assert_eq!(primary(&cluster).unwrap().0, GRA_1);
+
     cluster
         .request(OperatorAction::Propose(Command::Resume { expired: false }))
         .unwrap();
@@ -575,13 +594,15 @@ fn a_pause_blocks_redis_failovers() {
 #[test]
 fn a_lone_primary_and_none_at_all_are_alarms() {
     let mut cluster = managed();
-    let (alone, missing) = (Alarm::RedisAlone { node: GRA_1 }, Alarm::RedisMissing);
+    let alone = Alarm::RedisAlone { node: GRA_1 };
+    let missing = Alarm::RedisMissing;
     let has_notice = |cluster: &Cluster, notice: Notice| cluster.notices.contains(&notice);
     cluster.redis.dead.insert(SBG_1);
     cluster.run_until("an alarm", |cluster| {
         has_notice(cluster, Notice::AlarmRaised(alone.clone()))
     });
     cluster.redis.dead.insert(GRA_1);
+
     cluster.run_until("another one", |cluster| {
         has_notice(cluster, Notice::AlarmRaised(missing.clone()))
     });

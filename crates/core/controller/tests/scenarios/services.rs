@@ -42,6 +42,7 @@ fn add_database(spec: &mut ClusterSpec) {
             ..upstream
         });
     }
+
     spec.floating_ips[0].ports.push(5432);
     spec.tcp_routes.push(TcpRouteSpec {
         name: "db".parse().unwrap(),
@@ -70,6 +71,7 @@ fn a_replica_is_normal_and_a_missing_primary_is_critical() {
             .is_not_primary(&"db-gra".parse().unwrap())
     );
     assert_eq!(headline(&cluster), Headline::Ready);
+
     cluster.network.replicas.push("db-sbg".parse().unwrap());
     cluster.run(20 * SECOND);
     assert_eq!(
@@ -99,7 +101,8 @@ fn a_healthy_database_does_not_keep_the_address_at_a_site_without_instances() {
 #[test]
 fn a_program_that_fails_on_every_host_moves_nothing() {
     let mut cluster = cluster(|_| {});
-    let (moves, node) = (cluster.core.state.moves, owner(&cluster));
+    let moves = cluster.core.state.moves;
+    let node = owner(&cluster);
     cluster
         .network
         .failing_programs
@@ -114,7 +117,8 @@ fn a_program_that_fails_on_every_host_moves_nothing() {
 #[test]
 fn a_program_that_fails_at_each_owner_moves_the_address_only_as_the_back_off_allows() {
     let mut cluster = cluster(|spec| spec.policy.failovers_max = 1_000);
-    let (mut last, mut moves) = (owner(&cluster), 0);
+    let mut last = owner(&cluster);
+    let mut moves = 0;
     for _ in 0..240 {
         cluster.network.failing_programs = [last].into();
         cluster.run(SECOND);
@@ -125,6 +129,7 @@ fn a_program_that_fails_at_each_owner_moves_the_address_only_as_the_back_off_all
             .map_or(last, |owner| owner.node);
         moves += u32::from(std::mem::replace(&mut last, now) != now);
     }
+
     // Each of four nodes gets the address back after one minute, and then only after four.
     assert!((4..=7).contains(&moves), "{moves}");
 }

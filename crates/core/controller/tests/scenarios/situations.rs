@@ -1,4 +1,5 @@
-//! The table of situations, for one node at each site, a witness beyond the router, two ports and the timings `wan`.
+//! The table of situations, for one node at each site, a witness beyond the router, two ports and
+//! the timings `wan`.
 
 use crate::cluster::{Cluster, GRA_1 as GRA, SBG_1 as SBG, WITNESS, ip, move_request};
 use std::time::Duration;
@@ -20,9 +21,11 @@ const READY: Severity = Severity::Good;
 const WARNING: Severity = Severity::Warning;
 const CRITICAL: Severity = Severity::Critical;
 
-/// Makes a test of each row: evidence => grades of owner and standby, seconds until the move, headline, alarms.
+/// Makes a test of each row: evidence => grades of owner and standby, seconds until the move,
+/// headline, alarms.
 ///
-/// Grades and headline are the last ones before a move. The alarms are those at the end, each with a part of its text.
+/// Grades and headline are the last ones before a move. The alarms are those at the end, each with
+/// a part of its text.
 macro_rules! situations {
     ($($name:ident: $evidence:expr => [$owner:ident, $standby:ident], $moves:expr, $headline:expr, $alarms:expr;)*) => {$(
         #[test]
@@ -134,7 +137,8 @@ fn check(
 ) {
     let mut cluster = cluster();
     evidence(&mut cluster);
-    let (began, mut last) = (cluster.now, None);
+    let began = cluster.now;
+    let mut last = None;
     while cluster.moves_wanted() == 1 && cluster.since(began) < 70 * SECOND {
         let candidates = cluster.explain().candidates;
         let grade = |node| candidates.iter().find(|it| it.node == node).unwrap().grade;
@@ -146,11 +150,13 @@ fn check(
             cluster.since(began)
         );
     }
+
     assert_eq!(
         (cluster.moves_wanted() > 1).then(|| cluster.since(began).as_secs()),
         moves
     );
     assert_eq!(last, Some((grades, headline)));
+
     cluster.run(20 * SECOND);
     assert_eq!(cluster.moves_wanted() - 1, usize::from(moves.is_some()));
     assert_eq!(
@@ -242,6 +248,7 @@ fn reboot_switch(cluster: &mut Cluster) {
         [ip()].into(),
         "the owner announces again"
     );
+
     cluster.network.cut_off.clear();
     cluster.run(2 * SECOND);
     assert_eq!(cluster.core.leader.health_digest().unreached, [].into());
@@ -259,7 +266,8 @@ fn restart_upstreams(cluster: &mut Cluster) {
     cluster.run(2 * SECOND);
 }
 
-/// Lets a fault follow the owner, with a new leader after each move. Returns the second of each move.
+/// Lets a fault follow the owner, with a new leader after each move. Returns the second of each
+/// move.
 fn follow_owner(cluster: &mut Cluster, seconds: u64, fault: fn(&mut Cluster, NodeId)) -> Vec<u64> {
     let has_moved = |_: &u64| {
         let owner = cluster.owner_node().unwrap();
@@ -345,6 +353,7 @@ fn a_move_is_verified_for_each_port_from_beyond_the_router() {
         |cluster| cluster.network.closed.extend([(SBG, 443)]),
         |cluster| cluster.network.dropped.extend([SBG]),
     ];
+
     for fault in faults {
         let mut cluster = cluster();
         fault(&mut cluster);
@@ -353,6 +362,7 @@ fn a_move_is_verified_for_each_port_from_beyond_the_router() {
             OperatorAction::Move(move_request(MoveKind::Switchover, MoveTarget::Best, rules))
         };
         assert!(cluster.request(request(&[])).is_err());
+
         cluster
             .request(request(&[SafetyRule::TargetReady]))
             .unwrap();
@@ -377,6 +387,7 @@ fn an_alarm_outlasts_a_change_of_leader_unless_it_is_over() {
         );
         cluster.run(SECOND / 4);
     }
+
     cluster.sick.clear();
     cluster.elect();
     cluster.run(3 * SECOND);
@@ -436,6 +447,7 @@ fn a_short_cut_or_an_owner_without_upstreams_ejects_none_of_the_other_site() {
                 .extend((second == 2).then_some(GRA));
         },
     ];
+
     for fault in faults {
         let mut cluster = cluster();
         for second in 0..30 {

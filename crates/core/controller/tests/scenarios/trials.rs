@@ -48,6 +48,7 @@ fn a_bad_change_is_undone_once_also_by_the_next_leader() {
     cluster.run(3 * SECOND);
     cluster.elect();
     cluster.run_until_within("the rollback", 20 * SECOND, |it| outcome(it).is_some());
+
     let revision = cluster.core.state.spec_revision;
     // The upstreams stay dead, which must not bring the bad change back.
     cluster.run(90 * SECOND);
@@ -106,6 +107,7 @@ fn no_trial_passes_beside_an_older_failure_that_it_could_cause() {
     cluster.run(70 * SECOND);
     fail_all_upstreams(&mut cluster);
     cluster.run(20 * SECOND);
+
     let command = Command::TrySpec {
         spec: with_port(spec(&cluster), "3445").into(),
         duration: 30 * SECOND,
@@ -124,6 +126,7 @@ fn a_harmless_change_neither_hides_a_bad_one_nor_takes_its_blame() {
         let good = cluster.core.state.earlier_specs.back().unwrap().revision;
         fail_all_upstreams(&mut cluster);
         cluster.run(pause);
+
         let mut later = spec(&cluster);
         later.health.interval.0 /= 2;
         cluster
@@ -132,16 +135,15 @@ fn a_harmless_change_neither_hides_a_bad_one_nor_takes_its_blame() {
             }))
             .unwrap();
         cluster.run(20 * SECOND);
+
         let state = &cluster.core.state;
         let summary = cluster
             .core
             .leader
             .summary(BootTime(cluster.now), cluster.wall(), state)
             .unwrap();
-        let (problem, text) = (
-            &summary.problems[0],
-            summary.problem_text(state, &summary.problems[0]),
-        );
+        let problem = &summary.problems[0];
+        let text = summary.problem_text(state, &summary.problems[0]);
         assert_eq!(problem.repair, Some(Repair::Rollback(good)));
         assert!(
             text.title.contains(".address") && text.remedy.contains(&format!("--revision {good}`")),
@@ -166,6 +168,7 @@ fn a_repair_is_not_blamed_for_a_later_failure() {
                 spec: repaired.into(),
             }))
             .unwrap();
+
         cluster.run(pause * SECOND);
         fail_all_upstreams(&mut cluster);
         cluster.run(20 * SECOND);
@@ -191,6 +194,7 @@ fn only_a_change_that_is_no_rollback_is_blamed_for_a_late_fault_of_the_nodes() {
                 }))
                 .unwrap();
         }
+
         cluster.run(100 * SECOND);
         cluster
             .expired

@@ -36,6 +36,7 @@ fn an_address_is_renamed_after_its_owner_releases_it() {
             .is_none(),
         "it is still held"
     );
+
     let took = cluster.run_until("the placement", |cluster| {
         cluster
             .core
@@ -59,6 +60,7 @@ fn a_changed_address_stays_at_its_owner() {
     let before = cluster.owner().unwrap();
     let (mut moved, _) = names(&cluster);
     moved.address = "127.0.0.20".parse().unwrap();
+
     let action = with(&cluster, std::slice::from_ref(&moved));
     cluster.request(action).unwrap();
     cluster.run_until("the move", |cluster| {
@@ -96,9 +98,11 @@ fn an_address_whose_owner_is_silent_is_free_when_its_lease_has_ended() {
     let mut cluster = Cluster::new(|_| {});
     cluster.run(Duration::from_secs(1));
     cluster.silent.insert(GRA_1);
-    let (granted, action) = (cluster.granted_at, with(&cluster, &[]));
+    let granted = cluster.granted_at;
+    let action = with(&cluster, &[]);
     cluster.request(action).unwrap();
     cluster.run_until("the release", |cluster| cluster.owner().is_none());
+
     let took = cluster.since(granted);
     assert!(took >= cluster.wait(), "{took:?}, W = {:?}", cluster.wait());
     let moves = cluster
@@ -117,17 +121,20 @@ fn a_removed_address_does_not_affect_the_election_order() {
     let mut second = known;
     second.name = "second".parse().unwrap();
     second.address = "127.0.0.20".parse().unwrap();
+
     let (first, _) = names(&cluster);
     let action = with(&cluster, &[first, second.clone()]);
     cluster.request(action).unwrap();
     cluster.run_until("both are placed", |cluster| {
         cluster.core.state.owner(&second.name).is_some()
     });
+
     let turn = |cluster: &Cluster, node| {
         let order = twinsite_controller::election_order(&cluster.core.state);
         order.iter().position(|other| *other == node).unwrap()
     };
     assert!(turn(&cluster, GRA_1) > 1, "its site owns both");
+
     let quiet = |cluster: &Cluster| {
         cluster
             .core
@@ -137,6 +144,7 @@ fn a_removed_address_does_not_affect_the_election_order() {
             .all(|ip| ip.operation.is_none())
     };
     cluster.run_until("all is quiet", quiet);
+
     let action = with(&cluster, &[]);
     cluster.request(action).unwrap();
     cluster.run_until("both are free", |cluster| {

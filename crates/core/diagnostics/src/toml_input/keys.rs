@@ -30,7 +30,8 @@ impl<'a> KeyPositions<'a> {
         }
     }
 
-    /// Creates a diagnostic at a key such as `node[2] (gra-2).site`. An omitted key gets the position of its table.
+    /// Creates a diagnostic at a key such as `node[2] (gra-2).site`. An omitted key gets the
+    /// position of its table.
     pub fn diagnostic(&self, key: &str, message: impl Into<String>) -> Diagnostic {
         let position = self.offset(key).map(|offset| {
             let line = self.lines.partition_point(|start| *start <= offset);
@@ -48,7 +49,8 @@ impl<'a> KeyPositions<'a> {
     }
 
     fn offset(&self, key: &str) -> Option<usize> {
-        let (mut value, mut offset) = (&self.root, None);
+        let mut value = &self.root;
+        let mut offset = None;
         for part in key.split('.') {
             let name = part.split(['[', ' ']).next().unwrap_or(part);
             let Some((found, child)) = value
@@ -58,6 +60,7 @@ impl<'a> KeyPositions<'a> {
             else {
                 break;
             };
+
             (value, offset) = (child, Some(found.span().start));
             let number = part
                 .split(['[', ']'])
@@ -74,7 +77,8 @@ impl<'a> KeyPositions<'a> {
 
     /// Returns the path of the innermost key or value that contains a span.
     pub(super) fn key_at(&self, span: &Range<usize>) -> Option<String> {
-        // An error about the whole text has an empty span at its start, which is no mistake of the first key.
+        // An error about the whole text has an empty span at its start, which is no mistake of the
+        // first key.
         if *span == (0..0) || *span == (0..self.text.len()) {
             return None;
         }

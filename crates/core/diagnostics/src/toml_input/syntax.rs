@@ -1,4 +1,5 @@
-//! Explains syntax errors. The parser's message often names a consequence, so the cause is taken from the line.
+//! Explains syntax errors. The parser's message often names a consequence, so the cause is taken
+//! from the line.
 
 /// Returns the problem and the remedy for a line that is not valid TOML.
 pub(super) fn explain(problem: &str, line: &str) -> String {
@@ -10,11 +11,14 @@ pub(super) fn explain(problem: &str, line: &str) -> String {
     if let Some(message) = code.chars().find_map(foreign_character) {
         return message;
     }
+
     let code = code.trim();
     let value = code.split_once('=').map(|(_, value)| value.trim());
+
     let message = match value {
         _ if problem.starts_with("duplicate key") => {
-            "this is defined twice; write each key once, and repeated tables with double brackets, such as [[site]]"
+            "this is defined twice; write each key once, and repeated tables with double \
+             brackets, such as [[site]]"
         }
         _ if code.starts_with("```") => "this line is a Markdown code fence; remove it",
         _ if code.starts_with([';', '/']) || code.contains(" //") => {
@@ -29,21 +33,24 @@ pub(super) fn explain(problem: &str, line: &str) -> String {
         }
         Some(value) if !value.contains(['"', '\'', '[', '{', '=']) => {
             return format!(
-                "`{value}` is not a TOML value; write text in quotes, as \"{value}\", or a number as plain digits"
+                "`{value}` is not a TOML value; write text in quotes, as \"{value}\", or a \
+                 number as plain digits"
             );
         }
         Some(_) if problem.contains("date") => {
             "a list cannot contain a range; write each number, as in [8080, 8081]"
         }
         Some(_) if problem.contains("escape") => {
-            "this backslash starts an invalid escape sequence; double it, or write the text in single quotes"
+            "this backslash starts an invalid escape sequence; double it, or write the text in \
+             single quotes"
         }
         None if code.contains(':') || code.starts_with('{') => {
             "this looks like YAML or JSON; write TOML, with lines of the form `key = value`"
         }
         _ => {
             return format!(
-                "{problem}; correct the TOML syntax here, with lines such as `key = \"text\"` and `[table]`"
+                "{problem}; correct the TOML syntax here, with lines such as `key = \"text\"` \
+                 and `[table]`"
             );
         }
     };
@@ -52,10 +59,13 @@ pub(super) fn explain(problem: &str, line: &str) -> String {
 
 /// Returns the line without its comment and without the contents of its strings.
 fn outside_strings(line: &str) -> String {
-    let (mut code, mut quote, mut characters) = (String::new(), None, line.chars());
+    let mut code = String::new();
+    let mut quote = None;
+    let mut characters = line.chars();
     while let Some(character) = characters.next() {
         match (quote, character) {
-            // The rest of the line is lost in a comment, except for a CR, which is a mistake anywhere.
+            // The rest of the line is lost in a comment, except for a CR, which is a mistake
+            // anywhere.
             (None, '#') => code.extend(characters.by_ref().filter(|rest| *rest == '\r')),
             (None, '"' | '\'') => {
                 quote = Some(character);
@@ -67,6 +77,7 @@ fn outside_strings(line: &str) -> String {
             (Some(_), _) => {}
         }
     }
+
     // A string that is not closed may end with a typographic quote.
     code.extend(line.trim_end().chars().last().filter(|_| quote.is_some()));
     code
@@ -91,6 +102,7 @@ fn foreign_character(character: char) -> Option<String> {
         }
         _ => return None,
     };
+
     Some(format!(
         "this line has {name} (U+{:04X}); {remedy}",
         u32::from(character)

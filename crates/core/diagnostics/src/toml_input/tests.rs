@@ -44,11 +44,15 @@ ports = [80]
 const MISTAKES: &[(&str, &str, &str)] = &[
     ("true", "yes", "2:11: enabled: `yes` is not a TOML value; write true or false"),
     ("true", "\"yes\"", "2:11: enabled: the string \"yes\" is not allowed here; write true or false"),
-    ("\"9s\"", "9s", "4:20: health.response_timeout: `9s` is not a TOML value; write text in quotes, as \"9s\""),
+    ("\"9s\"", "9s",
+        "4:20: health.response_timeout: `9s` is not a TOML value; write text in quotes, as \
+         \"9s\""),
     ("\"meet\"", "9", "1:8: name: the integer `9` is not allowed here; write text in quotes"),
     ("\"meet\"", "“meet”", "1:8: name: this line has a typographic quote (U+201C); write \" instead"),
     ("name = \"meet\"", "# x\nnaem = \"meet\"", "2:1: naem: unknown key `naem`; did you mean `name`?"),
-    ("response_timeout", "Response-Timeout", "4:1: health.Response-Timeout: unknown key `Response-Timeout`; did you mean `response_timeout`?"),
+    ("response_timeout", "Response-Timeout",
+        "4:1: health.Response-Timeout: unknown key `Response-Timeout`; did you mean \
+         `response_timeout`?"),
     ("ports", "zzz", "8:1: node[1].zzz: unknown key `zzz`; write one of: peer, address, ports"),
     ("enabled = true\n", "", "1:1: the key `enabled` is missing; add it"),
     ("ports = [80]", "", "5:1: node[1]: the key `ports` is missing; add it"),
@@ -56,12 +60,15 @@ const MISTAKES: &[(&str, &str, &str)] = &[
     ("[health]", "[[health]]", "3:1: health[1]: this table cannot be repeated; write [health]"),
     ("[health]\nresponse_timeout", "health", "3:10: health: the string \"9s\" is not allowed here; write a table"),
     ("[80]", "80", "8:9: node[1].ports: the integer `80` is not allowed here; write a list in brackets"),
-    ("[80]", "[80800]", "8:10: node[1].ports[1]: the integer `80800` is not allowed here; write a whole number from 0 to 65535"),
+    ("[80]", "[80800]",
+        "8:10: node[1].ports[1]: the integer `80800` is not allowed here; write a whole number \
+         from 0 to 65535"),
     ("10.0.0.1:1", "gra1:1", "6:8: node[1].peer: this is not an IP address with a port"),
     ("10.0.0.2", "10.0.0.2/32", "7:11: node[1].address: this is not an IP address;"),
 ];
 
-/// Syntax errors as the right text, its replacement, and a part of the message. The parser chooses the column.
+/// Syntax errors as the right text, its replacement, and a part of the message. The parser chooses
+/// the column.
 const SYNTAX_ERRORS: &[(&str, &str, &str)] = &[
     (
         "name =",

@@ -3,7 +3,8 @@
 /// Minimum Jaro similarity of a suggestion.
 const SIMILARITY_MIN: f64 = 0.8;
 
-/// Returns the problem and the remedy. `line` is the line of the mistake. Messages of our own types pass unchanged.
+/// Returns the problem and the remedy. `line` is the line of the mistake. Messages of our own types
+/// pass unchanged.
 pub(super) fn explain(problem: &str, key: &str, line: &str) -> String {
     if let Some(rest) = problem.strip_prefix("unknown field `") {
         unknown("key", rest)
@@ -14,10 +15,12 @@ pub(super) fn explain(problem: &str, key: &str, line: &str) -> String {
     } else if let Some(name) = problem.strip_prefix("duplicate field ") {
         format!("the key {name} is also given under its former name; remove one of them")
     } else if problem == "invalid socket address syntax" {
-        "this is not an IP address with a port; write it like \"10.1.0.1:7100\" or \"[2001:db8::1]:7100\", not as a host name"
+        "this is not an IP address with a port; write it like \"10.1.0.1:7100\" or \
+         \"[2001:db8::1]:7100\", not as a host name"
             .to_owned()
     } else if problem.starts_with("invalid IP") && problem.ends_with("address syntax") {
-        "this is not an IP address; write it like \"203.0.113.10\", without port, prefix length or spaces"
+        "this is not an IP address; write it like \"203.0.113.10\", without port, prefix length \
+         or spaces"
             .to_owned()
     } else if let Some((found, expected)) = problem
         .strip_prefix("invalid ")
@@ -34,11 +37,13 @@ pub(super) fn explain(problem: &str, key: &str, line: &str) -> String {
     }
 }
 
-/// Suggests the most similar known name. `rest` is serde's message after the backtick that opens the unknown name.
+/// Suggests the most similar known name. `rest` is serde's message after the backtick that opens
+/// the unknown name.
 fn unknown(kind: &str, rest: &str) -> String {
     let Some((name, list)) = rest.rsplit_once("`, expected ") else {
         return format!("unknown {kind}; remove it");
     };
+
     let known: Vec<_> = list.split('`').skip(1).step_by(2).collect();
     let written = name.chars().take(64).collect::<String>().to_lowercase();
     let similarities = known
@@ -66,6 +71,7 @@ fn mismatch(found: &str, expected: &str, key: &str, line: &str) -> String {
     {
         return format!("this table cannot be repeated; write [{table}]");
     }
+
     let remedy = match expected {
         "a sequence" if found == "map" => {
             return format!("this table is one of a list; write [[{table}]]");
@@ -85,6 +91,7 @@ fn mismatch(found: &str, expected: &str, key: &str, line: &str) -> String {
         }
         _ => expected.to_owned(),
     };
+
     let found = match found {
         "map" => "a table".to_owned(),
         "sequence" => "a list".to_owned(),

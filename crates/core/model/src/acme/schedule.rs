@@ -1,5 +1,5 @@
-//! The schedule of orders: their time, authority, challenge type and node. It depends only on the replicated
-//! state, so delays and rate limits hold across failovers and restarts.
+//! The schedule of orders: their time, authority, challenge type and node. It depends only on the
+//! replicated state, so delays and rate limits hold across failovers and restarts.
 
 use super::{
     AcmeState, HostNames, IssuedCertificate, ManagedCertificate, OrderFailure, stored_error,
@@ -9,7 +9,8 @@ use crate::spec::{AcmeSpec, AuthoritySpec, ChallengeKind};
 use crate::time::WallTime;
 use std::time::Duration;
 
-/// Maximum number of automatic issuances in [`ISSUANCE_PERIOD`]. It is Let's Encrypt's limit for one set of names.
+/// Maximum number of automatic issuances in [`ISSUANCE_PERIOD`]. It is Let's Encrypt's limit for
+/// one set of names.
 const ISSUANCES_MAX: usize = 5;
 /// See [`ISSUANCES_MAX`]. A shorter certificate lifetime replaces it.
 const ISSUANCE_PERIOD: Duration = Duration::from_hours(7 * 24);
@@ -17,7 +18,8 @@ const ISSUANCE_PERIOD: Duration = Duration::from_hours(7 * 24);
 const DOUBLINGS_MAX: u32 = 6;
 /// Number of consecutive failures after which the next authority gets its turn.
 const FAILURES_PER_AUTHORITY: u32 = 2;
-/// Number of consecutive failures that raise the alarm while the certificate is still far from its end.
+/// Number of consecutive failures that raise the alarm while the certificate is still far from its
+/// end.
 const FAILURES_FOR_ALARM: u32 = 3;
 
 /// The next attempt to get a certificate.
@@ -66,6 +68,7 @@ impl ManagedCertificate {
         let mut authorities = acme.authorities();
         let turn = (failures / FAILURES_PER_AUTHORITY) as usize % authorities.len();
         authorities.rotate_left(turn);
+
         let earliest = (0..authorities.len()).min_by_key(|index| allowed_at(&authorities[*index]));
         let authority = authorities.swap_remove(earliest.unwrap_or(0));
         let mut challenges = acme.challenges_for(hosts).to_vec();
@@ -87,11 +90,13 @@ impl ManagedCertificate {
         else {
             return WallTime(0);
         };
+
         let is_configured = |url: &String| acme.authorities().iter().any(|it| it.directory == *url);
         // A certificate of a former authority, such as a staging service, is replaced immediately.
         if !current.authority.as_ref().is_none_or(is_configured) {
             return WallTime(0);
         }
+
         let wanted = if self.is_key_lost {
             WallTime(0)
         } else {
@@ -114,6 +119,7 @@ impl ManagedCertificate {
                 .drain(..self.issuances.len().saturating_sub(ISSUANCES_MAX));
         }
         self.renew_at = certificate.default_renewal(random);
+
         let replaced = self.current.replace(certificate);
         if !self.is_key_lost {
             self.previous = replaced;
@@ -123,7 +129,8 @@ impl ManagedCertificate {
         self.rate_limits.retain(|_, until| *until > now);
     }
 
-    /// Moves the renewal into the authority's window. An empty window, or one after the expiry, is ignored.
+    /// Moves the renewal into the authority's window. An empty window, or one after the expiry, is
+    /// ignored.
     pub fn follow_window(&mut self, window: [WallTime; 2], random: u64) {
         let Some(current) = &self.current else { return };
         if self.window != Some(window) && window[0] < window[1] && window[0] < current.expires {
@@ -134,7 +141,8 @@ impl ManagedCertificate {
         }
     }
 
-    /// Records a failure and delays the next attempt. `node` is the issuer, if another node may do better.
+    /// Records a failure and delays the next attempt. `node` is the issuer, if another node may do
+    /// better.
     pub fn fail(&mut self, acme: &AcmeSpec, error: &str, node: Option<NodeId>, now: WallTime) {
         let before = self.failure.as_ref().map_or(0, |failure| failure.count);
         self.failure = Some(OrderFailure {
@@ -150,7 +158,8 @@ impl ManagedCertificate {
         });
     }
 
-    /// Whether an operator should look at the certificate: its orders fail repeatedly, or the renewal is overdue.
+    /// Whether an operator should look at the certificate: its orders fail repeatedly, or the
+    /// renewal is overdue.
     pub fn needs_attention(&self, now: WallTime) -> bool {
         let failures = self.failure.as_ref().map_or(0, |failure| failure.count);
         let Some(current) = self.current.as_ref().filter(|_| !self.is_key_lost) else {
@@ -162,8 +171,8 @@ impl ManagedCertificate {
     }
 }
 
-/// Chooses the issuer among the reachable serving nodes, which are sorted by id. The issuer stays unless it is
-/// unreachable, or the newest failure may be local to it.
+/// Chooses the issuer among the reachable serving nodes, which are sorted by id. The issuer stays
+/// unless it is unreachable, or the newest failure may be local to it.
 pub fn choose_issuer(state: &AcmeState, reachable: &[NodeId]) -> Option<NodeId> {
     let failures = state
         .certificates
@@ -176,6 +185,7 @@ pub fn choose_issuer(state: &AcmeState, reachable: &[NodeId]) -> Option<NodeId> 
         .certificates
         .values()
         .any(|it| it.order.is_some() && it.failure.is_none());
+
     let stays = |issuer: &NodeId| {
         reachable.contains(issuer) && (suspect != Some(*issuer) || has_running_order)
     };

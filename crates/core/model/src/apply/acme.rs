@@ -25,6 +25,7 @@ impl State {
                 .then_some(())
                 .ok_or_else(|| Refusal::UnknownCertificate(hosts.clone()))
         };
+
         let mut events = Vec::new();
         match command {
             AcmeCommand::AppointIssuer { node } => {
@@ -73,11 +74,12 @@ impl State {
             } => {
                 self.check_issuer(*issuer)?;
                 is_wanted(hosts)?;
-                let (expected, actual) =
-                    (record.revision, self.managed_certificate(hosts).revision);
+                let expected = record.revision;
+                let actual = self.managed_certificate(hosts).revision;
                 if expected != actual {
                     return Err(Refusal::RevisionMismatch { expected, actual });
                 }
+
                 events.push(self.put_certificate(
                     revision,
                     hosts,
@@ -103,6 +105,7 @@ impl State {
                 if covered.is_empty() {
                     return Err(Refusal::UnknownCertificate(hosts.clone()));
                 }
+
                 for hosts in covered {
                     let mut record = self.managed_certificate(hosts);
                     record.install((**certificate).clone(), self.wall, revision.0);
@@ -110,6 +113,7 @@ impl State {
                 }
             }
         }
+
         self.prune_acme(&spec);
         Ok((Effect::Done, events))
     }
@@ -147,7 +151,8 @@ impl State {
         names: &HostNames,
         record: ManagedCertificate,
     ) -> Event {
-        let (before, hosts) = (self.managed_certificate(names), names.clone());
+        let before = self.managed_certificate(names);
+        let hosts = names.clone();
         let event = match (&record.current, &record.failure) {
             (Some(new), _) if record.current != before.current => Event::CertificateIssued {
                 hosts,
@@ -163,6 +168,7 @@ impl State {
                 status: record.status(),
             },
         };
+
         self.acme.certificates.insert(
             names.clone(),
             Arc::new(ManagedCertificate { revision, ..record }),
@@ -170,10 +176,11 @@ impl State {
         event
     }
 
-    /// Drops the records that a specification does not need. A valid certificate stays in use until it expires,
-    /// so that a change to files or to other names interrupts no client.
+    /// Drops the records that a specification does not need. A valid certificate stays in use until
+    /// it expires, so that a change to files or to other names interrupts no client.
     pub(super) fn prune_acme(&mut self, spec: &ClusterSpec) {
-        let (wanted, now) = (spec.acme_certificates(), self.wall);
+        let wanted = spec.acme_certificates();
+        let now = self.wall;
         self.acme.certificates.retain(|hosts, record| {
             if !wanted.contains(hosts) && (record.order.is_some() || record.failure.is_some()) {
                 let record = Arc::make_mut(record);
@@ -181,6 +188,7 @@ impl State {
             }
             wanted.contains(hosts) || record.is_available(now)
         });
+
         let authorities = spec
             .acme
             .as_ref()

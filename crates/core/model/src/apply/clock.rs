@@ -12,8 +12,9 @@ use std::sync::Arc;
 impl State {
     /// Sets the time from `at` to `to`. Running timers move with it, so they keep their length.
     ///
-    /// A correction backwards moves only times after `to`, because an earlier one was recorded by a right clock.
-    /// The times of server certificates stay, because they come from the authority and the issuer.
+    /// A correction backwards moves only times after `to`, because an earlier one was recorded by a
+    /// right clock. The times of server certificates stay, because they come from the authority and
+    /// the issuer.
     pub(super) fn correct_clock(
         &mut self,
         after: u64,
@@ -23,6 +24,7 @@ impl State {
         if after != self.clock_corrections {
             return (Effect::Unchanged, Vec::new());
         }
+
         let from = self.wall.max(at);
         if to >= from {
             self.change_timers(&|time| *time = time.plus(to.since(from)));
@@ -35,6 +37,7 @@ impl State {
             self.change_timers(&set_back);
             self.change_records(&set_back);
         }
+
         self.wall = to;
         self.clock_corrections = after.saturating_add(1);
         (Effect::Done, vec![Event::ClockCorrected { from, to }])
@@ -51,6 +54,7 @@ impl State {
         self.trial
             .iter_mut()
             .for_each(|trial| change(&mut trial.until));
+
         let lasting = Arc::make_mut(&mut self.outages.entries)
             .iter_mut()
             .filter(|it| it.ended.is_none());
@@ -63,6 +67,7 @@ impl State {
             .switch
             .iter_mut()
             .for_each(|switch| change(&mut switch.since));
+
         change_all(&mut self.drains, |drain| {
             drain.deadline.iter_mut().for_each(change)
         });
@@ -94,6 +99,7 @@ impl State {
                 outage.began = ended.minus(length);
             }
         }
+
         self.nodes
             .values_mut()
             .for_each(|node| change(&mut node.since));
@@ -103,6 +109,7 @@ impl State {
         self.earlier_specs
             .iter_mut()
             .for_each(|spec| change(&mut spec.until));
+
         self.withdrawn_certificates
             .values_mut()
             .for_each(|withdrawal| change(&mut withdrawal.since));
@@ -110,6 +117,7 @@ impl State {
             .primary
             .iter_mut()
             .for_each(|primary| change(&mut primary.since));
+
         self.redis
             .moves
             .iter_mut()
@@ -119,6 +127,7 @@ impl State {
             .iter_mut()
             .flat_map(|drill| [&mut drill.since, &mut drill.ended])
             .for_each(change);
+
         change_all(&mut self.drains, |drain| change(&mut drain.since));
         change_all(&mut self.verdicts, |verdict| change(&mut verdict.since));
         change_all(&mut self.announced, |announced| {
@@ -134,6 +143,7 @@ impl State {
                 .chain(former)
                 .for_each(|owner| change(&mut owner.since));
         });
+
         for operation in self.history.iter_mut().map(Arc::make_mut) {
             operation
                 .from

@@ -1,4 +1,5 @@
-//! Drills on the live cluster. Only one runs at a time, it has a deadline, and it never blocks other work.
+//! Drills on the live cluster. Only one runs at a time, it has a deadline, and it never blocks
+//! other work.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -29,7 +30,10 @@ pub enum DrillBlock {
     #[error("automatic moves were paused by {0}; a drill might disturb that work")]
     Paused(String),
     /// The drill's duration is too long, or zero.
-    #[error("it would last {0}, and at most {limit} are allowed", limit = HumanDuration(DRILL_LENGTH_MAX))]
+    #[error(
+        "it would last {0}, and at most {limit} are allowed",
+        limit = HumanDuration(DRILL_LENGTH_MAX)
+    )]
     Length(HumanDuration),
 }
 
@@ -45,6 +49,7 @@ impl State {
         else {
             unreachable!("called for BeginDrill only");
         };
+
         check_length("the drill's name", name, DRILL_TEXT_BYTES_MAX)?;
         check_length("the requester's name", by, DRILL_TEXT_BYTES_MAX)?;
         if self.nodes.get(runner).map(|recorded| recorded.incarnation) != Some(*incarnation) {
@@ -56,6 +61,7 @@ impl State {
         if let Some(why) = self.drill_block(self.wall, *until) {
             return Err(Refusal::DrillBlocked(why));
         }
+
         let drill = RunningDrill {
             id: DrillId(revision.0),
             name: name.clone(),
@@ -66,6 +72,7 @@ impl State {
             until: *until,
             stop: None,
         };
+
         let event = Event::DrillBegan {
             drill: drill.id,
             name: name.clone(),
@@ -90,6 +97,7 @@ impl State {
         if let Some(window) = drills.blocking(now, until) {
             return Some(DrillBlock::Window(window.clone(), until));
         }
+
         if let Some(running) = self
             .floating_ips
             .values()
@@ -109,10 +117,12 @@ impl State {
         if running.stop.is_some() {
             return Ok((Effect::Unchanged, Vec::new()));
         }
+
         running.stop = Some(DrillStop {
             by: by.to_owned(),
             reason: reason.to_owned(),
         });
+
         let event = Event::DrillStopped {
             drill,
             by: by.to_owned(),
@@ -131,14 +141,17 @@ impl State {
         let Some(running) = self.drill.take_if(|running| running.id == drill) else {
             return Err(Refusal::NoSuchDrill(drill));
         };
+
         if self.drills.len() >= DRILLS_MAX {
             self.drills.pop_front();
         }
+
         let event = Event::DrillEnded {
             drill,
             name: running.name.clone(),
             outcome,
         };
+
         self.drills.push_back(DrillRecord {
             id: drill,
             name: running.name,

@@ -27,6 +27,7 @@ impl State {
         if !spec.may_close(named) {
             return Err(Refusal::EntranceMustStayOpen(ip.clone()));
         }
+
         // An operator's closure replaces an automatic one, which would end automatically.
         if self
             .closure(ip)
@@ -34,7 +35,9 @@ impl State {
         {
             return Ok((Effect::Unchanged, Vec::new()));
         }
-        let (now, entry) = (self.wall, &mut self.floating_ips[ip]);
+
+        let now = self.wall;
+        let entry = &mut self.floating_ips[ip];
         let is_recent = |last: &&Closure| {
             !last.is_manual && last.ended.is_some_and(|at| now.since(at) < REPEAT_WINDOW)
         };
@@ -43,6 +46,7 @@ impl State {
             .as_ref()
             .filter(is_recent)
             .map_or(0, |last| last.repeats.saturating_add(1));
+
         let why: String = why.chars().take(CAUSE_LENGTH_MAX).collect();
         entry.closure = Some(Closure {
             since: now,
@@ -51,6 +55,7 @@ impl State {
             is_manual,
             repeats,
         });
+
         Ok((
             Effect::Done,
             vec![Event::EntranceChanged {
@@ -65,11 +70,13 @@ impl State {
         if self.closure(ip).is_none() {
             return (Effect::Unchanged, Vec::new());
         }
+
         let now = self.wall;
         self.floating_ips[ip]
             .closure
             .iter_mut()
             .for_each(|closure| closure.ended = Some(now));
+
         let why = why.chars().take(CAUSE_LENGTH_MAX).collect();
         (
             Effect::Done,

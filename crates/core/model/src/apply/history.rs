@@ -22,7 +22,9 @@ impl State {
             }
             return;
         };
-        // The controller judges an owner by the last moves of its address, so another address must not displace them.
+
+        // The controller judges an owner by the last moves of its address, so another address must
+        // not displace them.
         let mut surplus: BTreeMap<&FloatingIpName, isize> = addresses
             .iter()
             .map(|ip| (&ip.name, -HISTORY_PER_ADDRESS.cast_signed()))
@@ -32,6 +34,7 @@ impl State {
                 *count += 1;
             }
         }
+
         while self.history.len() > HISTORY_MAX.max(HISTORY_PER_ADDRESS * addresses.len()) {
             let is_spare =
                 |old: &Arc<Operation>| surplus.get(&old.ip).is_none_or(|count| *count > 0);

@@ -1,4 +1,5 @@
-//! Rules for members: a node id permanently identifies one machine, and a withdrawn certificate stays withdrawn.
+//! Rules for members: a node id permanently identifies one machine, and a withdrawn certificate
+//! stays withdrawn.
 
 use super::HandlerResult;
 use super::refusal::Refusal;
@@ -23,8 +24,8 @@ pub fn id_in_use(known: &ClusterSpec, node: &NodeSpec) -> Option<Refusal> {
     })
 }
 
-/// Like `id_in_use`, but for a whole specification, which may rename a member. A node counts as another
-/// machine only if its address differs too.
+/// Like `id_in_use`, but for a whole specification, which may rename a member. A node counts as
+/// another machine only if its address differs too.
 fn id_reused_by_other_machine(known: &ClusterSpec, node: &NodeSpec) -> Option<Refusal> {
     let has_moved = known
         .node(node.id)
@@ -67,6 +68,7 @@ impl State {
         if self.withdrawn_certificates.len() >= WITHDRAWN_MAX {
             return Err(Refusal::TooManyWithdrawn);
         }
+
         let reason: String = reason.chars().take(REASON_LENGTH_MAX).collect();
         let event = Event::CertificateWithdrawn {
             serial: serial.clone(),
@@ -84,8 +86,9 @@ impl State {
         Ok((Effect::Done, vec![event]))
     }
 
-    /// Makes the cluster replace the secrets that an excluded node knew. The state does not know the holder of a
-    /// serial number, so every withdrawal counts. A client's next connection then needs a full handshake.
+    /// Makes the cluster replace the secrets that an excluded node knew. The state does not know
+    /// the holder of a serial number, so every withdrawal counts. A client's next connection then
+    /// needs a full handshake.
     pub(super) fn expose_secrets(&mut self) {
         if self.format >= Format::EXCLUSIONS {
             self.ticket_keys.clear();
@@ -98,8 +101,9 @@ impl State {
 }
 
 impl State {
-    /// Whether the members allow a format. From [`Format::EXCLUSIONS`] on, only those count that have started.
-    /// They must be a majority of the voters, because a late member may have an older program, and stop.
+    /// Whether the members allow a format. From [`Format::EXCLUSIONS`] on, only those count that
+    /// have started. They must be a majority of the voters, because a late member may have an older
+    /// program, and stop.
     pub fn members_read(&self, format: Format) -> bool {
         let Some(spec) = &self.spec else { return false };
         let reads = |node: &NodeSpec| {
@@ -118,12 +122,14 @@ impl State {
         if format <= self.format {
             return Ok((Effect::Unchanged, Vec::new()));
         }
+
         self.spec.as_ref().ok_or(Refusal::NoSpec)?;
         if !self.members_read(format)
             && !DisabledRules::for_thread().has(DisabledRule::FormatRaisedTooEarly)
         {
             return Err(Refusal::FormatUnsupported(format));
         }
+
         if self.format < Format::EXCLUSIONS && format >= Format::EXCLUSIONS {
             self.outages.since = self.wall;
         }
@@ -148,10 +154,13 @@ impl State {
         {
             return Err(Refusal::UnknownNode(node));
         }
-        let (reads, used) = (recorded.format_max, self.format);
+
+        let reads = recorded.format_max;
+        let used = self.format;
         if reads < used {
             return Err(Refusal::FormatTooOld { node, reads, used });
         }
+
         let incarnation = recorded.incarnation;
         // Incarnations of one disk increase, so a late report cannot restore an earlier one.
         if self

@@ -1,5 +1,5 @@
-//! Transitions of the move journal. Each checks the order of steps, so that even a faulty leader cannot issue
-//! a token before the old owner is fenced.
+//! Transitions of the move journal. Each checks the order of steps, so that even a faulty leader
+//! cannot issue a token before the old owner is fenced.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -37,6 +37,7 @@ impl State {
                 {
                     owner.revoked = true;
                 }
+
                 let event = Event::StepStarted {
                     ip: ip.clone(),
                     operation: *operation,
@@ -57,6 +58,7 @@ impl State {
                         step: *step,
                     });
                 }
+
                 self.running(ip, *operation)?
                     .finish(now, *step, *result, detail)?;
                 Ok((
@@ -173,16 +175,22 @@ impl State {
         else {
             unreachable!("called for BeginOperation only");
         };
-        let (now, id) = (self.wall, OperationId(revision.0));
-        // An address removed from the specification can only be taken from its owner: the move is fenced, then aborted.
+
+        let now = self.wall;
+        let id = OperationId(revision.0);
+
+        // An address removed from the specification can only be taken from its owner: the move is
+        // fenced, then aborted.
         if !self.names(ip) && self.owner(ip).is_none() {
             return Err(Refusal::UnknownFloatingIp(ip.clone()));
         }
+
         self.live(*target, *target_incarnation)?;
         let entry = self.floating_ip_mut(ip)?;
         if let Some(running) = &entry.operation {
             return Err(Refusal::OperationRunning(running.id));
         }
+
         let current = entry.owner.as_ref().map(|owner| owner.token);
         if current != *from {
             return Err(Refusal::OwnerChanged {
@@ -190,6 +198,7 @@ impl State {
                 current,
             });
         }
+
         let left = entry.owner.clone();
         // A graceful stop is not a failure, because a rolling upgrade must not open the breaker.
         let failed = *kind == OperationKind::Failover && *reason != Reason::OwnerStopped;
@@ -197,19 +206,24 @@ impl State {
             .as_ref()
             .is_some_and(|owner| self.is_counted(owner, *reason, now));
         let counts = failed && proposal.is_by_controller() && !is_counted;
+
         // Blocking the replacement of an owner that is gone would cause an outage.
         if counts && (self.format < Format::AVAILABILITY || reason.leaves_living_owner()) {
             self.check_breaker()?;
         }
+
         let left = left.filter(|_| self.format >= Format::AVAILABILITY);
         if let Some(owner) = &left {
             self.note_failure(ip, owner, *reason, proposal)?;
         }
+
         let entry = self.floating_ip_mut(ip)?;
         if let Some(owner) = &mut entry.owner {
-            // A drain needs the old owner's lease. Every other move revokes the right to renew immediately.
+            // A drain needs the old owner's lease. Every other move revokes the right to renew
+            // immediately.
             owner.revoked = !kind.drains();
         }
+
         let decided = StepRecord {
             step: Step::Decide,
             started: now,
@@ -221,6 +235,7 @@ impl State {
         } else {
             Step::Fence
         };
+
         let evidence: Vec<_> = evidence.iter().take(EVIDENCE_MAX).cloned().collect();
         entry.operation = Some(Operation {
             id,
@@ -247,12 +262,14 @@ impl State {
             ],
             ended: None,
         });
+
         if counts {
             if self.automatic_failovers.len() >= AUTOMATIC_FAILOVERS_MAX {
                 self.automatic_failovers.pop_front();
             }
             self.automatic_failovers.push_back(now);
         }
+
         if let Some(owner) = left.filter(|_| failed && proposal.is_by_controller()) {
             self.lost_incarnations.insert(
                 owner.node,
@@ -262,6 +279,7 @@ impl State {
                 },
             );
         }
+
         let began = Event::OperationBegan {
             ip: ip.clone(),
             operation: id,
@@ -278,7 +296,8 @@ impl State {
         Ok((Effect::Began(id), vec![began, started]))
     }
 
-    /// Remembers an owner that did not serve, so that the address goes elsewhere next. A manual move clears the list.
+    /// Remembers an owner that did not serve, so that the address goes elsewhere next. A manual
+    /// move clears the list.
     fn note_failure(
         &mut self,
         ip: &FloatingIpName,
@@ -299,8 +318,8 @@ impl State {
         Ok(())
     }
 
-    /// Checks the breaker again at apply time. The controller checks it too, but a decision from an earlier
-    /// term may still be unapplied, and be committed together with the new one.
+    /// Checks the breaker again at apply time. The controller checks it too, but a decision from an
+    /// earlier term may still be unapplied, and be committed together with the new one.
     fn check_breaker(&self) -> Result<(), Refusal> {
         let Some(policy) = self.spec.as_ref().map(|spec| &spec.policy) else {
             return Ok(());
@@ -323,7 +342,9 @@ impl State {
         if !named {
             return Err(Refusal::UnknownFloatingIp(ip.clone()));
         }
-        let (target, incarnation) = (operation.target, operation.target_incarnation);
+
+        let target = operation.target;
+        let incarnation = operation.target_incarnation;
         if operation.token.is_some() {
             return Err(Refusal::WrongStep {
                 operation: id,
@@ -333,10 +354,12 @@ impl State {
         if operation.fence.is_none() {
             return Err(Refusal::NotFenced(id));
         }
+
         self.live(target, incarnation)?;
         self.moves = Epoch(self.moves.0 + 1);
         let entry = self.floating_ip_mut(ip)?;
         entry.epoch = Epoch(entry.epoch.0 + 1);
+
         let token = Token {
             generation,
             epoch: entry.epoch,
@@ -348,11 +371,13 @@ impl State {
             since: now,
             revoked: false,
         };
+
         let before = entry.owner.replace(owner.clone());
         assert!(
             before.is_none_or(|before| before.token < token),
             "tokens only grow"
         );
+
         let detail = format!("{} has token {token}", self.name_in_journal(target));
         let operation = self.running(ip, id)?;
         operation.token = Some(token);
@@ -372,6 +397,7 @@ impl State {
                 detail,
             });
         }
+
         let events = vec![
             Event::OwnerChanged {
                 ip: ip.clone(),
@@ -412,6 +438,7 @@ impl State {
         if (operation.target, operation.target_incarnation) == (target, incarnation) {
             return Ok((Effect::Unchanged, Vec::new()));
         }
+
         operation.target = target;
         operation.target_incarnation = incarnation;
         if operation.evidence.len() < EVIDENCE_MAX {
@@ -419,6 +446,7 @@ impl State {
                 .evidence
                 .push(format!("target is now {name}: {detail}"));
         }
+
         Ok((
             Effect::Done,
             vec![Event::Retargeted {
@@ -435,16 +463,19 @@ impl State {
         if operation.token.is_some() {
             return Err(Refusal::TooLateToAbort(id));
         }
+
         let fenced = operation.fence.is_some();
         if let Some(step) = operation.current() {
             operation.finish(now, step, StepResult::Skipped, detail)?;
         }
+
         let entry = self.floating_ip_mut(ip)?;
         if fenced {
             entry.owner = None; // the token is fenced; the next operation places the address again
         } else if let Some(owner) = &mut entry.owner {
             owner.revoked = false;
         }
+
         Ok((Effect::Done, self.end_operation(ip, Outcome::Aborted)))
     }
 
@@ -457,6 +488,7 @@ impl State {
         else {
             return Vec::new();
         };
+
         operation.ended = Some((now, outcome));
         let id = operation.id;
         self.remember_operation(operation);
@@ -489,7 +521,8 @@ impl Operation {
         let last = self.steps.last();
         let in_order = last.is_some_and(|last| last.finished.is_some() && last.step < step);
         let allowed = match step {
-            Step::Decide | Step::Drain | Step::Move | Step::Observe => false, // begun by other commands
+            // begun by other commands
+            Step::Decide | Step::Drain | Step::Move | Step::Observe => false,
             Step::Fence => self.fence.is_none(),
             Step::Announce | Step::Verify => self.token.is_some(),
         };
@@ -499,6 +532,7 @@ impl Operation {
                 step,
             });
         }
+
         self.steps.push(StepRecord {
             step,
             started: now,

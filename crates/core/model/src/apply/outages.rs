@@ -8,7 +8,8 @@ use crate::state::outage::{CAUSE_LENGTH_MAX, OUTAGES_MAX, OUTAGES_WINDOW, Outage
 use std::sync::Arc;
 
 impl State {
-    /// Adds outages. One that overlaps the last of its address continues that, so a repeated command changes nothing.
+    /// Adds outages. One that overlaps the last of its address continues that, so a repeated
+    /// command changes nothing.
     pub(super) fn record_outages(&mut self, outages: &[Outage]) -> (Effect, Vec<Event>) {
         let mut events = Vec::new();
         for new in outages {
@@ -19,6 +20,7 @@ impl State {
             {
                 continue;
             }
+
             let entries = Arc::make_mut(&mut self.outages.entries);
             let last = entries.iter_mut().rfind(|known| known.ip == new.ip);
             let recorded =
@@ -40,6 +42,7 @@ impl State {
                 };
             events.push(Event::OutageRecorded(recorded));
         }
+
         if events.is_empty() {
             return (Effect::Unchanged, events);
         }
@@ -48,10 +51,8 @@ impl State {
     }
 
     fn forget_old_outages(&mut self) {
-        let (entries, from) = (
-            Arc::make_mut(&mut self.outages.entries),
-            self.wall.minus(OUTAGES_WINDOW),
-        );
+        let entries = Arc::make_mut(&mut self.outages.entries);
+        let from = self.wall.minus(OUTAGES_WINDOW);
         while let Some((ended, place)) = entries
             .iter()
             .enumerate()

@@ -1,5 +1,5 @@
-//! The journal of provider calls. Each address has at most one call in progress, and no call starts under a
-//! token older than the owner's.
+//! The journal of provider calls. Each address has at most one call in progress, and no call starts
+//! under a token older than the owner's.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -19,6 +19,7 @@ impl State {
                 if under_way.recalled {
                     return Ok((Effect::Unchanged, Vec::new()));
                 }
+
                 under_way.recalled = true;
                 Ok((
                     Effect::Done,
@@ -34,6 +35,7 @@ impl State {
                 if *end == ProviderCallOutcome::WaitedOut && !known.recalled {
                     return Err(Refusal::ProviderCallNotRecalled(*call));
                 }
+
                 entry.call = None;
                 Ok((
                     Effect::Done,
@@ -69,6 +71,7 @@ impl State {
         else {
             unreachable!("called for SendProviderCall only");
         };
+
         let now = self.wall;
         let named = self.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
         if !named.is_some_and(|ip| ip.provider.is_routed()) {
@@ -77,10 +80,12 @@ impl State {
         if self.nodes.get(by).map(|recorded| recorded.incarnation) != Some(*incarnation) {
             return Err(Refusal::UnknownNode(*by));
         }
+
         let entry = self.provider_call_entry(ip)?;
         if let Some(call) = &entry.call {
             return Err(Refusal::ProviderCallInProgress(call.id));
         }
+
         let owner = entry.owner.as_ref().map(|owner| (owner.token, owner.node));
         if owner != Some((*token, *to)) {
             let current = owner.map(|(token, _)| token);
@@ -89,6 +94,7 @@ impl State {
                 current,
             });
         }
+
         entry.last_call = ProviderCallId(entry.last_call.0 + 1);
         let call = ProviderCall {
             id: entry.last_call,
@@ -101,6 +107,7 @@ impl State {
             recalled: false,
         };
         entry.call = Some(call.clone());
+
         Ok((
             Effect::Done,
             vec![Event::ProviderCallSent {
@@ -166,7 +173,8 @@ mod tests {
         fn send(&mut self, token: Token, to: NodeId) -> Result<Effect, Refusal> {
             let by = *self.state.nodes.keys().next().unwrap();
             let incarnation = self.state.nodes[&by].incarnation;
-            let (ip, timeout) = (self.ip.clone(), Duration::from_secs(10));
+            let ip = self.ip.clone();
+            let timeout = Duration::from_secs(10);
             self.apply(Command::SendProviderCall {
                 ip,
                 by,
@@ -200,6 +208,7 @@ mod tests {
             cluster.send(older, owner),
             Err(Refusal::OwnerChanged { .. })
         ));
+
         assert!(matches!(
             cluster.send(token, NodeId(99)),
             Err(Refusal::OwnerChanged { .. })
@@ -209,6 +218,7 @@ mod tests {
             cluster.send(token, owner),
             Err(Refusal::ProviderCallInProgress(ProviderCallId(1)))
         );
+
         assert_eq!(
             cluster.end(2, ProviderCallOutcome::Accepted),
             Err(Refusal::NoSuchProviderCall(ProviderCallId(2)))
@@ -217,6 +227,7 @@ mod tests {
             cluster.end(1, ProviderCallOutcome::Accepted),
             Ok(Effect::Done)
         );
+
         assert_eq!(
             cluster.end(1, ProviderCallOutcome::Accepted),
             Err(Refusal::NoSuchProviderCall(ProviderCallId(1)))
@@ -238,6 +249,7 @@ mod tests {
             cluster.end(1, ProviderCallOutcome::WaitedOut),
             Err(Refusal::ProviderCallNotRecalled(ProviderCallId(1)))
         );
+
         let recall = Command::RecallProviderCall {
             ip: cluster.ip.clone(),
             call: ProviderCallId(1),
@@ -259,6 +271,7 @@ mod tests {
             cluster.send(token, owner),
             Err(Refusal::FormatTooNew(_))
         ));
+
         cluster.state.format = Format::NEWEST;
         cluster.state.spec = Some(Arc::new(samples::spec()));
         assert!(matches!(

@@ -35,7 +35,11 @@ impl State {
                     generation: self.generation,
                     epoch: Epoch(self.redis.epoch.0 + 1),
                 };
-                let (node, incarnation, mode, permit) = (*node, *incarnation, *mode, *permit);
+
+                let node = *node;
+                let incarnation = *incarnation;
+                let mode = *mode;
+                let permit = *permit;
                 self.appoint_redis(
                     RedisPrimary {
                         node,
@@ -86,6 +90,7 @@ impl State {
         if self.redis.primary.is_none() || self.redis.switch.is_some() {
             return Err(Refusal::RedisSwitching);
         }
+
         let switch = RedisSwitch {
             to,
             why: why.to_owned(),
@@ -123,6 +128,7 @@ impl State {
             ..
         } = primary;
         self.has_redis(node)?;
+
         // Endpoints may still be using the previous primary.
         if self.redis.primary.is_some()
             && self
@@ -133,6 +139,7 @@ impl State {
         {
             return Err(Refusal::RedisInUse);
         }
+
         let redis = &mut self.redis;
         redis.epoch = token.epoch;
         let before = redis.primary.replace(primary);
@@ -151,6 +158,7 @@ impl State {
                 redis.moves.pop_front();
             }
         }
+
         Ok((
             Effect::Done,
             vec![Event::RedisAppointed {
@@ -178,11 +186,13 @@ impl State {
         Ok((Effect::Done, vec![Event::RedisModeSet { mode }]))
     }
 
-    /// Starts a switch away from the primary, because nodes of an earlier generation may keep using it for a while.
+    /// Starts a switch away from the primary, because nodes of an earlier generation may keep using
+    /// it for a while.
     pub(super) fn abandon_redis_primary(&mut self, why: &str) {
         let redis = &mut self.redis;
         if redis.primary.is_some() {
-            let (why, by) = (why.to_owned(), "recovery".to_owned());
+            let why = why.to_owned();
+            let by = "recovery".to_owned();
             redis.switch = Some(RedisSwitch {
                 to: None,
                 why,

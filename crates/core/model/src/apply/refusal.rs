@@ -57,7 +57,10 @@ pub enum Refusal {
         name: NodeName,
     },
     /// The list of withdrawn certificates is full.
-    #[error("{max} certificates are already withdrawn: create the cluster again, with a new authority", max = WITHDRAWN_MAX)]
+    #[error(
+        "{max} certificates are already withdrawn: create the cluster again, with a new authority",
+        max = WITHDRAWN_MAX
+    )]
     TooManyWithdrawn,
     /// No such floating IP.
     #[error("there is no floating IP `{0}`")]
@@ -125,7 +128,11 @@ pub enum Refusal {
     #[error("the cluster has agreed on an older format than this command needs ({})", .0.0)]
     FormatTooNew(Format),
     /// The node cannot read the cluster's format.
-    #[error("node {node} reads format {} at most, and the cluster uses {}: upgrade it", reads.0, used.0)]
+    #[error(
+        "node {node} reads format {} at most, and the cluster uses {}: upgrade it",
+        reads.0,
+        used.0
+    )]
     FormatTooOld {
         node: NodeId,
         /// The newest format that it reads.
@@ -163,12 +170,15 @@ pub enum Refusal {
     },
     /// The change removes or alters a floating IP that a node may still serve.
     #[error(
-        "floating IP `{0}` is, or was until a moment ago, held by a node: to change it or reuse its address, apply a specification without it first, wait until it is released, then apply the new one"
+        "floating IP `{0}` is, or was until a moment ago, held by a node: to change it or reuse \
+         its address, apply a specification without it first, wait until it is released, then \
+         apply the new one"
     )]
     FloatingIpHeld(FloatingIpName),
     /// The change removes or alters an address during its move.
     #[error(
-        "operation {operation} is moving floating IP `{ip}`: wait for its end, or abort it, then apply again"
+        "operation {operation} is moving floating IP `{ip}`: wait for its end, or abort it, \
+         then apply again"
     )]
     FloatingIpMoving {
         ip: FloatingIpName,
@@ -176,13 +186,14 @@ pub enum Refusal {
     },
     /// The specification leaves out a node that is a member.
     #[error(
-        "the specification leaves out node {0}, which is a member: add it to the file, or take the node out for good \
-         with `members remove`, then apply again"
+        "the specification leaves out node {0}, which is a member: add it to the file, or take \
+         the node out for good with `members remove`, then apply again"
     )]
     NodeMissing(NodeId),
     /// A voter would become a non-voter while it remains a member.
     #[error(
-        "node {0} cannot lose its vote and remain a member: remove it, then add it again under another id"
+        "node {0} cannot lose its vote and remain a member: remove it, then add it again under \
+         another id"
     )]
     VoteKept(NodeId),
     /// The node has no server of the managed Redis.
@@ -209,7 +220,8 @@ pub enum Refusal {
     NotIssuer(NodeId),
     /// A wrong member could cost the quorum that undoes the trial.
     #[error(
-        "a trial cannot add a node, or change its vote or `peer` address, because undoing needs the quorum: apply that change without a trial"
+        "a trial cannot add a node, or change its vote or `peer` address, because undoing needs \
+         the quorum: apply that change without a trial"
     )]
     TrialChangesMembers,
     /// Only a second entrance can close.

@@ -1,4 +1,5 @@
-//! Checks that precede every command, and the records behind them: request ids and the revisions of objects.
+//! Checks that precede every command, and the records behind them: request ids and the revisions of
+//! objects.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -48,7 +49,8 @@ impl State {
         }
     }
 
-    /// Checks the request id, the required format and the expected revisions. `None` admits the command.
+    /// Checks the request id, the required format and the expected revisions. `None` admits the
+    /// command.
     pub(super) fn admit(&self, proposal: &Proposal) -> Option<HandlerResult> {
         if let Some(earlier) = proposal
             .request
@@ -57,14 +59,17 @@ impl State {
         {
             return Some(earlier.map(|revision| (Effect::Repeated(revision), Vec::new())));
         }
+
         let required = proposal.required_format();
-        // The first specification is exempt, because the format can only be raised once the members are known.
+        // The first specification is exempt, because the format can only be raised once the members
+        // are known.
         let first = self.spec.is_none() && matches!(proposal.command, Command::ApplySpec { .. });
         let raises =
             matches!(proposal.command, Command::RaiseFormat { format } if format == required);
         if required > self.format && !first && !raises {
             return Some(Err(Refusal::FormatTooNew(required)));
         }
+
         if let Some(expected) = proposal
             .expected_revision
             .filter(|expected| *expected != self.revision)
@@ -74,6 +79,7 @@ impl State {
                 actual: self.revision,
             }));
         }
+
         proposal
             .preconditions
             .iter()
@@ -97,7 +103,8 @@ impl State {
         requests.push_back((request.with_digest(digest), self.revision));
     }
 
-    /// Sets the revision of each object that the last command changed. `former` is the specification before it.
+    /// Sets the revision of each object that the last command changed. `former` is the
+    /// specification before it.
     pub(super) fn record_object_revisions(
         &mut self,
         former: Option<&Arc<ClusterSpec>>,
@@ -106,12 +113,14 @@ impl State {
         let Some(spec) = self.spec.clone().filter(|_| self.format >= Format::API) else {
             return;
         };
+
         // The first command of the format gives every object a revision.
         let former = former.filter(|_| !self.object_revisions.is_empty());
         if !former.is_some_and(|former| Arc::ptr_eq(former, &spec)) {
             self.object_revisions =
                 self.revisions_after_spec_change(former.map(Arc::as_ref), &spec);
         }
+
         for event in events {
             let object = match event {
                 Event::VerdictChanged { upstream, .. }
@@ -141,6 +150,7 @@ impl State {
             };
             (object, revision)
         };
+
         let known: BTreeMap<_, _> = former
             .iter()
             .flat_map(|spec| &spec.upstreams)
@@ -152,6 +162,7 @@ impl State {
                 known.get(&upstream.name) == Some(&upstream),
             )
         });
+
         let ips = spec.floating_ips.iter().map(|ip| {
             let known = former.and_then(|spec| spec.floating_ip(&ip.name));
             entry(StateObject::FloatingIp(ip.name.clone()), known == Some(ip))

@@ -22,8 +22,8 @@ impl State {
         }
     }
 
-    /// Records the session token after an accepted write. It uses the state's own token, because a wrong,
-    /// higher token from a writer would lock out all other writers.
+    /// Records the session token after an accepted write. It uses the state's own token, because a
+    /// wrong, higher token from a writer would lock out all other writers.
     fn keep_session_token(&mut self) {
         self.sessions.token = self.session_token();
     }
@@ -39,6 +39,7 @@ impl State {
         if !self.upstream_names()?.contains(upstream) {
             return Err(Refusal::UnknownUpstream(upstream.clone()));
         }
+
         self.admit_session_token(token)?;
         if let Some(known) = self.sessions.pins.get(&room)
             && Some(&known.upstream) != replace
@@ -49,6 +50,7 @@ impl State {
         {
             return Err(Refusal::SessionsFull);
         }
+
         self.keep_session_token();
         let placed = (self.format >= Format::PLACES).then_some(revision);
         let pin = Pin {
@@ -58,6 +60,7 @@ impl State {
             placed,
         };
         self.sessions.pins.insert(room, pin.clone());
+
         Ok((
             Effect::Placed(pin),
             vec![Event::RoomPinned {
@@ -78,6 +81,7 @@ impl State {
                 pin.touched = now;
             }
         }
+
         if !touched {
             return Ok((Effect::Unchanged, Vec::new()));
         }

@@ -36,14 +36,17 @@ impl State {
         {
             return Err(Refusal::RetiredNode(retired.id));
         }
+
         if self.wanted_spec() == Some(spec) {
             return Ok((Effect::Unchanged, Vec::new()));
         }
+
         if let Some(known) = self.wanted_spec().cloned() {
             // An outdated file must not remove nodes by omitting them.
             if let Some(missing) = known.nodes.iter().find(|node| spec.node(node.id).is_none()) {
                 return Err(Refusal::NodeMissing(missing.id));
             }
+
             for node in &spec.nodes {
                 keeps_its_vote(&known, node)?;
             }
@@ -51,6 +54,7 @@ impl State {
             if self.format < Format::AVAILABILITY {
                 self.floating_ips_may_change(&known, spec)?;
             }
+
             if let Some(primary) = self.redis.primary.as_ref().map(|primary| primary.node)
                 && known.redis_server(primary).is_some()
                 && spec.redis_server(primary).is_none()
@@ -59,6 +63,7 @@ impl State {
                 return Err(Refusal::RedisPrimaryMissing(primary));
             }
         }
+
         self.remember_spec(by);
         // This change may remove the cause of earlier failures.
         self.forget_failed_owners();
@@ -75,13 +80,16 @@ impl State {
         else {
             return;
         };
-        let (revision, until) = (self.spec_revision, self.wall);
+
+        let revision = self.spec_revision;
+        let until = self.wall;
         self.earlier_specs.push_back(EarlierSpec {
             revision,
             until,
             replaced_by: replaced_by.to_owned(),
             spec,
         });
+
         let bytes = |earlier: &EarlierSpec| to_json(&*earlier.spec).len();
         let mut sum: usize = self.earlier_specs.iter().map(bytes).sum();
         let kept_min = usize::from(self.format >= Format::SCALE);
@@ -148,11 +156,12 @@ impl State {
         self.install_spec(in_force.map_or(wanted, Arc::new));
     }
 
-    /// Returns the floating IPs that can be in force now; `None` if they are those of the specification.
+    /// Returns the floating IPs that can be in force now; `None` if they are those of the
+    /// specification.
     ///
-    /// An address that may be held keeps its old settings until its last token is fenced. A new address waits
-    /// while it may be held under another name, because its own entry has no owner and would be assigned
-    /// immediately.
+    /// An address that may be held keeps its old settings until its last token is fenced. A new
+    /// address waits while it may be held under another name, because its own entry has no owner
+    /// and would be assigned immediately.
     fn addresses_in_force(&self, wanted: &ClusterSpec) -> Option<Vec<FloatingIpSpec>> {
         let known = self
             .spec
@@ -164,6 +173,7 @@ impl State {
             .filter(|(_, ip)| ip.may_be_held())
             .map(|(name, _)| name)
             .collect();
+
         let kept: Vec<_> = held
             .iter()
             .filter_map(|name| known.floating_ip(name))
@@ -173,6 +183,7 @@ impl State {
                     .is_none_or(|new| !same_address_and_provider(old, new))
             })
             .collect();
+
         // Removed under an earlier format and not fenced yet, so its address is not recorded.
         let unnamed = held.iter().any(|name| known.floating_ip(name).is_none());
         let waits = |ip: &&FloatingIpSpec| {
@@ -181,6 +192,7 @@ impl State {
                 .is_none_or(|old| !same_address_and_provider(old, ip));
             comes && (unnamed || kept.iter().any(|old| old.address == ip.address))
         };
+
         let mut addresses: Vec<_> = wanted
             .floating_ips
             .iter()
@@ -189,6 +201,7 @@ impl State {
                 None => (!waits(&ip)).then(|| ip.clone()),
             })
             .collect();
+
         let left_out = kept
             .into_iter()
             .filter(|old| wanted.floating_ip(&old.name).is_none());
@@ -234,6 +247,7 @@ impl State {
                 new.dynamic && (&old.address, &old.site) == (&new.address, &new.site)
             })
         });
+
         let spec = self.set_spec(written);
         let upstreams = self.upstream_index.names(&spec);
         retain(&mut self.verdicts, |name, _| upstreams.contains(name));
@@ -245,10 +259,13 @@ impl State {
         retain(&mut self.sessions.pins, |_, pin| {
             upstreams.contains(&pin.upstream)
         });
+
         for ip in &spec.floating_ips {
-            // Entries are never deleted, so that a name keeps its epoch if it is removed and added again.
+            // Entries are never deleted, so that a name keeps its epoch if it is removed and added
+            // again.
             self.floating_ips.entry(ip.name.clone()).or_default();
         }
+
         if spec.redis.servers.is_empty() {
             // The epoch survives the removal, as it does for floating IPs.
             self.redis = RedisState {
@@ -256,14 +273,16 @@ impl State {
                 ..RedisState::default()
             };
         }
+
         self.prune_acme(&spec);
         self.end_outages_of_removed(&spec);
         self.drop_forbidden_closures(&spec);
     }
 
-    /// Rejects unsafe changes to floating IPs. The journal identifies an address by its name. After a rename
-    /// or a change of address, the new entry would have no owner and be assigned while the old owner still
-    /// answers. So a held address cannot change, and no address is added while a held one is being removed.
+    /// Rejects unsafe changes to floating IPs. The journal identifies an address by its name. After
+    /// a rename or a change of address, the new entry would have no owner and be assigned while the
+    /// old owner still answers. So a held address cannot change, and no address is added while a
+    /// held one is being removed.
     fn floating_ips_may_change(
         &self,
         known: &ClusterSpec,
@@ -285,6 +304,7 @@ impl State {
                     operation: running.id,
                 });
             }
+
             if self.may_be_held(name) && (changes || (leaves && !coming.is_empty())) {
                 return Err(Refusal::FloatingIpHeld(name.clone()));
             }
@@ -303,6 +323,7 @@ impl State {
         if self.retired_nodes.contains(&node.id) {
             return Err(Refusal::RetiredNode(node.id));
         }
+
         let known = self.wanted_spec().cloned().ok_or(Refusal::NoSpec)?;
         self.id_is_free(&known, node)?;
         let mut spec = ClusterSpec::clone(&known);
@@ -317,13 +338,14 @@ impl State {
         {
             return Err(Refusal::FormatTooNew(Format::SCALE));
         }
+
         usable(&known, &spec)?;
         self.adopt_spec(revision, Arc::new(spec));
         Ok((Effect::Done, vec![Event::NodePut(node.id)]))
     }
 
-    /// Removes a node permanently. `by_node` marks the automatic cleanup after a forced recovery, which skips
-    /// validation because those nodes are lost in any case.
+    /// Removes a node permanently. `by_node` marks the automatic cleanup after a forced recovery,
+    /// which skips validation because those nodes are lost in any case.
     pub(super) fn retire_node(
         &mut self,
         revision: Revision,
@@ -333,6 +355,7 @@ impl State {
         if self.retired_nodes.contains(&node) {
             return Ok((Effect::Unchanged, Vec::new()));
         }
+
         let known = self.wanted_spec().cloned().ok_or(Refusal::NoSpec)?;
         let mut spec = ClusterSpec::clone(&known);
         spec.nodes.retain(|known| known.id != node);
@@ -350,8 +373,8 @@ impl State {
     }
 }
 
-/// Whether two floating IPs have the same address and provider. Ports may differ, because the owner can open
-/// and close them.
+/// Whether two floating IPs have the same address and provider. Ports may differ, because the owner
+/// can open and close them.
 fn same_address_and_provider(one: &FloatingIpSpec, other: &FloatingIpSpec) -> bool {
     one.address == other.address && one.provider == other.provider
 }
@@ -361,7 +384,8 @@ fn same_address(one: &FloatingIpSpec, other: &FloatingIpSpec) -> bool {
     one.address == other.address && one.ports == other.ports && one.provider == other.provider
 }
 
-/// Rejects the demotion of a voter, because the consensus layer removes votes only from departing members.
+/// Rejects the demotion of a voter, because the consensus layer removes votes only from departing
+/// members.
 fn keeps_its_vote(known: &ClusterSpec, node: &NodeSpec) -> Result<(), Refusal> {
     let votes = known.node(node.id).is_some_and(|known| known.kind.votes());
     if votes && !node.kind.votes() {
@@ -371,7 +395,8 @@ fn keeps_its_vote(known: &ClusterSpec, node: &NodeSpec) -> Result<(), Refusal> {
     }
 }
 
-/// Rejects a change that introduces validation errors. Existing violations of rules that were added later do not count.
+/// Rejects a change that introduces validation errors. Existing violations of rules that were added
+/// later do not count.
 fn usable(known: &ClusterSpec, new: &ClusterSpec) -> Result<(), Refusal> {
     let introduced = validate::introduced(known, new);
     if introduced.is_empty() {

@@ -138,6 +138,7 @@ impl Cluster {
             ip: ip(),
             operation,
         });
+
         self.done(finish(operation, Step::Observe));
         self.done(start(operation, Step::Announce));
         self.done(finish(operation, Step::Announce));

@@ -1,4 +1,5 @@
-//! Trials of a specification. A trial is undone at most once, and only while no other change has followed it.
+//! Trials of a specification. A trial is undone at most once, and only while no other change has
+//! followed it.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -34,10 +35,12 @@ impl State {
         {
             return Err(Refusal::TrialChangesMembers);
         }
+
         let (effect, mut events) = self.apply_spec(revision, spec, by)?;
         if effect == Effect::Done {
             events.extend(self.supersede_trial());
-            let (by, until) = (by.to_owned(), self.wall.plus(duration));
+            let by = by.to_owned();
+            let until = self.wall.plus(duration);
             let trial = Trial {
                 revision,
                 by,
@@ -47,10 +50,12 @@ impl State {
             };
             events.push(Event::TrialChanged(self.trial.insert(trial).clone()));
         }
+
         Ok((effect, events))
     }
 
-    /// Ends the trial that began at revision `id`. With a failure, it restores the former specification.
+    /// Ends the trial that began at revision `id`. With a failure, it restores the former
+    /// specification.
     pub(super) fn end_trial(
         &mut self,
         revision: Revision,
@@ -64,7 +69,9 @@ impl State {
         else {
             return (Effect::Unchanged, Vec::new());
         };
-        let (mut outcome, mut events) = (TrialOutcome::Kept, Vec::new());
+
+        let mut outcome = TrialOutcome::Kept;
+        let mut events = Vec::new();
         if let Some(failure) = failure {
             trial.failure = failure.chars().take(CAUSE_LENGTH_MAX).collect();
             let former = self
@@ -77,6 +84,7 @@ impl State {
                     Some(Err(_)) | None => (TrialOutcome::Failed, Vec::new()),
                 };
         }
+
         trial.outcome = Some(outcome);
         events.push(Event::TrialChanged(self.trial.insert(trial).clone()));
         (Effect::Done, events)

@@ -26,15 +26,19 @@ impl State {
         {
             return Err(Refusal::UnknownUpstream(upstream.clone()));
         }
+
         let addresses: BTreeSet<_> = addresses
             .iter()
             .copied()
             .take(DYNAMIC_ADDRESSES_MAX)
             .collect();
-        // The last addresses stay while a name has none. Their verdicts show whether they still serve.
+
+        // The last addresses stay while a name has none. Their verdicts show whether they still
+        // serve.
         if addresses.is_empty() || self.resolved.get(upstream) == Some(&addresses) {
             return Ok((Effect::Unchanged, Vec::new()));
         }
+
         let event = Event::UpstreamResolved {
             upstream: upstream.clone(),
             addresses: addresses.iter().copied().collect(),
@@ -48,10 +52,12 @@ impl State {
     pub(super) fn set_verdicts(&mut self, now: WallTime, verdicts: &[NewVerdict]) -> HandlerResult {
         let named = self.upstream_names()?;
         let mut events = Vec::new();
+
         for new in verdicts {
             if !named.contains(&new.upstream) {
                 continue; // removed by a specification that overtook the verdict
             }
+
             let from = self.verdict(&new.upstream);
             let health = if new.health == Verdict::Draining {
                 Verdict::Healthy
@@ -66,12 +72,14 @@ impl State {
             if known == health {
                 continue;
             }
+
             let record = VerdictRecord {
                 health,
                 since: now,
                 evidence: evidence.clone(),
             };
             self.verdicts.insert(new.upstream.clone(), record);
+
             let to = self.verdict(&new.upstream);
             events.push(Event::VerdictChanged {
                 upstream: new.upstream.clone(),
@@ -80,6 +88,7 @@ impl State {
                 evidence,
             });
         }
+
         Ok(if events.is_empty() {
             (Effect::Unchanged, events)
         } else {
@@ -95,12 +104,14 @@ impl State {
         if !self.upstream_names()?.contains(upstream) {
             return Err(Refusal::UnknownUpstream(upstream.clone()));
         }
+
         let deadline = |drain: &Drain| drain.deadline;
         let known = self.drains.get(upstream);
         if known.is_some() == drain.is_some() && known.map(deadline) == drain.as_ref().map(deadline)
         {
             return Ok((Effect::Unchanged, Vec::new()));
         }
+
         let from = self.verdict(upstream);
         let evidence = match &drain {
             Some(drain) => vec![format!("drain wanted by {}", drain.by)],
@@ -110,6 +121,7 @@ impl State {
             Some(drain) => self.drains.insert(upstream.clone(), drain),
             None => self.drains.remove(upstream),
         };
+
         let to = self.verdict(upstream);
         Ok((
             Effect::Done,
@@ -131,6 +143,7 @@ impl State {
         let Ok(named) = self.upstream_names() else {
             return (Effect::Unchanged, Vec::new());
         };
+
         let mut events = Vec::new();
         for (upstream, address, token) in announced {
             let known = self.announced.get(upstream);
@@ -139,6 +152,7 @@ impl State {
             if same || !named.contains(upstream) {
                 continue;
             }
+
             // Keeps the start time while the address stays the same, even if the token changes.
             let since =
                 known.filter(|known| known.address == *address && self.format >= Format::TWO_SITES);
@@ -149,6 +163,7 @@ impl State {
                 since,
                 by,
             };
+
             self.announced.insert(upstream.clone(), record);
             events.push(Event::AnnouncedChanged {
                 upstream: upstream.clone(),
@@ -156,6 +171,7 @@ impl State {
                 token: *token,
             });
         }
+
         if events.is_empty() {
             (Effect::Unchanged, events)
         } else {

@@ -81,6 +81,7 @@ pub(super) fn state() -> impl Strategy<Value = RedisState> {
                 permit,
             },
         );
+
     let switch = (of(node()), text(), text(), wall(), any::<bool>()).prop_map(
         |(to, why, by, since, fenced)| RedisSwitch {
             to,
@@ -90,6 +91,7 @@ pub(super) fn state() -> impl Strategy<Value = RedisState> {
             fenced,
         },
     );
+
     let change = (
         token(),
         of(node()),
@@ -110,6 +112,7 @@ pub(super) fn state() -> impl Strategy<Value = RedisState> {
                 loss,
             },
         );
+
     (
         any::<u64>(),
         of(primary),

@@ -5,7 +5,8 @@ use crate::ids::{NodeId, NodeName};
 use crate::state::State;
 use std::collections::BTreeMap;
 
-/// Withdrawn certificates and removed nodes. It lists no members, so an outdated copy never rejects one.
+/// Withdrawn certificates and removed nodes. It lists no members, so an outdated copy never rejects
+/// one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Exclusions {
     pub withdrawn: BTreeMap<CertificateSerial, Withdrawal>,
@@ -63,7 +64,8 @@ impl Exclusions {
         }
     }
 
-    /// Checks a certificate. A withdrawal comes first, because a removed node may still report a release.
+    /// Checks a certificate. A withdrawal comes first, because a removed node may still report a
+    /// release.
     pub fn check(&self, Credential { serial, node }: &Credential) -> Result<(), Exclusion> {
         if let Some(withdrawal) = self.withdrawn.get(serial) {
             return Err(Exclusion::Withdrawn {
@@ -92,6 +94,7 @@ mod tests {
             withdrawn: [("a1".parse().unwrap(), withdrawal)].into(),
             removed: [(NodeId(6), None)].into(),
         };
+
         let check = |serial: &str, node: Option<u64>| {
             let credential = Credential {
                 serial: serial.parse().unwrap(),
@@ -106,6 +109,7 @@ mod tests {
             check("a2", Some(6)).unwrap_err(),
             "node 6 was removed from the cluster"
         );
+
         for node in [None, Some(5), Some(6)] {
             assert_eq!(
                 check("a1", node).unwrap_err(),

@@ -1,4 +1,5 @@
-//! The commands and the state of automatic HTTPS. They are embedded as JSON, like the specification.
+//! The commands and the state of automatic HTTPS. They are embedded as JSON, like the
+//! specification.
 
 use super::DecodeError;
 use crate::acme::{AcmeCommand, AcmeState};

@@ -3,7 +3,8 @@
 /// Error in decoding a log entry or a state. A retry with the same bytes always fails.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// A newer program wrote the data. The node must stop, because a guess would make its state diverge.
+    /// A newer program wrote the data. The node must stop, because a guess would make its state
+    /// diverge.
     #[error(
         "written by a newer version of twinsite ({what}): upgrade this node, then start it again"
     )]

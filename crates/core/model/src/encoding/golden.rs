@@ -1,4 +1,5 @@
-//! The exact bytes of each format: `golden/v1/*.bin` and so on. `golden/README.md` explains how to add files.
+//! The exact bytes of each format: `golden/v1/*.bin` and so on. `golden/README.md` explains how to
+//! add files.
 
 mod names;
 
@@ -16,8 +17,8 @@ fn directory(format: Format) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("golden/v{}", format.0))
 }
 
-/// Returns the bytes of a golden file. Creates a missing file if `TWINSITE_ADD_GOLDEN` is set, but never
-/// changes an existing one.
+/// Returns the bytes of a golden file. Creates a missing file if `TWINSITE_ADD_GOLDEN` is set, but
+/// never changes an existing one.
 fn golden(format: Format, name: &str, written_now: &[u8]) -> Vec<u8> {
     let path = directory(format).join(format!("{name}.bin"));
     if !path.exists() && std::env::var_os("TWINSITE_ADD_GOLDEN").is_some() {
@@ -101,6 +102,7 @@ fn no_golden_file_is_left_without_a_test() {
             .filter(|(_, state)| state.format == format);
         known.extend(states.map(|(name, _)| format!("{name}.bin")));
         known.sort();
+
         let mut found: Vec<_> = fs::read_dir(directory(format))
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
@@ -122,6 +124,7 @@ fn an_older_program_reads_only_its_own_formats() {
                 assert!(read.unwrap_err().needs_newer_version(), "{name}");
             }
         }
+
         for (name, state) in states() {
             let read = decode_state_as(&encode_state(&state), known);
             if state.format <= known {

@@ -94,6 +94,7 @@ pub(super) fn write(state: &RedisState) -> Option<wire::SnapshotRedis> {
     if *state == RedisState::default() {
         return None;
     }
+
     Some(wire::SnapshotRedis {
         epoch: state.epoch.0,
         primary: state
@@ -132,6 +133,7 @@ pub(super) fn read(state: wire::SnapshotRedis) -> Result<RedisState, DecodeError
             permit: read_nanos(primary.permit_ns),
         })
     };
+
     let switch = |switch: wire::SnapshotRedisSwitch| RedisSwitch {
         to: switch.to.map(NodeId),
         why: switch.why,
@@ -139,6 +141,7 @@ pub(super) fn read(state: wire::SnapshotRedis) -> Result<RedisState, DecodeError
         since: WallTime(switch.since_ms),
         fenced: switch.fenced,
     };
+
     Ok(RedisState {
         epoch: Epoch(state.epoch),
         primary: state.primary.map(primary).transpose()?,

@@ -1,7 +1,7 @@
 //! The embedded specification: JSON, with its own format version.
 //!
-//! Decoding does not validate it. It was validated before it was proposed, and a later, stricter program must
-//! still read the specification that its cluster agreed on.
+//! Decoding does not validate it. It was validated before it was proposed, and a later, stricter
+//! program must still read the specification that its cluster agreed on.
 
 use super::{DecodeError, wire};
 use crate::spec::{ClusterSpec, NodeSpec, SPEC_VERSION, to_json};

@@ -119,6 +119,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
     {
         return Err(DecodeError::invalid("errands", "this format has none"));
     }
+
     if format < Format::DRILLS && (state.drill.is_some() || !state.drills.is_empty()) {
         return Err(DecodeError::invalid("drills", "this format has none"));
     }
@@ -128,6 +129,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             "this format has no placement times",
         ));
     }
+
     if format < Format::EDGE && !(state.ticket_keys.is_empty() && state.earlier_specs.is_empty()) {
         return Err(DecodeError::invalid(
             "ticket_keys",
@@ -137,6 +139,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
     if format < Format::REDIS && state.redis.is_some() {
         return Err(DecodeError::invalid("redis", "this format has none"));
     }
+
     if format < Format::AVAILABILITY && has_format_9(&state) {
         return Err(DecodeError::invalid(
             "pending_spec",
@@ -149,12 +152,14 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             "this format has none",
         ));
     }
+
     if format < Format::WEB && !(state.acme_json.is_empty() && state.resolved.is_empty()) {
         return Err(DecodeError::invalid(
             "acme",
             "this format has neither automatic HTTPS nor dynamic upstreams",
         ));
     }
+
     let has_digests = state
         .requests
         .iter()
@@ -165,6 +170,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             "this format has neither these nor digests of calls",
         ));
     }
+
     if format < Format::FOUNDING && state.clock_corrections > 0 {
         return Err(DecodeError::invalid(
             "clock_corrections",
@@ -177,6 +183,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             "this format has none",
         ));
     }
+
     let has_outages = state.outages_since_ms > 0 || !state.outages.is_empty();
     if format < Format::EXCLUSIONS && (has_outages || state.trial.is_some()) {
         return Err(DecodeError::invalid(
@@ -190,6 +197,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             "this format has no second entrances",
         ));
     }
+
     let outages = state
         .outages
         .into_iter()
@@ -201,8 +209,10 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         token: required_token(state.sessions_token)?,
         pins,
     };
+
     let retired = state.retired_nodes.into_iter().map(NodeId);
     let requests = state.requests.into_iter();
+
     let mut read = State {
         revision: Revision(state.revision),
         format,
@@ -290,6 +300,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         trial: state.trial.map(records::read_trial).transpose()?,
         upstream_index: UpstreamIndex::default(),
     };
+
     if let Some(written) = written {
         read.set_spec(written);
     }

@@ -106,6 +106,7 @@ fn an_unknown_field_is_left_to_a_newer_program() {
 #[test]
 fn an_unknown_choice_is_left_to_a_newer_program() {
     use wire::log_proposal::Command;
+
     let bytes = altered_proposal("start-step", |proposal| {
         if let Some(Command::StartStep(command)) = &mut proposal.command {
             command.step = 99;
@@ -132,15 +133,18 @@ fn a_newer_specification_is_left_to_a_newer_program() {
 #[test]
 fn missing_required_fields_are_refused() {
     use wire::log_proposal::Command;
+
     let missing = |field| Err(DecodeError::Missing { field });
     let bytes = altered_proposal("assign", |proposal| proposal.command = None);
     assert_eq!(decode_proposal(&bytes).map(|_| ()), missing("command"));
+
     let bytes = altered_proposal("close-operation", |proposal| {
         if let Some(Command::CloseOperation(command)) = &mut proposal.command {
             command.outcome = 0;
         }
     });
     assert_eq!(decode_proposal(&bytes).map(|_| ()), missing("outcome"));
+
     let bytes = altered_proposal("pin-room", |proposal| {
         if let Some(Command::PinRoom(command)) = &mut proposal.command {
             command.token = None;
@@ -173,21 +177,25 @@ fn invalid_values_are_refused() {
         .unwrap()
         .json
         .truncate(10))));
+
     assert!(invalid(altered_state(|state| state.format = 0)));
     assert!(
         invalid(altered_state(|state| state.floating_ips[0].errands = 1)),
         "format 1 has no errands"
     );
+
     let call = altered_proposal("send-errand", |_| {}); // with the header of format 1
     assert!(matches!(
         decode_proposal(&call),
         Err(DecodeError::Invalid { .. })
     ));
+
     let drill = altered_proposal("begin-drill", |_| {});
     assert!(matches!(
         decode_proposal(&drill),
         Err(DecodeError::Invalid { .. })
     ));
+
     let drill = drill::write(&samples::state_with_drill().drill.unwrap());
     assert!(
         invalid(altered_state(|state| state.drill = Some(drill))),
@@ -205,6 +213,7 @@ fn proposals_and_states_are_not_interchangeable() {
             expected: "a state"
         })
     );
+
     assert_eq!(
         decode_proposal(&state),
         Err(DecodeError::NotThis {
@@ -217,6 +226,7 @@ fn proposals_and_states_are_not_interchangeable() {
             expected: "a proposal"
         })
     );
+
     let zeros = vec![0; super::PROPOSAL_BYTES_MAX + 1];
     assert!(matches!(
         decode_proposal(&zeros),

@@ -62,6 +62,7 @@ fn record() -> Arc<ManagedCertificate> {
         token: "token".to_owned(),
         key_authorization: "token.thumbprint".to_owned(),
     };
+
     let url = Some("https://ca.example/order/1".to_owned());
     Arc::new(ManagedCertificate {
         revision: Revision(38),
@@ -104,11 +105,13 @@ fn addresses() -> BTreeSet<IpAddr> {
 }
 
 pub(super) fn acme_commands() -> Vec<(&'static str, Command)> {
-    let (issuer, upstream) = (NodeId(1), spec().upstreams[0].name.clone());
+    let issuer = NodeId(1);
+    let upstream = spec().upstreams[0].name.clone();
     let certificate = Arc::new(IssuedCertificate {
         authority: None,
         ..issued_certificate(5)
     });
+
     let acme = [
         (
             "appoint-issuer",
@@ -152,6 +155,7 @@ pub(super) fn acme_commands() -> Vec<(&'static str, Command)> {
             },
         ),
     ];
+
     let others = [
         (
             "apply-spec-acme",
@@ -173,6 +177,7 @@ pub(super) fn acme_commands() -> Vec<(&'static str, Command)> {
             },
         ),
     ];
+
     acme.map(|(name, command)| (name, Command::Acme(command)))
         .into_iter()
         .chain(others)

@@ -111,6 +111,7 @@ pub(crate) fn commands_of_format_16() -> [(&'static str, Command); 2] {
     spec.sites
         .iter_mut()
         .for_each(|site| (site.announced_ip, site.announce) = (None, AnnounceMode::Site));
+
     let begin = Command::BeginOperation {
         ip: "public".parse().unwrap(),
         kind: OperationKind::Failover,
@@ -122,6 +123,7 @@ pub(crate) fn commands_of_format_16() -> [(&'static str, Command); 2] {
         overrides: Vec::new(),
         detection: Duration::from_millis(3_104),
     };
+
     [
         (
             "apply-spec-without-media",
@@ -167,6 +169,7 @@ pub(crate) fn state_with_outages() -> State {
         outcome: Some(TrialOutcome::Undone),
         failure: "no upstream is healthy".to_owned(),
     };
+
     let outages = OutageLog {
         since: WallTime(500),
         entries: Arc::new(outages().into()),
@@ -176,6 +179,7 @@ pub(crate) fn state_with_outages() -> State {
         trial: Some(trial),
         ..state_with_exposed_account()
     };
+
     let why = "sbg-1 reaches no instance at gra".to_owned();
     let closure = Closure {
         since: WallTime(700),
@@ -190,10 +194,8 @@ pub(crate) fn state_with_outages() -> State {
 
 fn spec_with_entrance() -> crate::ClusterSpec {
     let mut spec = spec();
-    let (first, node) = (
-        spec.floating_ips[0].name.clone(),
-        spec.nodes[0].name.clone(),
-    );
+    let first = spec.floating_ips[0].name.clone();
+    let node = spec.nodes[0].name.clone();
     let second = &mut spec.floating_ips[1];
     (second.joins, second.node, second.provider) =
         (Some(first), Some(node), crate::spec::ProviderKind::Fixed);
@@ -208,11 +210,24 @@ fn spec_with_tcp_route() -> crate::ClusterSpec {
         ("least_conn", "https", "terminate"),
         ("first", "tcp", "terminate"),
     ];
+
     for (balance, protocol, tls) in variants {
         text += &format!(
-            "[[upstream]]\nname = '{protocol}'\nsite = 'gra'\naddress = 'db:5432'\nprotocol = 'tcp'\nhealth.protocol = '{protocol}'\n\
-             [[tcp_route]]\nname = '{protocol}'\nport = 443\nserver_names = ['db.test']\nalpn = ['{protocol}']\ntls = '{tls}'\n\
-             upstreams = ['{protocol}']\nbalance = '{balance}'\nprimary_only = true\n"
+            "[[upstream]]\n\
+             name = '{protocol}'\n\
+             site = 'gra'\n\
+             address = 'db:5432'\n\
+             protocol = 'tcp'\n\
+             health.protocol = '{protocol}'\n\
+             [[tcp_route]]\n\
+             name = '{protocol}'\n\
+             port = 443\n\
+             server_names = ['db.test']\n\
+             alpn = ['{protocol}']\n\
+             tls = '{tls}'\n\
+             upstreams = ['{protocol}']\n\
+             balance = '{balance}'\n\
+             primary_only = true\n"
         );
     }
     crate::spec::stored_from_toml(&text).unwrap()
@@ -225,10 +240,10 @@ pub(crate) fn commands_of_format_17() -> [(&'static str, Command); 9] {
         profile: crate::Profile::Region,
         ..spec()
     };
-    let (ip, why) = (
-        spec().floating_ips[0].name.clone(),
-        "maintenance".to_owned(),
-    );
+
+    let ip = spec().floating_ips[0].name.clone();
+    let why = "maintenance".to_owned();
+
     [
         (
             "record-outages",

@@ -84,6 +84,7 @@ pub(crate) fn rich_state() -> State {
         version: "0.1.0".to_owned(),
         since: WallTime(1_800_000_000_000),
     };
+
     let verdict = VerdictRecord {
         health: Verdict::Healthy,
         since: WallTime(1_800_000_000_000),
@@ -94,12 +95,14 @@ pub(crate) fn rich_state() -> State {
         by: "anna".to_owned(),
         deadline: Some(WallTime(9)),
     };
+
     let moving = FloatingIpState {
         epoch: Epoch(6),
         owner: Some(owner(1, 6)),
         operation: Some(operation(41, None)),
         ..Default::default()
     };
+
     let announced = AnnouncedRecord {
         address: "192.0.2.10".parse().unwrap(),
         token: Token::new(2, 6),
@@ -112,6 +115,7 @@ pub(crate) fn rich_state() -> State {
         touched: WallTime(1_800_000_000_700),
         placed: None,
     };
+
     State {
         revision: Revision(42),
         format: Format(1),
@@ -177,6 +181,7 @@ pub(crate) fn state_with_redis() -> State {
         mode: RedisMode::Paired,
         permit: Duration::from_millis(1_600),
     };
+
     let switch = RedisSwitch {
         to: Some(NodeId(3)),
         why: "asked by anna".to_owned(),
@@ -184,6 +189,7 @@ pub(crate) fn state_with_redis() -> State {
         since: at(900),
         fenced: true,
     };
+
     let earlier = RedisMove {
         token: Token::new(2, 4),
         from: Some(NodeId(3)),
@@ -197,6 +203,7 @@ pub(crate) fn state_with_redis() -> State {
             bytes: 1_200,
         }),
     };
+
     State {
         spec: Some(Arc::new(spec_with_redis())),
         redis: RedisState {
@@ -212,7 +219,8 @@ pub(crate) fn state_with_redis() -> State {
     }
 }
 
-/// A state with a pending specification, a failed owner and a lost incarnation, in the first format that has them.
+/// A state with a pending specification, a failed owner and a lost incarnation, in the first format
+/// that has them.
 pub(crate) fn state_with_pending_spec() -> State {
     let mut state = State {
         format: Format::AVAILABILITY,
@@ -222,6 +230,7 @@ pub(crate) fn state_with_pending_spec() -> State {
     wanted.floating_ips.remove(0);
     state.pending_spec = Some(Arc::new(wanted));
     state.spec_settled = Revision(40);
+
     let at = WallTime(1_800_000_000_700);
     state.lost_incarnations.insert(
         NodeId(1),
@@ -230,6 +239,7 @@ pub(crate) fn state_with_pending_spec() -> State {
             at,
         },
     );
+
     change_all(&mut state.floating_ips, |ip| {
         let incarnations = BTreeMap::from([(NodeId(1), Incarnation(11))]);
         ip.failed_owners = FailedOwners {
@@ -257,13 +267,15 @@ pub(crate) fn state_with_withdrawn_certificate() -> State {
     }
 }
 
-/// A state with TLS session ticket keys and an earlier specification, in the first format that has them.
+/// A state with TLS session ticket keys and an earlier specification, in the first format that has
+/// them.
 pub(crate) fn state_with_edge() -> State {
     let mut state = State {
         format: Format::EDGE,
         ..rich_state()
     };
     state.spec = Some(Arc::new(spec_with_edge()));
+
     let key = |byte, since| TicketKey {
         secret: TicketSecret::new([byte; 32]),
         since: WallTime(since),
@@ -321,6 +333,7 @@ pub(crate) fn state_with_drill() -> State {
             reason: "a big meeting begins".to_owned(),
         }),
     });
+
     state.drills.push_back(DrillRecord {
         id: DrillId(20),
         name: "leader-handover".to_owned(),
@@ -343,6 +356,7 @@ pub(crate) fn state_with_provider_call() -> State {
     let mut spec = spec();
     spec.floating_ips[0].provider = ProviderKind::Ovh;
     state.spec = Some(Arc::new(spec));
+
     if let Some(ip) = state
         .floating_ips
         .get_mut(&"public".parse::<FloatingIpName>().unwrap())

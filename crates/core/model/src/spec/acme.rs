@@ -148,7 +148,8 @@ impl Default for AcmeSpec {
             challenges: Vec::new(),
             dns: None,
             dns_delay: HumanDuration(Duration::from_mins(1)),
-            // Five orders fit into the first hour. Let's Encrypt allows five failed validations an hour.
+            // Five orders fit into the first hour. Let's Encrypt allows five failed validations an
+            // hour.
             retry_delay: HumanDuration(Duration::from_mins(2)),
             ca_file: None,
             external_account: None,
@@ -194,8 +195,8 @@ pub fn is_public_host(host: &str) -> bool {
 }
 
 impl ClusterSpec {
-    /// Returns the certificates that the cluster orders. By default each host name has its own, so that a wrong
-    /// DNS record affects no other name.
+    /// Returns the certificates that the cluster orders. By default each host name has its own, so
+    /// that a wrong DNS record affects no other name.
     pub fn acme_certificates(&self) -> BTreeSet<HostNames> {
         let Some(acme) = &self.acme else {
             return BTreeSet::new();
@@ -207,6 +208,7 @@ impl ClusterSpec {
                 .map(|certificate| HostNames::new(&certificate.hosts))
                 .collect();
         }
+
         let can_order =
             |host: &&String| is_public_host(host) && (acme.dns.is_some() || !host.starts_with('*'));
         self.https_hosts()

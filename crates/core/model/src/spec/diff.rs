@@ -28,8 +28,8 @@ impl fmt::Display for Change {
     }
 }
 
-/// Returns all differences, in key order. Named items are matched by name, regardless of position. A
-/// different order is reported as a separate change.
+/// Returns all differences, in key order. Named items are matched by name, regardless of position.
+/// A different order is reported as a separate change.
 pub fn changes(former: &ClusterSpec, new: &ClusterSpec) -> Vec<Change> {
     let value = |spec: &ClusterSpec| serde_json::from_slice(&to_json(spec)).unwrap_or(Value::Null);
     let mut found = Vec::new();
@@ -85,7 +85,8 @@ fn by_name(list: &[Value]) -> BTreeMap<Option<&str>, &Value> {
 }
 
 fn compare_named(key: &str, before: &[Value], after: &[Value], found: &mut Vec<Change>) {
-    let (old_items, new_items) = (by_name(before), by_name(after));
+    let old_items = by_name(before);
+    let new_items = by_name(after);
     let label = |value: &Value| format!("{key} ({})", name(value).unwrap_or_default());
     for value in before {
         compare(
@@ -95,17 +96,20 @@ fn compare_named(key: &str, before: &[Value], after: &[Value], found: &mut Vec<C
             found,
         );
     }
+
     for value in after
         .iter()
         .filter(|value| !old_items.contains_key(&name(value)))
     {
         compare(&label(value), None, Some(value), found);
     }
+
     let order = |list: &[Value], other: &BTreeMap<Option<&str>, &Value>| -> Vec<String> {
         let both = list.iter().filter(|value| other.contains_key(&name(value)));
         both.filter_map(name).map(str::to_owned).collect()
     };
-    let (former, new) = (order(before, &new_items), order(after, &old_items));
+    let former = order(before, &new_items);
+    let new = order(after, &old_items);
     if former != new {
         let order = |names: Vec<String>| Some(names.join(", "));
         found.push(Change {
@@ -123,7 +127,8 @@ mod tests {
     use crate::spec::Balance;
 
     fn diff_lines(change: impl FnOnce(&mut ClusterSpec)) -> Vec<String> {
-        let (former, mut new) = (sound_spec(), sound_spec());
+        let former = sound_spec();
+        let mut new = sound_spec();
         change(&mut new);
         changes(&former, &new)
             .iter()
@@ -159,6 +164,7 @@ mod tests {
         let lines = diff_lines(|spec| drop(spec.routes.remove(0)));
         assert_eq!(lines.len(), 1, "{lines:?}");
         assert!(lines[0].starts_with("- route (signalling): {"), "{lines:?}");
+
         let lines = diff_lines(|spec| {
             let mut more = spec.upstreams[0].clone();
             more.name = crate::samples::upstream("gra-meet-9");

@@ -58,8 +58,11 @@ pub struct BlockedWindow {
 impl BlockedWindow {
     /// Whether the window overlaps the inclusive interval.
     pub fn touches(&self, from: WallTime, to: WallTime) -> bool {
-        let (from, to) = (minute(from), minute(to));
-        // Yesterday's window may reach into today. One week is enough, because it covers every weekday.
+        let from = minute(from);
+        let to = minute(to);
+
+        // Yesterday's window may reach into today. One week is enough, because it covers every
+        // weekday.
         let first = (from / DAY_MINUTES).saturating_sub(1);
         let last = (to / DAY_MINUTES).min(first + 8);
         (first..=last)
@@ -235,6 +238,7 @@ mod tests {
                 "{}",
                 day.as_str()
             );
+
             let others: Vec<_> = Day::ALL.into_iter().filter(|other| *other != day).collect();
             assert!(
                 !window(&others, "08:00", "18:00").touches(from, to),
@@ -260,6 +264,7 @@ mod tests {
                 "{from}-{to}"
             );
         }
+
         assert!(
             !working.touches(at(1, "09:00"), at(1, "10:00")),
             "not on Thursdays"

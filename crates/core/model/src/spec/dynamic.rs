@@ -28,7 +28,8 @@ impl UpstreamSpec {
         own == name || (self.dynamic && (is_replica(own) || is_replica(hashed_prefix(&self.name))))
     }
 
-    /// Returns the upstream at one address of this dynamic one. Probes and TLS keep using the host name.
+    /// Returns the upstream at one address of this dynamic one. Probes and TLS keep using the host
+    /// name.
     fn replica(&self, address: IpAddr, spec: &ClusterSpec) -> Option<Self> {
         let (host, port) = self.address.rsplit_once(':')?;
         let mut replica = self.clone();
@@ -38,17 +39,20 @@ impl UpstreamSpec {
         if self.uses_tls() {
             replica.tls.name.get_or_insert_with(|| host.to_owned());
         }
+
         if spec.health.host.is_none() {
             replica
                 .health
                 .host
                 .get_or_insert_with(|| self.address.clone());
         }
+
         Some(replica)
     }
 }
 
-/// Returns a name such as `app-10-1-0-7`. A hash replaces the address if that name would be too long.
+/// Returns a name such as `app-10-1-0-7`. A hash replaces the address if that name would be too
+/// long.
 fn replica_name(upstream: &UpstreamName, address: IpAddr) -> Option<UpstreamName> {
     let name = format!(
         "{upstream}-{}",
@@ -68,12 +72,14 @@ fn hashed_prefix(upstream: &UpstreamName) -> &str {
 }
 
 impl ClusterSpec {
-    /// Returns this specification with each dynamic upstream replaced by one upstream per address; `None` if no
-    /// address is known. An upstream without addresses stays, so that its routes never fall back to all upstreams.
+    /// Returns this specification with each dynamic upstream replaced by one upstream per address;
+    /// `None` if no address is known. An upstream without addresses stays, so that its routes never
+    /// fall back to all upstreams.
     pub(crate) fn with_replicas(&self, resolved: &ResolvedAddresses) -> Option<Self> {
         if resolved.is_empty() {
             return None;
         }
+
         let mut taken: BTreeSet<_> = self
             .upstreams
             .iter()
@@ -84,6 +90,7 @@ impl ClusterSpec {
             upstreams: Vec::new(),
             ..self.clone()
         };
+
         for upstream in &self.upstreams {
             let addresses = resolved.get(&upstream.name).into_iter().flatten();
             let replicas = addresses.filter_map(|address| upstream.replica(*address, self));
@@ -100,6 +107,7 @@ impl ClusterSpec {
                 spec.upstreams.extend(replicas);
             }
         }
+
         let expand = |name: &UpstreamName| {
             replica_names
                 .get(name)

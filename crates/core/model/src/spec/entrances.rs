@@ -1,4 +1,5 @@
-//! Second entrances: addresses that lead to the service of another floating IP. See `docs/guides/second-entrance.md`.
+//! Second entrances: addresses that lead to the service of another floating IP. See
+//! `docs/guides/second-entrance.md`.
 
 use super::{ClusterSpec, FloatingIpSpec};
 
@@ -8,7 +9,8 @@ impl ClusterSpec {
         self.floating_ip(ip.joins.as_ref()?)
     }
 
-    /// Returns the floating IPs that join no other. Only they decide about sites, and only they carry media.
+    /// Returns the floating IPs that join no other. Only they decide about sites, and only they
+    /// carry media.
     pub fn first_entrances(&self) -> impl Iterator<Item = &FloatingIpSpec> + Clone {
         self.floating_ips.iter().filter(|ip| ip.joins.is_none())
     }
@@ -25,7 +27,8 @@ impl ClusterSpec {
         self.floating_ips.iter().filter(is_other)
     }
 
-    /// Whether an address may refuse its clients. A first entrance never does, and many clients have only IPv4.
+    /// Whether an address may refuse its clients. A first entrance never does, and many clients
+    /// have only IPv4.
     pub fn may_close(&self, ip: &FloatingIpSpec) -> bool {
         self.first_entrance(ip)
             .is_some_and(|first| first.address.is_ipv4() || ip.address.is_ipv6())

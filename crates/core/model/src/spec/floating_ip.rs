@@ -29,7 +29,8 @@ pub enum ProviderKind {
 }
 
 impl ProviderKind {
-    /// Whether the network brings the address's packets to one host only. Each candidate then serves without a lease.
+    /// Whether the network brings the address's packets to one host only. Each candidate then
+    /// serves without a lease.
     pub const fn is_routed(self) -> bool {
         !matches!(self, Self::Loopback | Self::Netlink)
     }
@@ -135,8 +136,8 @@ impl FloatingIpSpec {
                 .is_none_or(|policy| policy == OnQuorumUnknown::ServeFrozen)
     }
 
-    /// Returns the port at which the cluster probes the address. It is the first port without TLS, so that a
-    /// bad certificate does not look like a lost address.
+    /// Returns the port at which the cluster probes the address. It is the first port without TLS,
+    /// so that a bad certificate does not look like a lost address.
     pub fn probe_port(&self) -> Option<u16> {
         self.ports
             .iter()

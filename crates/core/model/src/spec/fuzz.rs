@@ -55,7 +55,8 @@ mod tests {
             }
         }
 
-        /// Short values from files, API requests, Redis and other programs either survive a round trip or are rejected.
+        /// Short values from files, API requests, Redis and other programs either survive a round
+        /// trip or are rejected.
         #[test]
         fn fuzz_short_texts(bytes in mutated(
             ["{scheme}://{host}{uri}#{{x}} {header.X-Id} {re.1}", "10.1.0.0/16", "2001:db8::/32", "1.7", "02:30",

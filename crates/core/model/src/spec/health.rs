@@ -7,7 +7,8 @@ use std::time::Duration;
 
 /// Default path of an HTTP probe.
 const HTTP_PATH: &str = "/health";
-/// Default path of a Socket.IO probe. Versions 2 and 4 serve it without the application's session middleware.
+/// Default path of a Socket.IO probe. Versions 2 and 4 serve it without the application's session
+/// middleware.
 const SOCKET_IO_PATH: &str = "/socket.io/socket.io.js";
 /// See [`HealthSpec::eject_for`].
 const EJECT_FOR: HumanDuration = HumanDuration(Duration::from_secs(5));
@@ -155,7 +156,8 @@ fn is_eject_for_default(duration: &HumanDuration) -> bool {
 pub const PROBES_PER_SECOND_MAX: u32 = 1_000;
 
 impl HealthSpec {
-    /// Returns the interval between the probes of each of this many upstreams. It exceeds `interval` if that needs too many probes.
+    /// Returns the interval between the probes of each of this many upstreams. It exceeds
+    /// `interval` if that needs too many probes.
     pub fn interval_for(&self, upstreams: usize) -> Duration {
         self.interval
             .0
@@ -170,6 +172,7 @@ impl HealthSpec {
             self.probe
         });
         let inherits = kind == self.probe;
+
         // Stored specifications always contain `path`, so its default value means "not configured".
         let common_path = (inherits && self.path != HTTP_PATH).then_some(&self.path);
         ProbeSettings {
@@ -248,6 +251,7 @@ mod tests {
             (same.path(), same.port, same.accepts(200)),
             ("/up", Some(81), false)
         );
+
         let other = probe(common, "probe = 'socket.io'");
         assert_eq!(
             (other.path(), other.host.as_deref()),

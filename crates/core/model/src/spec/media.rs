@@ -1,4 +1,5 @@
-//! Media ports. Each instance has its own range, so that all instances can be reached at one address.
+//! Media ports. Each instance has its own range, so that all instances can be reached at one
+//! address.
 
 use super::ClusterSpec;
 use super::values::port_range::PortRange;
@@ -113,8 +114,8 @@ pub struct MediaRoute {
 }
 
 impl MediaPlan {
-    /// Allocates the ports. An instance appended to the list does not change earlier allocations, as long as
-    /// the range is large enough.
+    /// Allocates the ports. An instance appended to the list does not change earlier allocations,
+    /// as long as the range is large enough.
     pub fn of(spec: &ClusterSpec) -> Result<Self, PortAllocationError> {
         let media = &spec.media;
         let given: Vec<_> = spec
@@ -133,6 +134,7 @@ impl MediaPlan {
             });
             blocks.filter(move |block| !given.iter().any(|given| given.overlaps(*block)))
         };
+
         let open = spec.http_upstreams().count() - given.len();
         let each = media.ports_each.map_or_else(
             || {
@@ -144,6 +146,7 @@ impl MediaPlan {
             },
             |each| u32::from(each).max(MEDIA_PORTS_MIN),
         );
+
         let mut blocks = free(each);
         let ports = spec.http_upstreams().map(|upstream| {
             let none = || PortAllocationError {
@@ -182,6 +185,7 @@ impl ClusterSpec {
         else {
             return Vec::new();
         };
+
         let routes = self.upstreams.iter().filter_map(|upstream| {
             let to = upstream.address.parse::<SocketAddr>().ok()?.ip();
             let ports = plan.ports(&upstream.name)?.all();
@@ -230,6 +234,7 @@ mod tests {
                 "sbg-meet-2 43000-43999"
             ]
         );
+
         let ports = plan.ports(&spec.upstreams[0].name).unwrap();
         assert_eq!(
             (ports.media(), ports.probe()),
@@ -248,6 +253,7 @@ mod tests {
             }
         };
         add(&mut spec, 11);
+
         let plan = MediaPlan::of(&spec).unwrap();
         assert!(plan.iter().all(|(_, ports)| ports.all().count() == 500));
         spec.media.ports_each = Some(1_000);
@@ -260,6 +266,7 @@ mod tests {
         let mut spec = sound_spec();
         let floating = spec.floating_ips[0].address;
         assert!(spec.media_routes(floating).is_empty());
+
         spec.media.forward = true;
         let routes = spec.media_routes(floating);
         assert_eq!(routes.len(), spec.upstreams.len());
@@ -277,7 +284,8 @@ mod tests {
     }
 
     proptest! {
-        /// For any input, allocated ports lie within the range and do not overlap those of another instance.
+        /// For any input, allocated ports lie within the range and do not overlap those of another
+        /// instance.
         #[test]
         fn no_port_is_allocated_twice(
             given in proptest::collection::vec(proptest::option::of((1_u16.., 0_u16..2_000)), 4),

@@ -18,7 +18,8 @@ pub enum SpecError {
     Syntax(Diagnostic),
     /// The text uses another version of the format.
     #[error(
-        "version = {found}: this program reads version {SPEC_VERSION}; upgrade this node, or write the older format"
+        "version = {found}: this program reads version {SPEC_VERSION}; upgrade this node, or \
+         write the older format"
     )]
     Version {
         /// The version in the text.
@@ -51,6 +52,7 @@ impl SpecError {
                 findings.iter().map(locate).collect()
             }
         };
+
         FileError {
             file: file.to_string(),
             diagnostics,
@@ -77,7 +79,8 @@ pub fn successor_from_toml(
     validated(stored_from_toml(text)?, former)
 }
 
-/// Reads a copy of a cluster's specification, without validation. The loss of nodes can leave errors in it.
+/// Reads a copy of a cluster's specification, without validation. The loss of nodes can leave
+/// errors in it.
 #[inline] // as `from_toml`
 pub fn stored_from_toml(text: &str) -> Result<ClusterSpec, SpecError> {
     check_length(text.len())?;
@@ -159,6 +162,7 @@ fn validated(spec: ClusterSpec, former: Option<&ClusterSpec>) -> Result<ClusterS
             }
             (findings, _) => findings,
         };
+
     let mut findings = new_findings(validate::check);
     if findings.is_empty() {
         findings = new_findings(|spec| {
@@ -170,6 +174,7 @@ fn validated(spec: ClusterSpec, former: Option<&ClusterSpec>) -> Result<ClusterS
             .collect()
         });
     }
+
     if findings.is_empty() {
         Ok(spec)
     } else {
@@ -223,24 +228,28 @@ mod tests {
             "{message}"
         );
         assert_eq!(message.lines().count(), 1, "{message}");
+
         let wrong_type = sound_text().replace("id = 3", "id = \"three\"");
         let message = error(&wrong_type);
         assert!(
             message.starts_with("cluster.toml:35:6: node[3].id: the string"),
             "{message}"
         );
+
         let bad_name = sound_text().replace("name = \"gra-1\"", "name = \"Gra 1\"");
         assert!(
             error(&bad_name).contains("`Gra 1` is not a name"),
             "{}",
             error(&bad_name)
         );
+
         let bad_duration = format!("{}\n[timing]\nlease = \"3 parsecs\"\n", sound_text());
         assert!(
             error(&bad_duration).contains("write it with a unit"),
             "{}",
             error(&bad_duration)
         );
+
         let message = error("version = 1\ncluster = \"x");
         assert!(message.starts_with("cluster.toml:2:"), "{message}");
         assert_eq!(message.lines().count(), 1, "{message}");
@@ -263,6 +272,7 @@ mod tests {
             "{}",
             error(&text)
         );
+
         let mut text = text;
         for (node, server) in [
             ("gra-1", "192.0.2.1"),
@@ -274,6 +284,7 @@ mod tests {
                 &format!("name = \"{node}\"\nserver = \"{server}\""),
             );
         }
+
         assert_eq!(error(&text).lines().count(), 1, "{}", error(&text));
         let text = text.replace(
             "name = \"sbg-2\"",
@@ -306,12 +317,18 @@ mod tests {
             let upstream =
                 "name = \"tls\"\nsite = \"gra\"\naddress = \"10.9.9.9:1\"\nprotocol = \"https\"";
             from_toml(&format!(
-                "{text}\n[redis]\n{timeout} = \"7s\"\n[[upstream]]\n{upstream}\ntls.{ca_file} = \"/ca\""
+                "{text}\n\
+                 [redis]\n\
+                 {timeout} = \"7s\"\n\
+                 [[upstream]]\n\
+                 {upstream}\n\
+                 tls.{ca_file} = \"/ca\""
             ))
             .unwrap()
         };
         let spec = with("timeout", "ca_file", "provider_server");
         assert_eq!(spec, with("patience", "authorities", "server"));
+
         let stored = String::from_utf8(to_json(&spec)).unwrap();
         for key in [
             r#""patience":"7s""#,

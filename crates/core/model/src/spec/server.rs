@@ -10,15 +10,17 @@ pub const SERVER_NAME_LENGTH_MAX: usize = 128;
 /// Why a string is not the name of a server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{given}` is not a provider's server name: use 1 to {SERVER_NAME_LENGTH_MAX} letters, digits, `.`, `-`, `_` and `:`, as in `ns3000001.ip-203-0-113.eu` (OVH) or `203.0.113.7` (Hetzner)"
+    "`{given}` is not a provider's server name: use 1 to {SERVER_NAME_LENGTH_MAX} letters, \
+     digits, `.`, `-`, `_` and `:`, as in `ns3000001.ip-203-0-113.eu` (OVH) or `203.0.113.7` \
+     (Hetzner)"
 )]
 pub struct ServerNameError {
     /// The input, truncated to a printable length.
     pub given: String,
 }
 
-/// The provider's name for a physical or virtual server: the service name at OVH, the main address at
-/// Hetzner. The character set is restricted, because the name becomes part of URLs and queries.
+/// The provider's name for a physical or virtual server: the service name at OVH, the main address
+/// at Hetzner. The character set is restricted, because the name becomes part of URLs and queries.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ServerName(String);
@@ -87,6 +89,7 @@ mod tests {
         ] {
             assert_eq!(ServerName::new(name).unwrap().as_str(), name);
         }
+
         for name in [
             "",
             "a/b",

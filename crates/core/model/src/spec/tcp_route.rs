@@ -59,7 +59,8 @@ const fn one_day() -> HumanDuration {
 }
 
 impl ClusterSpec {
-    /// Returns the upstreams of HTTP routes. Only they have rooms and media, and only they decide whether a site is healthy.
+    /// Returns the upstreams of HTTP routes. Only they have rooms and media, and only they decide
+    /// whether a site is healthy.
     pub fn http_upstreams(&self) -> impl Iterator<Item = &UpstreamSpec> + Clone {
         self.upstreams.iter().filter(|upstream| !upstream.is_tcp())
     }

@@ -141,7 +141,8 @@ impl UpstreamTlsSpec {
 impl UpstreamSpec {
     /// Creates an upstream that uses HTTP/1.1 without TLS.
     pub fn new(name: UpstreamName, site: SiteName, address: String) -> Self {
-        let (protocol, tls) = (UpstreamProtocol::default(), UpstreamTlsSpec::default());
+        let protocol = UpstreamProtocol::default();
+        let tls = UpstreamTlsSpec::default();
         Self {
             name,
             site,
@@ -168,7 +169,8 @@ impl UpstreamSpec {
         [Some(self.protocol), self.health.protocol].contains(&Some(UpstreamProtocol::Https))
     }
 
-    /// Returns the probe settings that differ from `[health]`. Its kind and port are meant for HTTP upstreams.
+    /// Returns the probe settings that differ from `[health]`. Its kind and port are meant for HTTP
+    /// upstreams.
     pub fn probe_overrides(&self) -> ProbeOverrides {
         let mut own = self.health.clone();
         if self.is_tcp() {
@@ -214,8 +216,9 @@ pub fn unix_socket(address: &str) -> Option<&Path> {
 
 /// Returns the upstreams whose addresses must differ, with their indices.
 ///
-/// One `h2c` upstream may share the address of an `http` upstream, because some servers take gRPC and REST at one port.
-/// A TCP upstream may share any address, so that two routes can probe a server in different ways.
+/// One `h2c` upstream may share the address of an `http` upstream, because some servers take gRPC
+/// and REST at one port. A TCP upstream may share any address, so that two routes can probe a
+/// server in different ways.
 pub(super) fn address_holders(
     all: &[UpstreamSpec],
 ) -> impl Iterator<Item = (usize, &UpstreamSpec)> {
@@ -228,6 +231,7 @@ pub(super) fn address_holders(
         .filter(|it| !it.is_tcp())
         .map(|it| it.address.as_str())
         .collect();
+
     all.iter()
         .enumerate()
         .filter(move |(_, it)| match it.protocol {

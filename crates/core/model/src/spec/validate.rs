@@ -54,16 +54,19 @@ pub fn check(spec: &ClusterSpec) -> Vec<Finding> {
     redis::check(spec, &mut findings);
     timing::check(spec, &mut findings);
     addresses_used_twice(spec, &mut findings);
+
     let bytes = to_json(spec).len();
     if bytes > SPEC_BYTES_MAX {
         let problem =
             format!("it has {bytes} bytes as JSON, and at most {SPEC_BYTES_MAX} are allowed");
         findings.add("cluster", problem, "use fewer entries or shorter names");
     }
+
     findings.0
 }
 
-/// Returns the errors of the new specification that the former one did not have, ignoring list positions.
+/// Returns the errors of the new specification that the former one did not have, ignoring list
+/// positions.
 pub fn introduced(former: &ClusterSpec, new: &ClusterSpec) -> Vec<Finding> {
     not_among(check(new), &check(former))
 }
@@ -109,6 +112,7 @@ fn addresses_used_twice(spec: &ClusterSpec, findings: &mut Findings) {
                 .map(|https| (*https, key("node", index, &node.name, "https"))),
         );
     }
+
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let address = |port| {
             (
@@ -118,12 +122,14 @@ fn addresses_used_twice(spec: &ClusterSpec, findings: &mut Findings) {
         };
         all.extend(ip.ports.iter().copied().map(address));
     }
+
     for (index, upstream) in super::upstream::address_holders(&spec.upstreams) {
         let address = upstream.address.parse().ok();
         all.extend(
             address.map(|at: SocketAddr| (at, key("upstream", index, &upstream.name, "address"))),
         );
     }
+
     for (index, server) in spec.redis.servers.iter().enumerate() {
         all.push((server.address, redis::key(index, server, "address")));
     }

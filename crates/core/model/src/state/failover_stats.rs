@@ -1,8 +1,9 @@
-//! Failover statistics: the duration of each phase of past moves. Predictions use them if there are enough
-//! samples, and the configured timings otherwise.
+//! Failover statistics: the duration of each phase of past moves. Predictions use them if there are
+//! enough samples, and the configured timings otherwise.
 //!
-//! Times come from the journal, and so from the leaders' wall clocks. They are accurate to a few milliseconds
-//! under one leader. A leader change during a move adds the offset between the two clocks.
+//! Times come from the journal, and so from the leaders' wall clocks. They are accurate to a few
+//! milliseconds under one leader. A leader change during a move adds the offset between the two
+//! clocks.
 
 use super::State;
 use crate::operation::{Fence, Operation, Step};
@@ -14,7 +15,8 @@ use strum::IntoStaticStr;
 /// Minimum number of moves with one trigger before they are used for predictions.
 pub const MOVES_MIN: usize = 3;
 
-/// The trigger of a move: how the address left its owner. Moves with the same trigger take similar times.
+/// The trigger of a move: how the address left its owner. Moves with the same trigger take similar
+/// times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, IntoStaticStr)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum MoveTrigger {
@@ -37,7 +39,8 @@ impl MoveTrigger {
         self.into_str()
     }
 
-    /// Returns the trigger of a move; `None` if there was no previous owner, or the move was aborted.
+    /// Returns the trigger of a move; `None` if there was no previous owner, or the move was
+    /// aborted.
     fn of(operation: &Operation) -> Option<Self> {
         operation.token?;
         match operation.fence? {
@@ -87,8 +90,8 @@ impl DurationPercentiles {
 pub struct TriggerStats {
     /// The duration of each step that occurred in any of the moves, in step order.
     pub steps: Vec<(Step, DurationPercentiles)>,
-    /// Time from the start of the fence until the target was observed to hold the address. It approximates
-    /// the outage for new connections after the decision.
+    /// Time from the start of the fence until the target was observed to hold the address. It
+    /// approximates the outage for new connections after the decision.
     pub handover: Option<DurationPercentiles>,
     /// The time in which clients were not served.
     pub outage: Option<DurationPercentiles>,
@@ -116,6 +119,7 @@ impl FailoverStats {
                 .and_then(|spec| spec.floating_ip(ip))
                 .is_some_and(crate::spec::FloatingIpSpec::is_fixed)
         };
+
         for operation in state
             .history
             .iter()
@@ -125,6 +129,7 @@ impl FailoverStats {
                 by_way.entry(way).or_default().push(operation);
             }
         }
+
         let rows = by_way
             .into_iter()
             .filter_map(|(way, moves)| Some((way, TriggerStats::of(state, &moves)?)));
@@ -146,9 +151,11 @@ impl FailoverStats {
             .filter(|spread| spread.count >= MOVES_MIN)
     }
 
-    /// Returns the time that targets took to hold the address, for any trigger, if there are enough samples.
+    /// Returns the time that targets took to hold the address, for any trigger, if there are enough
+    /// samples.
     pub fn arrival(&self) -> Option<DurationPercentiles> {
-        // Triggers differ in how an address leaves, not in how it arrives, so the largest sample is the best estimate.
+        // Triggers differ in how an address leaves, not in how it arrives, so the largest sample is
+        // the best estimate.
         let arrivals = self.rows.values().filter_map(|row| row.arrival);
         arrivals
             .max_by_key(|spread| spread.count)
@@ -166,6 +173,7 @@ impl TriggerStats {
                     .collect(),
             )
         };
+
         let steps = Step::ALL
             .into_iter()
             .filter_map(|step| Some((step, spread(&|operation| between(operation, step, step))?)));
@@ -239,6 +247,7 @@ mod tests {
         let [(MoveTrigger::Released, row)] = rows[..] else {
             panic!("{rows:?}")
         };
+
         let ms = Duration::from_millis;
         let fence = row
             .steps
@@ -255,6 +264,7 @@ mod tests {
                 max: ms(5)
             })
         );
+
         assert_eq!(
             row.handover.map(|spread| spread.median),
             Some(ms(11)),
@@ -307,6 +317,7 @@ mod tests {
             (50, 90, 99, 100)
         );
         assert_eq!(DurationPercentiles::of(Vec::new()), None);
+
         let one = DurationPercentiles::of(vec![Duration::from_millis(7)]).unwrap();
         assert_eq!(
             (one.median, one.max),

@@ -1,5 +1,5 @@
-//! Record of failed owners in the state. It keeps an address from moving in circles. It also keeps the breaker from counting
-//! a lost node once for each address that it held.
+//! Record of failed owners in the state. It keeps an address from moving in circles. It also keeps
+//! the breaker from counting a lost node once for each address that it held.
 
 use super::owner::Owner;
 use crate::ids::{Incarnation, NodeId};
@@ -13,7 +13,8 @@ pub(crate) const SUCCESS_AFTER: Duration = Duration::from_mins(10);
 const SAME_LOSS: Duration = Duration::from_mins(1);
 /// Initial and maximum delay before retrying an address that no node could hold.
 const HOLD_PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_mins(1));
-/// Initial and maximum delay before moving an address again that external probes reached at no node.
+/// Initial and maximum delay before moving an address again that external probes reached at no
+/// node.
 const REACH_PAUSE: (Duration, Duration) = (Duration::from_mins(10), Duration::from_hours(1));
 
 /// The node incarnations that were given an address and did not serve it.
@@ -50,7 +51,8 @@ impl FailedOwners {
         self.last.plus(doubled(HOLD_PAUSE, self.rounds))
     }
 
-    /// Returns the time of the next move for an address that external probes reached at no candidate.
+    /// Returns the time of the next move for an address that external probes reached at no
+    /// candidate.
     pub fn next_reach(&self) -> WallTime {
         self.last.plus(doubled(REACH_PAUSE, self.rounds))
     }
@@ -69,8 +71,8 @@ pub struct LostIncarnation {
 }
 
 impl LostIncarnation {
-    /// Whether another address that leaves the same owner belongs to the counted failover. A dead incarnation
-    /// counts only once; a live owner can count again later.
+    /// Whether another address that leaves the same owner belongs to the counted failover. A dead
+    /// incarnation counts only once; a live owner can count again later.
     pub fn covers(&self, owner: &Owner, still_runs: bool, now: WallTime) -> bool {
         self.incarnation == owner.incarnation && (!still_runs || now.since(self.at) < SAME_LOSS)
     }

@@ -1,4 +1,5 @@
-//! The record of outages: times in which clients of a floating IP were not served. No decision depends on it.
+//! The record of outages: times in which clients of a floating IP were not served. No decision
+//! depends on it.
 
 use crate::format::Format;
 use crate::ids::FloatingIpName;
@@ -72,6 +73,7 @@ impl OutageLog {
             outages: 0,
             is_lower_bound: false,
         };
+
         let recent =
             |outage: &&Outage| outage.ip == *ip && outage.ended.is_none_or(|ended| ended > from);
         for outage in self.entries.iter().filter(recent) {
@@ -88,13 +90,11 @@ impl OutageLog {
 }
 
 impl State {
-    /// Returns the outage in which a move took place, with the length zero if there was none. Returns `None` while
-    /// that is not known, and for a first placement.
+    /// Returns the outage in which a move took place, with the length zero if there was none.
+    /// Returns `None` while that is not known, and for a first placement.
     pub fn outage_of(&self, operation: &Operation) -> Option<Outage> {
-        let (began, ended) = (
-            operation.steps.first()?.started,
-            operation.ended.map(|(at, _)| at),
-        );
+        let began = operation.steps.first()?.started;
+        let ended = operation.ended.map(|(at, _)| at);
         let lasting = |length| Outage {
             ip: operation.ip.clone(),
             began,
@@ -114,6 +114,7 @@ impl State {
                 .gap()
                 .map(|gap| lasting(if is_seamless { Duration::ZERO } else { gap }));
         }
+
         let overlaps = |outage: &&Outage| {
             outage.ip == operation.ip
                 && ended.is_none_or(|ended| outage.began <= ended)

@@ -1,12 +1,13 @@
 //! A provider call: one API request that changes where a provider routes a floating IP.
 //!
-//! Providers have no compare-and-swap, so the last call wins even if it is stale. Calls are therefore
-//! journaled. The leader orders one node to make the call. That node confirms through a quorum that the order
-//! is still valid, makes the call, and reports the outcome. Each address has at most one call in progress.
+//! Providers have no compare-and-swap, so the last call wins even if it is stale. Calls are
+//! therefore journaled. The leader orders one node to make the call. That node confirms through a
+//! quorum that the order is still valid, makes the call, and reports the outcome. Each address has
+//! at most one call in progress.
 //!
-//! A call without a reported outcome is first recalled, so that every later confirmation fails, and then
-//! waited out. A node calls only for [`ProviderCall::timeout`] on its own clock, counted from before its
-//! confirmation.
+//! A call without a reported outcome is first recalled, so that every later confirmation fails, and
+//! then waited out. A node calls only for [`ProviderCall::timeout`] on its own clock, counted from
+//! before its confirmation.
 
 use crate::ids::{Incarnation, NodeId, ProviderCallId, Token};
 use crate::time::WallTime;
@@ -30,7 +31,8 @@ pub struct ProviderCall {
     pub timeout: Duration,
     /// Time of the order.
     pub since: WallTime,
-    /// Whether the call may no longer start. A call that has already started ends within its timeout.
+    /// Whether the call may no longer start. A call that has already started ends within its
+    /// timeout.
     pub recalled: bool,
 }
 

@@ -1,7 +1,9 @@
-//! Recent requests of all nodes to providers' APIs. Nodes exchange the log through the leader, so that they share each rate limit.
+//! Recent requests of all nodes to providers' APIs. Nodes exchange the log through the leader, so
+//! that they share each rate limit.
 //!
-//! Merging keeps the larger value of each entry. So copies may arrive in any order, and the log outlives restarts and
-//! elections. The log is not replicated state, and no safety rule depends on it.
+//! Merging keeps the larger value of each entry. So copies may arrive in any order, and the log
+//! outlives restarts and elections. The log is not replicated state, and no safety rule depends on
+//! it.
 
 use crate::time::WallTime;
 use std::collections::BTreeMap;
@@ -50,7 +52,8 @@ impl RequestLog {
         *count = count.saturating_add(1);
     }
 
-    /// Returns the number of requests within the last `window`. Ignores a node whose clock is ahead by more than a window.
+    /// Returns the number of requests within the last `window`. Ignores a node whose clock is ahead
+    /// by more than a window.
     pub fn used(&self, budget: &str, window: Duration, now: WallTime) -> u32 {
         let counts = |slot: &RequestSlot| {
             slot.budget == budget && now < slot.expires && slot.expires.since(now) <= 2 * window
@@ -102,7 +105,8 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_far_ahead_blocks_no_other_node() {
-        let (mut log, now) = (RequestLog::default(), WallTime(1_000_000));
+        let mut log = RequestLog::default();
+        let now = WallTime(1_000_000);
         log.record("a", 1, MINUTE, now.plus(10 * MINUTE));
         log.record("b", 1, MINUTE, now);
         assert_eq!(

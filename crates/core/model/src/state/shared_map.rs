@@ -1,7 +1,7 @@
 //! An ordered map whose copies share their unchanged parts.
 //!
-//! Every revision publishes a copy of the state, and several tasks look for the differences. With these maps, both cost
-//! as much as the change.
+//! Every revision publishes a copy of the state, and several tasks look for the differences. With
+//! these maps, both cost as much as the change.
 
 use imbl::ordmap::DiffItem;
 

@@ -1,5 +1,5 @@
-//! The secrets from which all nodes derive the keys of TLS session tickets. A client can thus resume its
-//! session with any owner of the address (RFC 8446 section 2.2).
+//! The secrets from which all nodes derive the keys of TLS session tickets. A client can thus
+//! resume its session with any owner of the address (RFC 8446 section 2.2).
 
 use crate::time::WallTime;
 use std::collections::VecDeque;

@@ -1,4 +1,5 @@
-//! A cache of the upstream names in force, so that a command about one upstream does not scan them all.
+//! A cache of the upstream names in force, so that a command about one upstream does not scan them
+//! all.
 
 use crate::ids::UpstreamName;
 use crate::spec::ClusterSpec;
@@ -6,7 +7,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-/// The upstream names of the last specification that it was asked about. It is derived data: not stored, and ignored in comparisons.
+/// The upstream names of the last specification that it was asked about. It is derived data: not
+/// stored, and ignored in comparisons.
 #[derive(Clone, Default)]
 pub struct UpstreamIndex(Option<(Arc<ClusterSpec>, Arc<BTreeSet<UpstreamName>>)>);
 

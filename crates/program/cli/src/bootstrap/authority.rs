@@ -13,7 +13,8 @@ impl ClusterFolder {
         self.root.join("authority").join(name)
     }
 
-    /// Whether the folder has no trace of an authority. A new one would lock every holder of a certificate out.
+    /// Whether the folder has no trace of an authority. A new one would lock every holder of a
+    /// certificate out.
     pub fn is_new(&self) -> bool {
         let has_file = |name: &&str| self.authority_file(name).symlink_metadata().is_ok();
         !["ca.key", "ca.pem", "issued"].iter().any(has_file)
@@ -32,22 +33,26 @@ impl ClusterFolder {
         write(&self.authority_file("ca.pem"), authority.pem(), PLAIN)
     }
 
-    /// Loads the authority. Fails unless its key, its certificate and the folder's other certificates belong together.
+    /// Loads the authority. Fails unless its key, its certificate and the folder's other
+    /// certificates belong together.
     pub fn authority(
         &self,
         spec: &ClusterSpec,
     ) -> Result<CertificateAuthority, ClusterFolderError> {
-        let (pem, key) = (self.authority_file("ca.pem"), self.authority_file("ca.key"));
+        let pem = self.authority_file("ca.pem");
+        let key = self.authority_file("ca.key");
         if let Some(missing) = [&key, &pem]
             .into_iter()
             .find(|path| matches!(path.try_exists(), Ok(false)))
         {
             return Err(ClusterFolderError::NoAuthority(missing.clone()));
         }
+
         let secret = read(&key)?;
         if secret.contains("ENCRYPTED") {
             return Err(ClusterFolderError::EncryptedKey(key));
         }
+
         let authority = CertificateAuthority::from_pem(&spec.cluster, &read(&pem)?, &secret)
             .map_err(|source| ClusterFolderError::Authority {
                 path: key.clone(),
@@ -56,6 +61,7 @@ impl ClusterFolder {
         if !self.has_signed(authority.node(NodeId(0), &[])?.certificate.as_bytes()) {
             return Err(ClusterFolderError::WrongKey(key));
         }
+
         let issued = self.certificates();
         if !issued.is_empty()
             && !issued
@@ -64,6 +70,7 @@ impl ClusterFolder {
         {
             return Err(ClusterFolderError::WrongAuthority(pem));
         }
+
         Ok(authority)
     }
 

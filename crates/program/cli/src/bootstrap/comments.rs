@@ -1,15 +1,18 @@
-//! Updates the text of a `cluster.toml` to match a specification, preserving the author's comments and order.
+//! Updates the text of a `cluster.toml` to match a specification, preserving the author's comments
+//! and order.
 
 use std::collections::BTreeSet;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike};
 use twinsite_model::spec::{self, ClusterSpec};
 
-/// Returns the text with the values of `wanted`. `None` if that can't be done; then the whole text must be rewritten.
+/// Returns the text with the values of `wanted`. `None` if that can't be done; then the whole text
+/// must be rewritten.
 pub(crate) fn update_text(text: &str, wanted: &ClusterSpec) -> Option<String> {
     let known = spec::stored_from_toml(text).ok()?;
     if known == *wanted {
         return Some(text.to_owned());
     }
+
     // Normalise both, so that an omitted default does not count as a difference.
     let [before, after] =
         [&known, wanted].map(|spec| spec::to_toml(spec).ok()?.parse::<DocumentMut>().ok());
@@ -30,6 +33,7 @@ fn update_table(table: &mut dyn TableLike, before: &dyn TableLike, after: &dyn T
         .chain(after.iter())
         .map(|(key, _)| key.to_owned())
         .collect();
+
     for key in keys {
         match (before.get(&key), after.get(&key)) {
             (Some(before), Some(after)) if whole_text(before) == whole_text(after) => {}
@@ -66,11 +70,13 @@ fn update_item(item: &mut Item, before: &Item, after: &Item) {
     {
         return update_named(array, before, after);
     }
+
     if let (Some(before), Some(after)) = (before.as_table_like(), after.as_table_like())
         && let Some(table) = item.as_table_like_mut()
     {
         return update_table(table, before, after);
     }
+
     let mut new = without_position(after.clone());
     if let (Some(value), Some(new)) = (item.as_value(), new.as_value_mut()) {
         // Keep the trailing comment.
@@ -94,11 +100,13 @@ fn update_named(array: &mut ArrayOfTables, before: &ArrayOfTables, after: &Array
             update_table(table, &before, &after);
         }
     }
+
     for new in after.iter().cloned() {
         if name(&new).is_some_and(|name| named(array, name).is_none()) {
             array.push(table_without_position(new));
         }
     }
+
     // A replaced node comes last. The order of the tables has a meaning, so the text follows it.
     if !array.iter().map(name).eq(after.iter().map(name)) {
         let first = array.iter().filter_map(Table::position).min();
@@ -119,7 +127,8 @@ fn name(table: &Table) -> Option<&str> {
     table.get("name").or_else(|| table.get("node"))?.as_str()
 }
 
-/// Clears the positions, which refer to another document. A table without a position follows its predecessor.
+/// Clears the positions, which refer to another document. A table without a position follows its
+/// predecessor.
 fn without_position(mut item: Item) -> Item {
     match &mut item {
         Item::Table(table) => *table = table_without_position(std::mem::take(table)),

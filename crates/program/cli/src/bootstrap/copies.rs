@@ -10,14 +10,15 @@ use std::{fs, io};
 /// File with the checksum of each generated file, by which a command recognises an edit.
 const CHECKSUMS: &str = "checksums";
 
-/// Copies a file to `NAME.previous`, unless it is missing or has this text. Returns the path of the copy.
-/// An earlier copy gets a number, so that no copy is ever lost.
+/// Copies a file to `NAME.previous`, unless it is missing or has this text. Returns the path of the
+/// copy. An earlier copy gets a number, so that no copy is ever lost.
 pub(crate) fn keep_copy(path: &Path, new: &str) -> io::Result<Option<PathBuf>> {
     match fs::read(path) {
         Ok(present) if present != new.as_bytes() => {}
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => return Ok(None),
     }
+
     let copy = path.with_added_extension("previous");
     let mut numbered = (1..u32::MAX).map(|number| copy.with_added_extension(number.to_string()));
     if copy.exists()
@@ -40,7 +41,8 @@ impl ClusterFolder {
         Ok(copy)
     }
 
-    /// Writes a generated file. Keeps a copy of the present one, unless a command wrote exactly that.
+    /// Writes a generated file. Keeps a copy of the present one, unless a command wrote exactly
+    /// that.
     pub(super) fn write_generated(
         &self,
         path: &Path,
@@ -67,9 +69,11 @@ impl ClusterFolder {
                 }
             }
         }
+
         if is_known(text) {
             return Ok(());
         }
+
         let others = known
             .lines()
             .filter(|line| !line.ends_with(&name))

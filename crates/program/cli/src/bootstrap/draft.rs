@@ -33,6 +33,7 @@ impl<T: FromStr<Err: Display>> FromStr for SiteValues<T> {
                 .unwrap_or(member);
             bare.parse().map_err(|error| format!("`{member}`: {error}"))
         };
+
         Ok(Self {
             site,
             members: members.split(',').map(member).collect::<Result<_, _>>()?,
@@ -98,7 +99,8 @@ pub(crate) enum DraftError {
     },
     /// A site has instances but no address to announce.
     #[error(
-        "--instance {0}=...: the site has no media address; add --announce {0}=ADDRESS with the site's public address, or --service web if the service has no media"
+        "--instance {0}=...: the site has no media address; add --announce {0}=ADDRESS with the \
+         site's public address, or --service web if the service has no media"
     )]
     NothingAnnounced(SiteName),
     #[error("--announce: a plain web service announces no address; omit the option")]
@@ -107,12 +109,14 @@ pub(crate) enum DraftError {
     AcmeDirectory,
     /// The floating IP has no interface.
     #[error(
-        "--floating-ip: no interface given; add --interface NAME, the interface on which the owner adds the address"
+        "--floating-ip: no interface given; add --interface NAME, the interface on which the \
+         owner adds the address"
     )]
     NoInterface,
     /// The provider's server names are missing for a site.
     #[error(
-        "--provider {provider}: add --server {site}=NAME,... with the provider's name for each of the site's {hosts} hosts"
+        "--provider {provider}: add --server {site}=NAME,... with the provider's name for each \
+         of the site's {hosts} hosts"
     )]
     UnnamedServers {
         provider: &'static str,
@@ -126,10 +130,15 @@ pub(crate) enum DraftError {
     )]
     Redis,
     /// No public authority issues certificates for this name.
-    #[error("--https {}: write a public host name like meet.example.org, without scheme, port or wildcard", twinsite_diagnostics::one_line(.0))]
+    #[error(
+        "--https {}: write a public host name like meet.example.org, without scheme, port or \
+         wildcard",
+        twinsite_diagnostics::one_line(.0)
+    )]
     HttpsHost(String),
     #[error(
-        "--turn: write a public host name like turn.example.org, which is not among those of --https"
+        "--turn: write a public host name like turn.example.org, which is not among those of \
+         --https"
     )]
     TurnHost,
 }
@@ -140,13 +149,16 @@ impl SpecDraft {
         self.check()?;
         let mut text = format!(
             "# Specification of the cluster `{0}`.\n\
-             # To apply an edit before the first start, run `twinsite init --spec {0}/cluster.toml`, which updates the hosts' files.\n\
+             # To apply an edit before the first start, run `twinsite init --spec \
+             {0}/cluster.toml`, which updates the hosts' files.\n\
              # After the first start, run `twinsite apply {0}/cluster.toml`.\n\
              version = 1\n\
              cluster = \"{0}\"\n\
-             profile = \"{1}\"          # `twinsite check --timing` says when a shorter one fits\n",
-            self.cluster, self.profile,
+             profile = \"{1}\"          # `twinsite check --timing` says when a shorter one \
+             fits\n",
+            self.cluster, self.profile
         );
+
         // Writing to memory cannot fail.
         let _written = self.write_parts(&mut text);
         Ok(text)
@@ -158,6 +170,7 @@ impl SpecDraft {
             option,
             site: site.clone(),
         };
+
         for group in &self.instances {
             if !exists(&group.site) {
                 return Err(unknown("instance", &group.site));
@@ -171,15 +184,18 @@ impl SpecDraft {
                 return Err(DraftError::NothingAnnounced(group.site.clone()));
             }
         }
+
         if let Some(group) = self.announced.iter().find(|group| !exists(&group.site)) {
             return Err(unknown("announce", &group.site));
         }
         if self.service == ServiceKind::Web && !self.announced.is_empty() {
             return Err(DraftError::NeedlessAnnouncement);
         }
+
         if let Some(floating) = &self.floating {
             self.check_floating(floating)?;
         }
+
         if let Some(host) = self
             .https
             .iter()
@@ -194,6 +210,7 @@ impl SpecDraft {
         }) {
             return Err(DraftError::TurnHost);
         }
+
         let is_plain = |url: &String| {
             url.chars()
                 .all(|c| c.is_ascii_graphic() && c != '"' && c != '\\')
@@ -205,6 +222,7 @@ impl SpecDraft {
         {
             return Err(DraftError::AcmeDirectory);
         }
+
         if self.redis.as_ref().is_some_and(|url| !is_plain(url)) {
             Err(DraftError::Redis)
         } else {
@@ -216,6 +234,7 @@ impl SpecDraft {
         if floating.second.is_some() && self.sites.len() < 2 {
             return Err(DraftError::NoSecondSite);
         }
+
         let is_local = |address: &IpAddr| match address {
             IpAddr::V4(v4) => v4.is_loopback() || v4.is_link_local(),
             IpAddr::V6(v6) => {
@@ -225,6 +244,7 @@ impl SpecDraft {
         if let Some(address) = floating.second.filter(is_local) {
             return Err(DraftError::LocalSecondAddress(address));
         }
+
         if !floating.provider.is_routed() {
             return floating
                 .interface
@@ -232,6 +252,7 @@ impl SpecDraft {
                 .map(|_| ())
                 .ok_or(DraftError::NoInterface);
         }
+
         let unnamed = self.sites.iter().find(|site| {
             let named = floating
                 .servers
@@ -239,8 +260,10 @@ impl SpecDraft {
                 .find(|servers| servers.site == site.site);
             named.is_none_or(|named| named.members.len() != site.members.len())
         });
+
         unnamed.map_or(Ok(()), |site| {
-            let (provider, hosts) = (floating.provider.as_str(), site.members.len());
+            let provider = floating.provider.as_str();
+            let hosts = site.members.len();
             Err(DraftError::UnnamedServers {
                 provider,
                 site: site.site.clone(),
@@ -273,10 +296,12 @@ impl SpecDraft {
             if let Some(address) = announced.and_then(|group| group.members.first()) {
                 writeln!(
                     text,
-                    "announced_ip = \"{address}\"      # the media address that its meeting instances announce"
+                    "announced_ip = \"{address}\"      # the media address that its meeting \
+                     instances announce"
                 )?;
             }
         }
+
         if let Some(witness) = &self.witness {
             write!(
                 text,
@@ -284,8 +309,10 @@ impl SpecDraft {
                 witness.site
             )?;
         }
+
         let serving = self.sites.iter().map(|group| (group, false));
         let mut id = 0;
+
         for (group, is_witness) in serving.chain(self.witness.iter().map(|group| (group, true))) {
             for (number, host) in group.members.iter().enumerate() {
                 id += 1;
@@ -301,6 +328,7 @@ impl SpecDraft {
                 if let Some(server) = self.server(site, number) {
                     writeln!(text, "provider_server = \"{server}\"")?;
                 }
+
                 for (key, port) in PORTS {
                     let at = SocketAddr::new(*host, port);
                     match key {
@@ -311,13 +339,17 @@ impl SpecDraft {
                 }
             }
         }
+
         self.service.write_upstreams(text, &self.instances)?;
         if let Some(floating) = &self.floating {
             self.write_floating(text, floating)?;
         }
+
         if !self.https.is_empty() {
             text.push_str(
-                "\n# Automatic certificates. The DNS records of these names must point to the floating IP.\n",
+                "\n\
+                 # Automatic certificates. The DNS records of these names must point to the \
+                 floating IP.\n",
             );
             text.push_str("[acme]\naccept_terms = true\n");
             if let Some(url) = &self.acme_directory {
@@ -328,10 +360,12 @@ impl SpecDraft {
             }
             text.push_str(HTTPS_REDIRECT);
         }
+
         text.push_str(&self.service.routes(&self.instances));
         if let Some(host) = &self.turn {
             write_turn(text, host, &self.instances)?;
         }
+
         match &self.redis {
             Some(url) => write!(text, "\n[sessions]\nstore = \"redis\"\nurl = \"{url}\"\n"),
             None if self.service == ServiceKind::Web => Ok(()),
@@ -352,6 +386,7 @@ impl SpecDraft {
         } else {
             "ports = [80, 443]\ntls_ports = [443]"
         };
+
         let sites: Vec<_> = self
             .sites
             .iter()
@@ -373,11 +408,18 @@ impl SpecDraft {
         let (Some(second), Some(standby)) = (floating.second, self.sites.get(1)) else {
             return Ok(());
         };
+
         write!(
             text,
-            "\n# A second entrance to the same service. Clients take it while the first is silent.\n\
-             [[floating_ip]]\nname = \"second\"\njoins = \"public\"\naddress = \"{second}\"\n"
+            "\n\
+             # A second entrance to the same service. Clients take it while the first is \
+             silent.\n\
+             [[floating_ip]]\n\
+             name = \"second\"\n\
+             joins = \"public\"\n\
+             address = \"{second}\"\n"
         )?;
+
         if second.is_ipv6() || !provider.is_routed() {
             return writeln!(
                 text,
@@ -385,6 +427,7 @@ impl SpecDraft {
                 standby.site
             );
         }
+
         let sites: Vec<_> = sites
             .iter()
             .cycle()
@@ -392,7 +435,8 @@ impl SpecDraft {
             .take(sites.len())
             .cloned()
             .collect();
-        let (provider, sites) = (provider.as_str(), sites.join(", "));
+        let provider = provider.as_str();
+        let sites = sites.join(", ");
         writeln!(
             text,
             "provider = \"{provider}\"\ninterface = \"{interface}\"\nsites = [{sites}]"
@@ -422,16 +466,15 @@ mod tests {
 
     #[test]
     fn turn_shares_port_443_under_a_name_with_its_own_certificate() {
-        let (https, turn) = (
-            vec!["meet.example.org".to_owned()],
-            Some("turn.example.org".to_owned()),
-        );
+        let https = vec!["meet.example.org".to_owned()];
+        let turn = Some("turn.example.org".to_owned());
         let shared = SpecDraft {
             service: ServiceKind::Edumeet4,
             https,
             turn,
             ..draft()
         };
+
         let spec = spec::from_toml(&shared.to_toml().unwrap()).unwrap();
         assert_eq!(
             (
@@ -440,6 +483,7 @@ mod tests {
             ),
             (2, 3)
         );
+
         assert!(
             spec::validate::warnings(&spec)
                 .iter()
@@ -571,6 +615,7 @@ mod tests {
             (1, &[443][..])
         );
         assert!(spec.routes[0].redirect.is_some());
+
         for wrong in [
             "https://meet.example.org",
             "meet",
@@ -600,6 +645,7 @@ mod tests {
         }
         .to_toml()
         .unwrap();
+
         let spec = spec::from_toml(&text).unwrap();
         let addresses = |route: &str| {
             let route = spec
@@ -619,6 +665,7 @@ mod tests {
         );
         assert_eq!(addresses("management"), ["10.1.0.1:3030", "10.2.0.1:3030"]);
         assert_eq!(addresses("client"), ["10.1.0.1:8081", "10.2.0.1:8081"]);
+
         let warnings = spec::validate::warnings(&spec);
         assert!(
             warnings
@@ -640,6 +687,7 @@ mod tests {
                 .contains("no --site rbx")
         );
         assert!(error_after(&|draft| draft.announced.truncate(1)).contains("--announce sbg="));
+
         let floating = |draft: &mut SpecDraft, change: &dyn Fn(&mut FloatingIpDraft)| {
             change(draft.floating.as_mut().unwrap());
         };
@@ -655,6 +703,7 @@ mod tests {
         assert!(
             error_after(&|draft| draft.redis = Some("redis://a\"b".to_owned())).contains("--redis")
         );
+
         for wrong in ["gra", "gra=", "gra=10.1.0", "Gra=10.1.0.1", "gra=10.1.0.1,"] {
             assert!(wrong.parse::<SiteValues<IpAddr>>().is_err(), "{wrong}");
         }
@@ -671,6 +720,7 @@ mod tests {
             ..draft()
         };
         assert_eq!(web.to_toml(), Err(DraftError::NeedlessAnnouncement));
+
         let text = SpecDraft {
             announced: Vec::new(),
             ..web
@@ -683,6 +733,7 @@ mod tests {
                 .all(|word| !text.contains(word)),
             "{text}"
         );
+
         let spec = spec::from_toml(&text).unwrap();
         assert_eq!(spec::validate::warnings(&spec), []);
         assert_eq!(

@@ -13,7 +13,10 @@ use twinsite_pki::IssuanceError;
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterFolderError {
     /// The authority's key has a password.
-    #[error("{}: the key has a password; remove it with `openssl pkey -in FILE -out NEW-FILE`", .0.display())]
+    #[error(
+        "{}: the key has a password; remove it with `openssl pkey -in FILE -out NEW-FILE`",
+        .0.display()
+    )]
     EncryptedKey(PathBuf),
     /// A file or folder cannot be read or written.
     #[error("{}: {source}; check the free space and the permissions", path.display())]
@@ -24,12 +27,16 @@ pub enum ClusterFolderError {
     },
     /// A specification already exists, and the operator may have edited it.
     #[error(
-        "{} already exists; edit it and run `twinsite init --spec` with it, or choose another folder with --out",
+        "{} already exists; edit it and run `twinsite init --spec` with it, or choose another \
+         folder with --out",
         .0.display()
     )]
     Exists(PathBuf),
     /// The certificate authority is damaged or belongs to another cluster.
-    #[error("{}: {source}; if the certificate authority is lost, create the cluster in another folder", path.display())]
+    #[error(
+        "{}: {source}; if the certificate authority is lost, create the cluster in another folder",
+        path.display()
+    )]
     Authority {
         path: PathBuf,
         source: IssuanceError,
@@ -41,22 +48,45 @@ pub enum ClusterFolderError {
     #[error("{}: write the number of the last generation, as `twinsite backup` does", .0.display())]
     NoGeneration(PathBuf),
     /// A file of the certificate authority is missing.
-    #[error("{}: not found; put it back, or name the folder with the CA key, as created by `twinsite init`", .0.display())]
+    #[error(
+        "{}: not found; put it back, or name the folder with the CA key, as created by \
+         `twinsite init`",
+        .0.display()
+    )]
     NoAuthority(PathBuf),
     /// The authority's key does not belong to its certificate.
-    #[error("{}: this is not the key of ca.pem beside it; put this cluster's own key back", .0.display())]
+    #[error(
+        "{}: this is not the key of ca.pem beside it; put this cluster's own key back",
+        .0.display()
+    )]
     WrongKey(PathBuf),
     /// The authority has signed none of the folder's certificates.
-    #[error("{}: this authority signed none of the certificates in hosts/ and people/; put this cluster's own authority back", .0.display())]
+    #[error(
+        "{}: this authority signed none of the certificates in hosts/ and people/; put this \
+         cluster's own authority back",
+        .0.display()
+    )]
     WrongAuthority(PathBuf),
     /// The path is not that of a cluster folder.
-    #[error("{} is not a cluster's folder, because it has no authority/ca.pem; name the folder that `twinsite init` created with --folder", .0.display())]
+    #[error(
+        "{} is not a cluster's folder, because it has no authority/ca.pem; name the folder that \
+         `twinsite init` created with --folder",
+        .0.display()
+    )]
     NoFolder(PathBuf),
     /// The caller's certificate is of another cluster than the folder.
-    #[error("{} belongs to another cluster than your client file; check --folder, --client and TWINSITE_CLIENT", .0.display())]
+    #[error(
+        "{} belongs to another cluster than your client file; check --folder, --client and \
+         TWINSITE_CLIENT",
+        .0.display()
+    )]
     OtherCluster(PathBuf),
     /// The specification names a removed node.
-    #[error("{}: {name} with id {id} was removed; delete it from the specification, or give it a new id", path.display())]
+    #[error(
+        "{}: {name} with id {id} was removed; delete it from the specification, or give it a \
+         new id",
+        path.display()
+    )]
     Removed {
         path: PathBuf,
         name: NodeName,
@@ -64,14 +94,18 @@ pub enum ClusterFolderError {
     },
     /// A person's newest certificate is withdrawn.
     #[error(
-        "{name} is withdrawn, and gets no certificate; `twinsite credentials issue {name} --role {role}` admits this person again"
+        "{name} is withdrawn, and gets no certificate; `twinsite credentials issue {name} \
+         --role {role}` admits this person again"
     )]
     Withdrawn { name: PersonName, role: Role },
     /// A file of the folder is missing or has a mistake.
     #[error(transparent)]
     Content(#[from] FileError),
     /// The certificate authority expires soon and was created by another tool.
-    #[error("{}: expires on {ends}, and twinsite did not create it; renew it with the tool that did", path.display())]
+    #[error(
+        "{}: expires on {ends}, and twinsite did not create it; renew it with the tool that did",
+        path.display()
+    )]
     OtherAuthority {
         path: PathBuf,
         /// The expiry date.
@@ -128,12 +162,14 @@ pub enum InvitationError {
     Nobody(Duration),
     /// Too many wrong tokens were presented.
     #[error(
-        "invitation cancelled after {WRONG_MAX} wrong tokens; check which hosts can reach this address, then invite again"
+        "invitation cancelled after {WRONG_MAX} wrong tokens; check which hosts can reach this \
+         address, then invite again"
     )]
     Guessed,
     /// The inviter is unreachable.
     #[error(
-        "{at}: {why}; is `twinsite invite` still waiting there, and does the firewall let this host reach it?"
+        "{at}: {why}; is `twinsite invite` still waiting there, and does the firewall let this \
+         host reach it?"
     )]
     Unreachable {
         /// The address.

@@ -18,12 +18,14 @@ impl ClusterFolder {
         Ok(exclusions_file::read(&self.exclusions_file())?)
     }
 
-    /// Adds exclusions to the record. Pass all that the cluster has, because `restore` takes the record for complete.
+    /// Adds exclusions to the record. Pass all that the cluster has, because `restore` takes the
+    /// record for complete.
     pub fn record_exclusions(&self, new: &Exclusions) -> Result<(), ClusterFolderError> {
         // A nightly backup may run during a withdrawal. Some network file systems have no locks.
         let lock = File::open(&self.root).map_err(ClusterFolderError::at(&self.root))?;
         lock.lock().ok();
-        let (known, path) = (self.exclusions()?, self.exclusions_file());
+        let known = self.exclusions()?;
+        let path = self.exclusions_file();
         let mut all = known.clone();
         all.merge(new);
         if all == known && path.exists() {
@@ -32,7 +34,8 @@ impl ClusterFolder {
         self.write_generated(&path, &exclusions_file::to_text(&all))
     }
 
-    /// Whether the newest certificate of a node or a person is withdrawn. A person is the same in every role.
+    /// Whether the newest certificate of a node or a person is withdrawn. A person is the same in
+    /// every role.
     pub fn is_withdrawn(
         &self,
         spec: &ClusterSpec,
@@ -42,6 +45,7 @@ impl ClusterFolder {
         if withdrawn.is_empty() {
             return Ok(false);
         }
+
         let is_holder = |written: &str| match holder {
             Principal::Node(_) => written == holder.to_string(),
             Principal::Person(_, name) => written

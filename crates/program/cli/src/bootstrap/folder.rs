@@ -1,5 +1,5 @@
-//! The cluster folder on the operator's machine. Writing it again updates it to the specification, and keeps
-//! all keys and every `node.toml`. Any other edited file is kept as a copy.
+//! The cluster folder on the operator's machine. Writing it again updates it to the specification,
+//! and keeps all keys and every `node.toml`. Any other edited file is kept as a copy.
 
 use super::comments::update_text;
 use super::error::ClusterFolderError;
@@ -29,7 +29,8 @@ pub(super) const PLAIN: u32 = 0o644;
 /// Mode of /etc/twinsite.
 const HOST_FOLDER: u32 = 0o750;
 
-/// Names and modes of a host's files. Only root can read `credentials`; the service manager passes them to the services.
+/// Names and modes of a host's files. Only root can read `credentials`; the service manager passes
+/// them to the services.
 pub(crate) const HOST_FILES: [(&str, u32); 7] = [
     ("node.toml", PLAIN),
     ("cluster.toml", PLAIN),
@@ -71,6 +72,7 @@ pub(super) fn folder_in(directory: &Path) -> PathBuf {
             .iter()
             .all(|it| entry.path().join(it).exists())
     };
+
     let others = (!directory.join("meet").exists())
         .then(|| fs::read_dir(directory).ok())
         .flatten();
@@ -122,7 +124,8 @@ impl ClusterFolder {
         }
     }
 
-    /// Makes a text the folder's specification, which other commands read. Returns the new path of a different one.
+    /// Makes a text the folder's specification, which other commands read. Returns the new path of
+    /// a different one.
     pub fn store_spec(&self, text: &str) -> Result<Option<PathBuf>, ClusterFolderError> {
         let path = self.spec_file();
         if read_cluster_text(&path).is_ok_and(|known| known == text) {
@@ -131,7 +134,8 @@ impl ClusterFolder {
         Self::replace(&path, text)
     }
 
-    /// Generates the files of the folder's owner and of each host from a specification. A withdrawn owner gets none.
+    /// Generates the files of the folder's owner and of each host from a specification. A withdrawn
+    /// owner gets none.
     pub fn generate(
         &self,
         spec: &ClusterSpec,
@@ -148,6 +152,7 @@ impl ClusterFolder {
                 client: self.admin(),
             });
         }
+
         let home = self.write_person(spec, authority, owner)?;
         self.ensure_identity(spec, &home, "client", &holder, || {
             authority.person(Role::Admin, owner)
@@ -177,8 +182,11 @@ impl ClusterFolder {
                 id: node.id,
             });
         }
-        // Only a cluster that has never run needs founders. Each voter is one, because any host may be missing.
+
+        // Only a cluster that has never run needs founders. Each voter is one, because any host may
+        // be missing.
         let is_new = !self.has_run();
+
         // A host checks its file strictly. It learns the entries of lost nodes from the cluster.
         let valid = spec.without_orphans();
         let text = &if valid == *spec {
@@ -186,12 +194,15 @@ impl ClusterFolder {
         } else {
             text_of(text, &valid)?
         };
+
         let mut hosts = Vec::new();
         for node in &spec.nodes {
             let home = self.host(&node.name);
             let credentials = home.join("credentials");
             folder(&credentials)?;
-            // `scp -r HOST/.` gives the folder's mode to /etc/twinsite, which the service's group has to enter.
+
+            // `scp -r HOST/.` gives the folder's mode to /etc/twinsite, which the service's group
+            // has to enter.
             fs::set_permissions(&home, Permissions::from_mode(HOST_FOLDER)).map_err(|source| {
                 ClusterFolderError::File {
                     path: home.clone(),
@@ -199,21 +210,27 @@ impl ClusterFolder {
                 }
             })?;
             self.write_generated(&home.join("cluster.toml"), text)?;
-            // An empty list is written too, so that it replaces that of a former cluster on the same host.
+
+            // An empty list is written too, so that it replaces that of a former cluster on the
+            // same host.
             self.write_generated(
                 &home.join(exclusions_file::NAME),
                 &exclusions_file::to_text(&exclusions),
             )?;
             write(&credentials.join("ca.pem"), authority.pem(), PLAIN)?;
-            let (holder, addresses) = (Principal::Node(node.id), addresses(node));
+
+            let holder = Principal::Node(node.id);
+            let addresses = addresses(node);
             self.ensure_identity(spec, &credentials, "node", &holder, || {
                 authority.node(node.id, &addresses)
             })?;
+
             // For root on that host.
             self.write_generated(
                 &home.join("client.toml"),
                 &client_toml(spec, "credentials/", "node")?,
             )?;
+
             let config = home.join("node.toml");
             if !config.exists() {
                 let own = node_toml(
@@ -226,6 +243,7 @@ impl ClusterFolder {
             }
             hosts.push((node.clone(), home));
         }
+
         Ok(hosts)
     }
 
@@ -251,12 +269,14 @@ impl ClusterFolder {
         let Ok(mut document) = read(&config)?.parse::<toml_edit::DocumentMut>() else {
             return Ok(());
         };
+
         let listen = document
             .get("metrics")
             .and_then(|metrics| metrics.get("listen")?.as_str()?.parse::<SocketAddr>().ok());
         let Some(listen) = listen.filter(|listen| listen.ip() == from) else {
             return Ok(());
         };
+
         document["metrics"]["listen"] =
             toml_edit::value(SocketAddr::new(to, listen.port()).to_string());
         write(&config, &document.to_string(), PLAIN)
@@ -280,6 +300,7 @@ impl ClusterFolder {
             else {
                 continue;
             };
+
             let members: Vec<_> = spec.nodes.iter().map(|node| node.api.to_string()).collect();
             let listed = document
                 .get("endpoints")
@@ -290,6 +311,7 @@ impl ClusterFolder {
                 .filter_map(|it| it.as_str())
                 .map(str::to_owned)
                 .collect();
+
             // A file with one endpoint, or with tunnels, is the person's own choice.
             if listed.len() > 1 && listed != members && listed.iter().any(|it| members.contains(it))
             {
@@ -313,13 +335,15 @@ impl ClusterFolder {
     ) -> Result<Vec<(String, String)>, ClusterFolderError> {
         if spec.node_named(name).is_none() {
             let known: Vec<_> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
-            let (root, known) = (self.root.clone(), known.join(", "));
+            let root = self.root.clone();
+            let known = known.join(", ");
             return Err(ClusterFolderError::UnknownHost {
                 root,
                 name: name.clone(),
                 known,
             });
         }
+
         let open = HOST_FILES.iter().map(|(file, _)| *file);
         // The joining host generates its own key and requests its certificate.
         let open = open.filter(|file| ![HOST_CERTIFICATE, HOST_KEY].contains(file));
@@ -355,8 +379,9 @@ impl ClusterFolder {
         self.root.join("people")
     }
 
-    /// Writes a new identity if the current one is missing, damaged, expired or another principal's. Any other
-    /// identity stays, because it is already in use. A withdrawn holder gets none.
+    /// Writes a new identity if the current one is missing, damaged, expired or another
+    /// principal's. Any other identity stays, because it is already in use. A withdrawn holder gets
+    /// none.
     fn ensure_identity(
         &self,
         spec: &ClusterSpec,
@@ -365,10 +390,8 @@ impl ClusterFolder {
         holder: &Principal,
         make: impl FnOnce() -> Result<IssuedCertificate, IssuanceError>,
     ) -> Result<(), ClusterFolderError> {
-        let (cert, key) = (
-            home.join(format!("{name}.pem")),
-            home.join(format!("{name}.key")),
-        );
+        let cert = home.join(format!("{name}.pem"));
+        let key = home.join(format!("{name}.key"));
         let is_usable = match TlsCredentials::load(&TlsConfig {
             ca: home.join("ca.pem"),
             cert,
@@ -389,6 +412,7 @@ impl ClusterFolder {
             }
             Err(_) => false,
         };
+
         if is_usable || self.is_withdrawn(spec, holder)? {
             return Ok(());
         }
@@ -477,11 +501,13 @@ fn node_toml(
         "[metrics]\nlisten = \"{}\"\n",
         SocketAddr::new(node.peer.ip(), METRICS_PORT)
     );
+
     let is_here = |address: &str| {
         address
             .parse()
             .is_ok_and(|at: SocketAddr| at.ip() == node.peer.ip())
     };
+
     if lists_instances
         && spec
             .http_upstreams()
@@ -494,19 +520,26 @@ fn node_toml(
             ANNOUNCE_PORT,
         );
         text += &format!(
-            "\n[announce]                       # where config.js reports its announcedIp\nlisten = \"{listen}\"\n"
+            "\n\
+             [announce]                       # where config.js reports its announcedIp\n\
+             listen = \"{listen}\"\n"
         );
     }
+
     for upstream in spec
         .http_upstreams()
         .filter(|upstream| lists_instances && is_here(&upstream.address))
     {
         let name = &upstream.name;
         text += &format!(
-            "\n[[instance]]                     # a meeting instance on this host, and where it reads its announcedIp\n\
-             upstream = \"{name}\"\nannounced_file = \"/run/twinsite/announced/{name}\"\n"
+            "\n\
+             [[instance]]                     # a meeting instance on this host, and where it \
+             reads its announcedIp\n\
+             upstream = \"{name}\"\n\
+             announced_file = \"/run/twinsite/announced/{name}\"\n"
         );
     }
+
     let uses = |kind| spec.floating_ips.iter().any(|ip| ip.provider == kind);
     for (kind, section) in PROVIDERS.into_iter().filter(|(kind, _)| uses(*kind)) {
         text += &format!(
@@ -514,6 +547,7 @@ fn node_toml(
             kind.as_str()
         );
     }
+
     text
 }
 

@@ -1,4 +1,5 @@
-//! The settings and secrets that a new host takes from another one, so that it is complete for its role.
+//! The settings and secrets that a new host takes from another one, so that it is complete for its
+//! role.
 
 use super::error::ClusterFolderError;
 use super::folder::{ClusterFolder, HOST_FILES, SECRET, read, write};
@@ -10,7 +11,8 @@ use twinsite_model::{ClusterSpec, NodeName};
 const SHARED_TABLES: [&str; 2] = ["notify", "provider"];
 const SERVING_TABLES: [&str; 2] = ["sessions", "redis"];
 
-/// Returns the mode of a file that a host may get. `None` for any other name, because names come from another machine.
+/// Returns the mode of a file that a host may get. `None` for any other name, because names come
+/// from another machine.
 pub(crate) fn mode_of(name: &str) -> Option<u32> {
     let is_plain = |file: &str| {
         !file.is_empty()
@@ -19,6 +21,7 @@ pub(crate) fn mode_of(name: &str) -> Option<u32> {
                 .bytes()
                 .all(|b| b.is_ascii_alphanumeric() || b"._-@".contains(&b))
     };
+
     let known = HOST_FILES
         .iter()
         .find(|(file, _)| *file == name)
@@ -48,7 +51,8 @@ impl ClusterFolder {
             .collect()
     }
 
-    /// Copies the secrets of the most similar host to a new one. Returns the tables for its `node.toml`.
+    /// Copies the secrets of the most similar host to a new one. Returns the tables for its
+    /// `node.toml`.
     pub(super) fn inherit(
         &self,
         spec: &ClusterSpec,
@@ -64,6 +68,7 @@ impl ClusterFolder {
             .nodes
             .iter()
             .filter_map(|other| Some((other, config(other)?)));
+
         let closest = others.min_by_key(|(other, _)| {
             (
                 other.kind.serves() != node.kind.serves(),
@@ -73,12 +78,14 @@ impl ClusterFolder {
         let Some((model, mut document)) = closest else {
             return Ok(String::new());
         };
+
         document.retain(|key, item| {
             item.is_table()
                 && (SHARED_TABLES.contains(&key)
                     || (node.kind.serves() && SERVING_TABLES.contains(&key)))
         });
         document.set_trailing("");
+
         let tables = document.to_string();
         for name in self.secrets_of(&model.name) {
             let is_needed = tables.contains(&name)
@@ -88,6 +95,7 @@ impl ClusterFolder {
                 write(&own, &read(&self.host(&model.name).join(&name))?, SECRET)?;
             }
         }
+
         Ok(tables)
     }
 }
@@ -104,10 +112,8 @@ mod tests {
     #[test]
     fn a_new_host_gets_the_notifications_and_secrets_of_its_site() {
         let root = tempfile::tempdir().unwrap();
-        let (folder, mut spec) = (
-            ClusterFolder::at(root.path()),
-            spec::from_toml(SPEC).unwrap(),
-        );
+        let folder = ClusterFolder::at(root.path());
+        let mut spec = spec::from_toml(SPEC).unwrap();
         folder.create_authority(&spec).unwrap();
         let authority = folder.authority(&spec).unwrap();
         let (model, home) = folder

@@ -1,8 +1,9 @@
 //! Transfers a host's files over the network before the host has a certificate.
 //!
-//! The operator with the cluster folder invites one host and waits for it. The token contains the address,
-//! the hash of the inviter's certificate, and a single-use secret, so that each side authenticates the other.
-//! The host generates its own private key and sends a certificate signing request.
+//! The operator with the cluster folder invites one host and waits for it. The token contains the
+//! address, the hash of the inviter's certificate, and a single-use secret, so that each side
+//! authenticates the other. The host generates its own private key and sends a certificate signing
+//! request.
 
 use super::error::{InvitationError, WRONG_MAX};
 use super::folder::{HOST_CERTIFICATE, HOST_KEY, addresses};
@@ -126,6 +127,7 @@ impl Invitation {
             PrivateKeyDer::from_pem_slice(shown.key.as_bytes()).map_err(|error| tls(&error))?;
         let mut secret = [0; SECRET_BYTES];
         getrandom::fill(&mut secret).map_err(|error| tls(&error))?;
+
         let hash = hash(&certificate);
         let config =
             ServerConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()))
@@ -134,6 +136,7 @@ impl Invitation {
                 .with_no_client_auth()
                 .with_single_cert(vec![certificate], key)
                 .map_err(|error| tls(&error))?;
+
         let listen = |source| InvitationError::Listen { at, source };
         let listener = TcpListener::bind(at).await.map_err(listen)?;
         let at = listener.local_addr().map_err(listen)?;
@@ -154,8 +157,8 @@ impl Invitation {
         &self.token
     }
 
-    /// Waits for the host, and sends it these files and a certificate for its key. Returns the host's address
-    /// and the certificate.
+    /// Waits for the host, and sends it these files and a certificate for its key. Returns the
+    /// host's address and the certificate.
     pub(crate) async fn wait(
         self,
         authority: &CertificateAuthority,
@@ -164,9 +167,12 @@ impl Invitation {
         timeout: Duration,
     ) -> Result<(SocketAddr, String), InvitationError> {
         let guests = async {
-            let (mut wrong, mut greetings) = (0, FuturesUnordered::new());
+            let mut wrong = 0;
+            let mut greetings = FuturesUnordered::new();
+
             while wrong < WRONG_MAX {
-                // Requests are read side by side, and answered one at a time, so that the secret works only once.
+                // Requests are read side by side, and answered one at a time, so that the secret
+                // works only once.
                 let (from, stream, request) = tokio::select! {
                     accepted = self.listener.accept(), if greetings.len() < GUESTS_MAX => {
                         greetings.extend(accepted.map(|(stream, from)| self.read_request(stream, from)));
@@ -177,6 +183,7 @@ impl Invitation {
                         None => continue,
                     },
                 };
+
                 match tokio::time::timeout(
                     EXCHANGE_TIMEOUT,
                     self.serve(stream, request, authority, node, &files),
@@ -193,6 +200,7 @@ impl Invitation {
             }
             Err(InvitationError::Guessed)
         };
+
         tokio::time::timeout(timeout, guests)
             .await
             .map_err(|_| InvitationError::Nobody(timeout))?
@@ -248,10 +256,12 @@ impl Invitation {
                 "the token belongs to another invitation, or was already used".to_owned(),
             )
         };
+
         let mut line = serde_json::to_vec(&reply)?;
         line.push(b'\n');
         stream.write_all(&line).await?;
         stream.shutdown().await?;
+
         Ok(match reply {
             Reply::Files(mut files) => files.remove(HOST_CERTIFICATE),
             Reply::Refused(_) => None,
@@ -271,6 +281,7 @@ pub(crate) async fn accept(
         .await
         .map_err(late)?
         .map_err(|error| unreachable(error.to_string()))?;
+
     let provider = Arc::new(twinsite_connector::crypto_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -279,6 +290,7 @@ pub(crate) async fn accept(
         // The server is authenticated below by its certificate's hash, before any data is sent.
         .with_custom_certificate_verifier(twinsite_connector::accept_any_certificate(provider))
         .with_no_client_auth();
+
     let name = ServerName::try_from(SERVER_NAME)
         .map_err(|error| InvitationError::Tls(error.to_string()))?;
     let shaking = with_timeout(TlsConnector::from(Arc::new(config)).connect(name, stream));
@@ -294,6 +306,7 @@ pub(crate) async fn accept(
     if shown.is_none_or(|shown| hash(shown) != token.certificate) {
         return Err(InvitationError::ForeignServer(token.at));
     }
+
     let request = Request {
         secret: URL_SAFE_NO_PAD.encode(token.secret),
         request: made.request,
@@ -306,6 +319,7 @@ pub(crate) async fn accept(
         stream.flush().await?;
         read_line::<Reply>(&mut stream, FILES_BYTES_MAX).await
     };
+
     let reply = with_timeout(talk).await.map_err(late)?;
     match reply.map_err(|error| InvitationError::Unclear(error.to_string()))? {
         Reply::Files(mut files) => {
@@ -366,9 +380,11 @@ mod tests {
         let files = files.unwrap();
         let (from, certificate) = served.unwrap();
         assert!(from.ip().is_loopback());
+
         let names: Vec<_> = files.keys().map(String::as_str).collect();
         assert_eq!(names, [HOST_KEY, HOST_CERTIFICATE, "node.toml"]);
         assert_eq!(files[HOST_CERTIFICATE], certificate);
+
         let certificate =
             CertificateDer::from_pem_slice(files[HOST_CERTIFICATE].as_bytes()).unwrap();
         assert_eq!(
@@ -400,6 +416,7 @@ mod tests {
                 ));
             }
         };
+
         let foreign = InvitationToken {
             certificate: [0; HASH_BYTES],
             ..right.clone()
@@ -434,6 +451,7 @@ mod tests {
         let text = token.to_string();
         assert_eq!(text.parse(), Ok(token.clone()));
         assert_eq!(format!(" {text}\n").parse(), Ok(token.clone()));
+
         for end in 0..text.len() {
             assert_eq!(
                 text[..end].parse::<InvitationToken>(),

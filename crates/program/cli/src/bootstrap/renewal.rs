@@ -15,7 +15,8 @@ use twinsite_pki::{CertificateAuthority, IssuedCertificate};
 
 /// File with a line for each certificate that was issued.
 const ISSUED: &str = "issued";
-/// Remaining validity at which the CA certificate is renewed, so that it outlasts every certificate that it signs.
+/// Remaining validity at which the CA certificate is renewed, so that it outlasts every certificate
+/// that it signs.
 const AUTHORITY_DUE: Duration = Duration::from_secs(3 * 366 * 24 * 3_600);
 
 /// A certificate that was renewed.
@@ -30,7 +31,8 @@ pub struct RenewedCertificate {
     pub identity: IssuedCertificate,
     /// Details read from the certificate.
     pub status: CertificateStatus,
-    /// Whether the former certificate is withdrawn. The new key must then not be sent to the running host.
+    /// Whether the former certificate is withdrawn. The new key must then not be sent to the
+    /// running host.
     pub was_withdrawn: bool,
 }
 
@@ -46,8 +48,9 @@ pub struct IssuedCertificateRecord {
 }
 
 impl ClusterFolder {
-    /// Issues new certificates and keys for all nodes and users, or for the named ones. The CA certificate is
-    /// renewed years before it expires. Its key stays, so that old and new certificates remain compatible.
+    /// Issues new certificates and keys for all nodes and users, or for the named ones. The CA
+    /// certificate is renewed years before it expires. Its key stays, so that old and new
+    /// certificates remain compatible.
     ///
     /// A withdrawn person gets no certificate. A withdrawn node gets one only if it is named.
     pub fn renew(
@@ -67,15 +70,18 @@ impl ClusterFolder {
             .find(|name| !holders.iter().any(|(_, known)| known == *name))
         {
             let known: Vec<_> = holders.iter().map(|(_, name)| name.as_str()).collect();
-            let (root, known) = (self.root.clone(), known.join(", "));
+            let root = self.root.clone();
+            let known = known.join(", ");
             return Err(ClusterFolderError::UnknownHolder {
                 root,
                 name: unknown.clone(),
                 known,
             });
         }
+
         holders.retain(|(_, name)| only.is_empty() || only.contains(name));
         let holders = self.without_withdrawn(spec, holders, !only.is_empty())?;
+
         let renewed = holders.into_iter().map(|(holder, name)| {
             let (home, file, identity) = match &holder {
                 Principal::Node(id) => {
@@ -89,10 +95,12 @@ impl ClusterFolder {
                     authority.person(*role, person)?,
                 ),
             };
+
             let was_withdrawn = self.is_withdrawn(spec, &holder)?;
             folder(&home)?;
             write(&home.join("ca.pem"), authority.pem(), PLAIN)?;
             self.write_identity(&home, file, &holder, &identity)?;
+
             let status = CertificateStatus::read(
                 authority.pem().as_bytes(),
                 identity.certificate.as_bytes(),
@@ -107,6 +115,7 @@ impl ClusterFolder {
                 was_withdrawn,
             })
         });
+
         let renewed = renewed.collect::<Result<Vec<_>, ClusterFolderError>>()?;
         Ok((authority, renewed))
     }
@@ -123,10 +132,15 @@ impl ClusterFolder {
                 _ if !self.is_withdrawn(spec, &holder)? => kept.push((holder, name)),
                 Principal::Node(_) if are_named => kept.push((holder, name)),
                 Principal::Node(_) => self.warn(&format!(
-                    "{name} is withdrawn, and gets no certificate; reinstall its host and run `twinsite members replace {name}`, or `twinsite credentials renew {name}` if the host is sound"
+                    "{name} is withdrawn, and gets no certificate; reinstall its host and run \
+                     `twinsite members replace {name}`, or `twinsite credentials renew {name}` \
+                     if the host is sound"
                 )),
                 Principal::Person(role, person) => {
-                    let refusal = ClusterFolderError::Withdrawn { name: person.clone(), role: *role };
+                    let refusal = ClusterFolderError::Withdrawn {
+                        name: person.clone(),
+                        role: *role,
+                    };
                     if are_named {
                         return Err(refusal);
                     }
@@ -147,10 +161,12 @@ impl ClusterFolder {
         let Some(ends) = status.map(|status| status.ends) else {
             return Ok(present);
         };
+
         let left = ends.since(TokioRuntime::wall_now());
         if left > AUTHORITY_DUE {
             return Ok(present);
         }
+
         let renewed = present.renewed()?;
         let signed = present.node(NodeId(0), &[])?;
         let fits = CertificateStatus::read(renewed.pem().as_bytes(), signed.certificate.as_bytes());
@@ -158,8 +174,9 @@ impl ClusterFolder {
             write(&path, renewed.pem(), PLAIN)?;
             return Ok(renewed);
         }
-        // The renewed CA would have another name and reject earlier certificates. Keep the current one until
-        // its expiry is near.
+
+        // The renewed CA would have another name and reject earlier certificates. Keep the current
+        // one until its expiry is near.
         if left > RENEWAL_DUE {
             Ok(present)
         } else {
@@ -201,6 +218,7 @@ impl ClusterFolder {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(failed(error)),
         };
+
         let mut known = Vec::new();
         for entry in entries {
             let Ok(text) = read(&entry.path().join("client.pem")) else {
@@ -240,6 +258,7 @@ impl ClusterFolder {
         let Some(status) = CertificateStatus::read_without_ca(&text) else {
             return Ok(());
         };
+
         let list = read(&self.authority_file(ISSUED)).unwrap_or_default();
         let is_listed = list
             .lines()
@@ -251,8 +270,8 @@ impl ClusterFolder {
         }
     }
 
-    /// Returns the issued certificates, oldest first. Those that predate the list are included only if their
-    /// files are in the folder.
+    /// Returns the issued certificates, oldest first. Those that predate the list are included only
+    /// if their files are in the folder.
     pub fn issued(
         &self,
         spec: &ClusterSpec,
@@ -268,6 +287,7 @@ impl ClusterFolder {
             let file = self.host(&node.name).join(super::folder::HOST_CERTIFICATE);
             (Principal::Node(node.id), file)
         });
+
         let people = self.known_people()?.into_iter();
         let people =
             people.map(|(holder, name)| (holder, self.people().join(name).join("client.pem")));
@@ -276,6 +296,7 @@ impl ClusterFolder {
             let Some(status) = CertificateStatus::read_without_ca(&text) else {
                 continue;
             };
+
             let serial = status.serial.to_string();
             if !issued.iter().any(|known| known.serial == serial) {
                 issued.insert(
@@ -300,7 +321,9 @@ fn holder_of(uri: &str) -> Option<Principal> {
 
 fn issued_line(line: &str) -> Option<IssuedCertificateRecord> {
     let mut fields = line.split('\t').map(str::to_owned);
-    let (serial, holder, ends) = (fields.next()?, fields.next()?, fields.next()?);
+    let serial = fields.next()?;
+    let holder = fields.next()?;
+    let ends = fields.next()?;
     Some(IssuedCertificateRecord {
         serial,
         holder,

@@ -51,6 +51,7 @@ impl ClusterFolder {
                 copy.display()
             ));
         }
+
         // A restore may have used a later generation already.
         let generation = generation.0.max(self.last_generation().unwrap_or(0));
         write(
@@ -60,7 +61,8 @@ impl ClusterFolder {
         )
     }
 
-    /// Prepares the files of all hosts for a new cluster, in a generation later than the folder's and than `after`.
+    /// Prepares the files of all hosts for a new cluster, in a generation later than the folder's
+    /// and than `after`.
     pub fn restore(
         &self,
         admin: &PersonName,
@@ -73,15 +75,18 @@ impl ClusterFolder {
         )
     }
 
-    /// Restores a temporary copy of the folder, and fails if that or the start of a host would fail.
+    /// Restores a temporary copy of the folder, and fails if that or the start of a host would
+    /// fail.
     pub fn rehearse_restore(&self, admin: &PersonName) -> Result<(), String> {
         let spec = read_stored_cluster(&self.spec_file()).map_err(|error| error.to_string())?;
         let authority = self.authority(&spec).map_err(|error| error.to_string())?;
+
         // The hosts' keys stay within the folder, and the authority's key is not copied.
         let copy = tempfile::Builder::new()
             .prefix(".rehearsal-")
             .tempdir_in(&self.root);
         let copy = copy.map_err(|error| ClusterFolderError::at(&self.root)(error).to_string())?;
+
         let rehearse = || {
             folder(&copy.path().join("authority"))?;
             let files = [
@@ -94,6 +99,7 @@ impl ClusterFolder {
             for name in files.into_iter().chain(["hosts", "people"]) {
                 copy_tree(&self.root.join(name), &copy.path().join(name), DEPTH)?;
             }
+
             let rehearsal = Self {
                 is_quiet: true,
                 ..Self::at(copy.path())
@@ -105,6 +111,7 @@ impl ClusterFolder {
                 .next();
             problem.map_or(Ok(()), |problem| Err(ClusterFolderError::from(problem)))
         };
+
         rehearse().map_err(|error| {
             error.to_string().replace(
                 &*copy.path().to_string_lossy(),
@@ -134,10 +141,12 @@ impl ClusterFolder {
                 copy.display()
             ));
         }
+
         self.replace_withdrawn_hosts(&spec, authority)?;
         let files = self.generate(&spec, &text, authority, admin)?;
         let generation = Generation(last.max(after.unwrap_or(0)).saturating_add(1));
         self.start_generation(&spec, generation)?;
+
         let problems = files
             .hosts
             .iter()
@@ -174,23 +183,27 @@ impl ClusterFolder {
                 "{root} was never backed up, so it may lack changes of the specification{remedy}"
             ));
         }
+
         if !self.exclusions_file().exists() {
             self.warn(&format!(
-                "{root} has no {}, so it holds no withdrawals and no removed nodes; after the start, repeat each \
-                 `twinsite credentials withdraw`, and withdraw the certificates of removed hosts",
+                "{root} has no {}, so it holds no withdrawals and no removed nodes; after the \
+                 start, repeat each `twinsite credentials withdraw`, and withdraw the \
+                 certificates of removed hosts",
                 exclusions_file::NAME
             ));
         }
     }
 
-    /// Gives a new certificate to each member whose own is withdrawn, because it could not take part otherwise.
+    /// Gives a new certificate to each member whose own is withdrawn, because it could not take
+    /// part otherwise.
     fn replace_withdrawn_hosts(
         &self,
         spec: &ClusterSpec,
         authority: &CertificateAuthority,
     ) -> Result<(), ClusterFolderError> {
         for node in &spec.nodes {
-            let (home, holder) = (self.host(&node.name), Principal::Node(node.id));
+            let home = self.host(&node.name);
+            let holder = Principal::Node(node.id);
             let present = read(&home.join(HOST_CERTIFICATE)).unwrap_or_default();
             if self.has_withdrawn(&present)? || self.is_withdrawn(spec, &holder)? {
                 let credentials = home.join("credentials");
@@ -202,7 +215,8 @@ impl ClusterFolder {
                     &authority.node(node.id, &addresses(node))?,
                 )?;
                 self.warn(&format!(
-                    "the certificate of {} was withdrawn, so its files have a new one; copy them only to a reinstalled host",
+                    "the certificate of {} was withdrawn, so its files have a new one; copy \
+                     them only to a reinstalled host",
                     node.name
                 ));
             }
@@ -210,7 +224,8 @@ impl ClusterFolder {
         Ok(())
     }
 
-    /// Configures every host to start this generation with an empty data directory. Any voter may found the cluster.
+    /// Configures every host to start this generation with an empty data directory. Any voter may
+    /// found the cluster.
     fn start_generation(
         &self,
         spec: &ClusterSpec,
@@ -218,9 +233,11 @@ impl ClusterFolder {
     ) -> Result<(), ClusterFolderError> {
         // A later restore must not use this generation again.
         write(&self.root.join(GENERATION), &format!("{next}\n"), PLAIN)?;
+
         for node in &spec.nodes {
             let config = self.host(&node.name).join("node.toml");
             let text = read(&config)?;
+
             // TOML requires top-level keys to precede the first table.
             let is_old = |line: &str| {
                 ["bootstrap", "first_generation"]
@@ -232,6 +249,7 @@ impl ClusterFolder {
                 .filter(|line| !is_old(line))
                 .map(str::to_owned)
                 .collect();
+
             let at = kept
                 .iter()
                 .position(|line| line.starts_with("node "))
@@ -240,6 +258,7 @@ impl ClusterFolder {
                 at,
                 format!("first_generation = {next}             # the cluster was restored"),
             );
+
             if node.kind.votes() {
                 kept.insert(at, "bootstrap = true".to_owned());
             }

@@ -42,7 +42,9 @@ const COMPONENTS: [Component; 4] = [
     Component {
         name: "keycloak",
         port: 8_444,
-        upstream: "protocol = \"https\"\ntls = { verify = false }\nhealth = { path = \"/kc/realms/master\" }\n",
+        upstream: "protocol = \"https\"\n\
+             tls = { verify = false }\n\
+             health = { path = \"/kc/realms/master\" }\n",
     },
     Component {
         name: "tracker",
@@ -63,18 +65,24 @@ impl ServiceKind {
         text: &mut String,
         sites: &[SiteValues<SocketAddr>],
     ) -> std::fmt::Result {
-        let mut write = |kind: &str,
-                         site: &SiteValues<SocketAddr>,
-                         addresses: &[SocketAddr],
-                         keys: &str| {
-            upstream_names(kind, site, addresses.len()).zip(addresses).try_for_each(|(name, address)| {
-                let site = &site.site;
-                write!(
-                    text,
-                    "\n[[upstream]]\nname = \"{name}\"\nsite = \"{site}\"\naddress = \"{address}\"\n{keys}"
-                )
-            })
-        };
+        let mut write =
+            |kind: &str, site: &SiteValues<SocketAddr>, addresses: &[SocketAddr], keys: &str| {
+                upstream_names(kind, site, addresses.len())
+                    .zip(addresses)
+                    .try_for_each(|(name, address)| {
+                        let site = &site.site;
+                        write!(
+                            text,
+                            "\n\
+                             [[upstream]]\n\
+                             name = \"{name}\"\n\
+                             site = \"{site}\"\n\
+                             address = \"{address}\"\n\
+                             {keys}"
+                        )
+                    })
+            };
+
         for site in sites {
             match self {
                 Self::Edumeet3 => write("meet", site, &site.members, "")?,
@@ -102,6 +110,7 @@ impl ServiceKind {
             Self::Web => return WEB.to_owned(),
             Self::Edumeet4 => {}
         }
+
         let list = |kind: &str| {
             let count = |site: &SiteValues<SocketAddr>| {
                 if kind == "room" {
@@ -118,6 +127,7 @@ impl ServiceKind {
                 .collect::<Vec<_>>()
                 .join(", ")
         };
+
         let kinds = COMPONENTS
             .iter()
             .map(|component| component.name)
@@ -135,21 +145,36 @@ pub(super) fn write_turn(
     sites: &[SiteValues<SocketAddr>],
 ) -> std::fmt::Result {
     const TURN_PORT: u16 = 3_478;
+
     let mut names = Vec::new();
     for group in sites {
-        let (site, addresses) = (&group.site, on_each_host(group, TURN_PORT));
+        let site = &group.site;
+        let addresses = on_each_host(group, TURN_PORT);
         for (name, address) in upstream_names("turn", group, addresses.len()).zip(addresses) {
             write!(
                 text,
-                "\n[[upstream]]\nname = \"{name}\"\nsite = \"{site}\"\naddress = \"{address}\"\nprotocol = \"tcp\"\n"
+                "\n\
+                 [[upstream]]\n\
+                 name = \"{name}\"\n\
+                 site = \"{site}\"\n\
+                 address = \"{address}\"\n\
+                 protocol = \"tcp\"\n"
             )?;
             names.push(format!("\"{name}\""));
         }
     }
+
     write!(
         text,
-        "\n# For participants behind strict firewalls. Give them `turns:{host}:443?transport=tcp`.\n\
-         [[tcp_route]]\nname = \"turn\"\nport = 443\nserver_names = [\"{host}\"]\ntls = \"terminate\"\nupstreams = [{}]\n",
+        "\n\
+         # For participants behind strict firewalls. Give them \
+         `turns:{host}:443?transport=tcp`.\n\
+         [[tcp_route]]\n\
+         name = \"turn\"\n\
+         port = 443\n\
+         server_names = [\"{host}\"]\n\
+         tls = \"terminate\"\n\
+         upstreams = [{}]\n",
         names.join(", ")
     )
 }

@@ -38,6 +38,7 @@ fn every_host_gets_a_complete_configuration() {
     let folder = ClusterFolder::at(home.path().join("meet"));
     let first = founded(&folder);
     assert_eq!(first.hosts.len(), 5);
+
     for (node, files) in &first.hosts {
         let loaded = config::load(&files.join("node.toml")).unwrap();
         assert_eq!(loaded.me.id, node.id);
@@ -45,22 +46,26 @@ fn every_host_gets_a_complete_configuration() {
             loaded.node.bootstrap,
             "any majority must be able to found the cluster"
         );
+
         let credentials = TlsCredentials::load(&loaded.node.tls).unwrap();
         credentials
             .check_node(&loaded.node.tls.cert, &loaded.spec.cluster, node.id)
             .unwrap();
         credentials.peer_tls().unwrap();
+
         let mode = fs::metadata(&loaded.node.tls.key)
             .unwrap()
             .permissions()
             .mode();
         assert_eq!(mode & 0o777, 0o600);
+
         ClientFile::find(Some(&files.join("client.toml"))).unwrap();
         let named = HOST_FILES
             .iter()
             .filter(|(file, _)| files.join(file).is_file());
         assert_eq!(named.count(), HOST_FILES.len());
     }
+
     let client = ClientFile::find(first.client.as_deref()).unwrap();
     assert!(client.endpoints.len() == 5 && client.tls.key.is_file());
 }
@@ -218,6 +223,7 @@ fn the_folder_gets_the_specification_and_keeps_the_former() {
         ],
         [None, None]
     );
+
     let changed = format!("{SPEC}# changed\n");
     let former = folder.store_spec(&changed).unwrap().unwrap();
     assert_eq!(

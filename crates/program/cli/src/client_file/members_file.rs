@@ -1,6 +1,7 @@
 //! `client.toml.members`: the members and exclusions that commands have learnt.
 //!
-//! Each line is a member's API address, or a word and its value. Older versions read only the addresses.
+//! Each line is a member's API address, or a word and its value. Older versions read only the
+//! addresses.
 
 use crate::files::write_atomically;
 use std::net::SocketAddr;
@@ -15,7 +16,8 @@ pub(super) struct MembersFile {
     pub(super) path: PathBuf,
     /// The endpoints of the client file.
     pub(super) listed: Vec<SocketAddr>,
-    /// Checksum of the authority's certificate. Another cluster in the same place has the same node ids.
+    /// Checksum of the authority's certificate. Another cluster in the same place has the same node
+    /// ids.
     pub(super) authority: u32,
 }
 
@@ -35,6 +37,7 @@ impl MembersFile {
                 .filter_map(|line| line.strip_prefix(prefix)?.parse().ok())
                 .collect()
         }
+
         let text = read_text(&self.path, FILE_BYTES_MAX).unwrap_or_default();
         if values::<u32>(&text, "authority ")
             .iter()
@@ -42,6 +45,7 @@ impl MembersFile {
         {
             return KnownMembers::default();
         }
+
         let withdrawal = Withdrawal {
             since: WallTime(0),
             by: "an admin".to_owned(),
@@ -57,6 +61,7 @@ impl MembersFile {
                 .map(|node| (NodeId(node), None))
                 .collect(),
         };
+
         KnownMembers {
             members: values(&text, ""),
             former: values(&text, "former "),
@@ -64,7 +69,8 @@ impl MembersFile {
         }
     }
 
-    /// Returns the last known members, and then the client file's other endpoints, unless they are former members.
+    /// Returns the last known members, and then the client file's other endpoints, unless they are
+    /// former members.
     pub(super) fn endpoints(&self, known: &KnownMembers) -> Vec<SocketAddr> {
         let mut members = known.members.clone();
         members.sort_by_key(|address| {
@@ -73,6 +79,7 @@ impl MembersFile {
                 .position(|it| it == address)
                 .unwrap_or(usize::MAX)
         });
+
         let is_other = |address: &&SocketAddr| {
             !known.members.contains(address) && !known.former.contains(address)
         };
@@ -126,6 +133,7 @@ impl MembersObserver for MembersFile {
                     && (former.contains(address) || known.former.contains(address))
             };
             known.former = self.listed.iter().filter(is_former).copied().collect();
+
             let is_listed = known.former.is_empty()
                 && members.iter().all(|address| self.listed.contains(address));
             known.members = if is_listed {
@@ -163,10 +171,12 @@ mod tests {
         file.members(&at(&[1, 2]), &[]);
         file.exclusions(&Exclusions::default());
         assert!(!file.path.exists(), "the client file lists all members");
+
         file.members(&at(&[2]), &at(&[1]));
         assert_eq!(file.endpoints(&file.read()), at(&[2, 9]), "9 is a tunnel");
         file.members(&at(&[3, 2]), &[]);
         assert_eq!(file.endpoints(&file.read()), at(&[2, 3, 9]));
+
         file.members(&at(&[3, 2, 1]), &[]);
         assert_eq!(
             file.endpoints(&file.read()),
@@ -184,6 +194,7 @@ mod tests {
             authority,
         };
         std::fs::write(file(7).path, "10.0.0.3:1\n").unwrap(); // as an older version writes it
+
         let removed = Exclusions {
             removed: [(NodeId(4), None)].into(),
             ..Exclusions::default()

@@ -100,14 +100,22 @@ pub struct MoveArguments {
 pub struct SwitchoverArguments {
     #[command(flatten)]
     pub common: MoveArguments,
-    /// Make the present clients reconnect too, instead of keeping their connections at the former host
+    /// Make the present clients reconnect too, instead of keeping their connections at the former
+    /// host
     #[arg(long)]
     pub close: bool,
-    /// Empty the other sites for maintenance: move their clients, every address and the primary Redis, and close their fixed entrances
+    /// Empty the other sites for maintenance: move their clients, every address and the primary
+    /// Redis, and close their fixed entrances
     #[arg(long, requires = "to", conflicts_with_all = ["ip", "plan", "no_wait"])]
     pub empty: bool,
     /// With --empty: time to wait for meetings to end before moving them
-    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "10m", requires = "empty")]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        value_parser = duration,
+        default_value = "10m",
+        requires = "empty"
+    )]
     pub within: HumanDuration,
     /// Undo --empty: open every entrance and upstream, and move each address to its preferred site
     #[arg(long = "return", conflicts_with_all = ["ip", "to", "plan", "no_wait", "empty"])]
@@ -164,10 +172,12 @@ pub struct CheckArguments {
     /// Node configuration file to check
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Also connect to every remote port that this host needs: other nodes, meeting instances, the session store
+    /// Also connect to every remote port that this host needs: other nodes, meeting instances, the
+    /// session store
     #[arg(long, requires = "config")]
     pub network: bool,
-    /// Print every timing inequality with its values, and the profiles that the cluster's measurements allow
+    /// Print every timing inequality with its values, and the profiles that the cluster's
+    /// measurements allow
     #[arg(long)]
     pub timing: bool,
     /// Timing profile to check when --config is not given: lan, region or wan
@@ -197,7 +207,8 @@ pub struct RecoverArguments {
     /// Name of a lost voter; repeat for every voter except the survivor
     #[arg(long, value_name = "NODE", required = true)]
     pub lost: Vec<String>,
-    /// Confirm that the lost nodes are powered off, which skips the safety wait; list every lost node again
+    /// Confirm that the lost nodes are powered off, which skips the safety wait; list every lost
+    /// node again
     #[arg(long, value_name = "NODE,NODE", value_delimiter = ',')]
     pub attest_power_off: Vec<String>,
     /// Print JSON
@@ -351,7 +362,8 @@ pub struct SimArguments {
     /// Inject only these faults and operator requests, given by their numbers in the trace
     #[arg(long, requires = "seed", value_delimiter = ',', value_name = "NUMBERS")]
     pub only: Option<Vec<u64>>,
-    /// Remove faults while the same rule still breaks, then print how to reproduce the smallest case
+    /// Remove faults while the same rule still breaks, then print how to reproduce the smallest
+    /// case
     #[arg(long, requires = "seed")]
     pub shrink: bool,
     /// Number of threads [default: one per core]

@@ -44,6 +44,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
         let timing = Timing::of(profile(&arguments.profile)?);
         return show(arguments, None, &timing, &Findings::default(), None);
     };
+
     let loaded = config::load(path)?;
     let credentials = live_credentials::load(&loaded)?;
     let mut found = check_certificate(&loaded, &credentials)?;
@@ -58,6 +59,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
         };
         list.push(finding.to_string());
     }
+
     for (ip, HostFinding { forbids, what }) in check_floating_ips(&loaded, &owners) {
         let list = if forbids {
             &mut found.problems
@@ -66,10 +68,12 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
         };
         list.push(format!("floating IP `{ip}`: {what}"));
     }
+
     found.add(host::check_host(&loaded, path));
     found.add(files::check_files(&loaded));
     found.add(check_providers(&loaded)?);
     found.add(crate::runtime::runtime()?.block_on(redis::check_redis(&loaded, arguments.network)));
+
     if loaded.spec.media.forward {
         let held = loaded
             .spec
@@ -84,6 +88,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
             ))
         }));
     }
+
     if loaded.me.kind.serves() {
         found
             .warnings
@@ -96,6 +101,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
             }
         }
     }
+
     let mut reached = None;
     if arguments.network {
         let on_network =
@@ -106,6 +112,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
         });
         reached = Some(on_network.well);
     }
+
     show(
         arguments,
         Some((&loaded, fits)),
@@ -125,9 +132,11 @@ fn show(
 ) -> Result<Exit, CliError> {
     let rules = timing.inequalities();
     let holds = problems.is_empty() && rules.iter().all(|rule| rule.holds);
+
     let measured = arguments
         .timing
         .then(|| Measurements::fetch(&arguments.client));
+
     if arguments.client.json {
         let rules: Vec<_> = rules.iter().map(to_json).collect();
         let wait_ms = timing.wait().as_secs_f64() * 1e3;
@@ -142,12 +151,10 @@ fn show(
         }))?;
     } else {
         if let Some((loaded, fits)) = of {
-            let (name, id, cluster, site) = (
-                &loaded.me.name,
-                loaded.me.id,
-                &loaded.spec.cluster,
-                &loaded.me.site,
-            );
+            let name = &loaded.me.name;
+            let id = loaded.me.id;
+            let cluster = &loaded.spec.cluster;
+            let site = &loaded.me.site;
             let result = if fits {
                 "configuration and certificate match"
             } else {
@@ -157,11 +164,13 @@ fn show(
                 "node {name} (id {id}) of cluster {cluster}, site {site}: {result}"
             ))?;
         }
+
         if let Some(reached) = reached {
             crate::output::line(&format!(
                 "{reached} ports of other hosts respond as expected"
             ))?;
         }
+
         for warning in warnings {
             crate::output::line(&format!("warning: {warning}"))?;
         }
@@ -171,6 +180,7 @@ fn show(
         if arguments.timing || rules.iter().any(|rule| !rule.holds) {
             print_timing(timing, &rules)?;
         }
+
         match measured {
             Some(Ok(measured)) => crate::output::line(&format!("\n{}", measured.text(timing)))?,
             Some(Err(error)) => {
@@ -190,10 +200,8 @@ fn check_certificate(
     let mut found = Findings::default();
     certificate_status::preflight_check(loaded, &mut found.problems, &mut found.warnings)?;
     if let Err(error) = TlsProbe::new(credentials, &loaded.spec.cluster) {
-        let (key, cert) = (
-            loaded.node.tls.key.display(),
-            loaded.node.tls.cert.display(),
-        );
+        let key = loaded.node.tls.key.display();
+        let cert = loaded.node.tls.cert.display();
         found.problems.push(format!(
             "{key} is not the key of {cert} ({error}): copy both files from the same folder"
         ));
@@ -211,6 +219,7 @@ fn check_floating_ips(
         .floating_ips
         .iter()
         .filter(|ip| may_hold(loaded, ip));
+
     let found = held.flat_map(|ip| {
         let holder = match owners.get(ip.name.as_str()) {
             Some(owner) if *owner == loaded.me.id => ExpectedHolder::ThisHost,
@@ -235,6 +244,7 @@ fn check_floating_ips(
                 .map(|interface| preflight_check(ip.address, &interface, holder))
                 .unwrap_or_default()
         };
+
         let path = path_finding(client_path(
             ip.address,
             loaded
@@ -283,6 +293,7 @@ fn check_providers(loaded: &HostConfig) -> Result<Findings, CliError> {
     if ways.is_empty() {
         return Ok(found);
     }
+
     crate::runtime::runtime()?.block_on(async {
         for (ip, way) in ways {
             match timeout(RESPONSE_TIMEOUT, way.routing()).await {
@@ -317,6 +328,7 @@ fn acme_problems(loaded: &HostConfig) -> Vec<String> {
     let Some(acme) = &loaded.spec.acme else {
         return Vec::new();
     };
+
     let missing = match acme.dns {
         Some(DnsProviderKind::Ovh) if matches!(loaded.node.provider.ovh(), Ok(None)) => Some("ovh"),
         Some(DnsProviderKind::Exec) if loaded.node.provider.dns().is_none() => Some("dns"),
@@ -327,6 +339,7 @@ fn acme_problems(loaded: &HostConfig) -> Vec<String> {
             "acme.dns: this host cannot change DNS records; add [provider.{table}] to node.toml"
         )
     });
+
     let key_files = acme
         .authorities()
         .into_iter()
@@ -359,15 +372,24 @@ fn print_timing(timing: &Timing, rules: &[Inequality]) -> Result<(), CliError> {
             rule.why,
         ]);
     }
+
     crate::output::line(&table.to_string())?;
     crate::output::line(&format!(
-        "\nThe leader waits W = lease*(1+r)/(1-r) + slack = {:.1} ms for a silent owner (r = {} ppm).\n\
-         With a healthy quorum and standby, clients are served again within T = 6*election_max + 2*lease + W = {:.1} s.\n\
-         Add {:.1} s if the owner runs but is unreachable, {:.1} s for each standby that fails, and a provider's time.\n\
-         The round trip between any two nodes must take less than {:.1} ms, or no node can lead.\n\
-         Assumptions for every machine: its clock drifts by at most r; its disks keep synced data; its kernel ends\n\
-         a process within the slack after SIGKILL; all holders of a loopback address share one network namespace.\n\
-         A hypervisor that pauses a whole guest may stop its clocks: give such machines a longer lease.",
+        "\n\
+         The leader waits W = lease*(1+r)/(1-r) + slack = {:.1} ms for a silent owner (r = {} \
+         ppm).\n\
+         With a healthy quorum and standby, clients are served again within T = 6*election_max + \
+         2*lease + W = {:.1} s.\n\
+         Add {:.1} s if the owner runs but is unreachable, {:.1} s for each standby that fails, \
+         and a provider's time.\n\
+         The round trip between any two nodes must take less than {:.1} ms, or no node can \
+         lead.\n\
+         Assumptions for every machine: its clock drifts by at most r; its disks keep synced \
+         data; its kernel ends\n\
+         a process within the slack after SIGKILL; all holders of a loopback address share one \
+         network namespace.\n\
+         A hypervisor that pauses a whole guest may stop its clocks: give such machines a longer \
+         lease.",
         timing.wait().as_secs_f64() * 1e3,
         timing.drift_ppm,
         timing.takeover_limit().as_secs_f64(),

@@ -8,9 +8,12 @@ const PATH: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../../../docs/reference/commands.md"
 );
-const HEAD: &str = "# Commands\n\nGenerated from the program. `twinsite help COMMAND` and `man twinsite-COMMAND` have the same text.\n\
-                    [Files and exit codes](files.md) describes the client file, which most commands need.\n\n\
-                    | command | purpose |\n|---|---|\n";
+const HEAD: &str = "# Commands\n\n\
+     Generated from the program. `twinsite help COMMAND` and `man twinsite-COMMAND` have the \
+     same text.\n\
+     [Files and exit codes](files.md) describes the client file, which most commands need.\n\n\
+     | command | purpose |\n\
+     |---|---|\n";
 
 /// Joins the lines of a help text, for a cell of a table.
 fn cell(text: Option<&impl ToString>) -> String {
@@ -39,6 +42,7 @@ fn row(argument: &Arg) -> String {
             .get_default_values()
             .iter()
             .filter_map(|value| value.to_str());
+
         for (label, list) in [
             ("One of", values.collect::<Vec<_>>()),
             ("Default", defaults.collect()),
@@ -66,6 +70,7 @@ fn section(command: &Command, parent: &str) -> String {
     {
         text += &format!("\n{examples}\n");
     }
+
     text += "```\n";
     let is_listed = |argument: &&Arg| {
         !argument.is_hide_set() && !matches!(argument.get_action(), ArgAction::Help)
@@ -84,6 +89,7 @@ fn the_manual_lists_every_command_with_its_options() {
     root.build();
     let mut commands: Vec<_> = visible(&root).collect();
     commands.sort_by_key(|command| command.get_name());
+
     let mut page = HEAD.to_owned();
     for command in &commands {
         page += &format!(
@@ -92,6 +98,7 @@ fn the_manual_lists_every_command_with_its_options() {
             cell(command.get_about())
         );
     }
+
     page.extend(commands.iter().map(|command| section(command, "twinsite")));
     for expected in [
         "\n### twinsite members add\n",
@@ -100,9 +107,11 @@ fn the_manual_lists_every_command_with_its_options() {
     ] {
         assert!(page.contains(expected), "{expected}");
     }
+
     if std::env::var_os("TWINSITE_UPDATE_DOCS").is_some() {
         std::fs::write(PATH, &page).unwrap();
     }
+
     let is_current = std::fs::read_to_string(PATH).unwrap() == page;
     assert!(
         is_current,

@@ -14,7 +14,8 @@ pub(super) fn connect(arguments: &ClientArguments) -> Result<Client, CliError> {
     client(&ClientFile::find(arguments.client.as_deref())?)
 }
 
-/// Enters the cluster's network namespace, if it runs in a lab. Threads that start later inherit the namespace.
+/// Enters the cluster's network namespace, if it runs in a lab. Threads that start later inherit
+/// the namespace.
 pub(super) fn enter_cluster_namespace(client: &ClientArguments) -> Result<(), CliError> {
     // If the file is unusable, the command that needs it reports the error.
     ClientFile::find(client.client.as_deref()).map_or(Ok(()), |file| file.enter())
@@ -51,7 +52,8 @@ pub(super) async fn agreed_spec(client: &Client) -> Result<ClusterSpec, CliError
 pub(super) fn stored_spec(json: &str) -> Result<ClusterSpec, CliError> {
     spec::stored_from_json(json.as_bytes()).map_err(|error| {
         CliError::Usage(format!(
-            "cannot parse the cluster's specification: {error}; use the cluster's version of twinsite"
+            "cannot parse the cluster's specification: {error}; use the cluster's version of \
+             twinsite"
         ))
     })
 }

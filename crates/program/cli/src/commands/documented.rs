@@ -15,6 +15,7 @@ fn pages() -> Vec<String> {
             .flatten()
             .map(|entry| entry.unwrap().path())
     };
+
     let folders: Vec<_> = entries(&tree.join("docs"))
         .chain([tree.join("docs"), tree])
         .collect();
@@ -31,6 +32,7 @@ fn pages() -> Vec<String> {
 fn mistake(root: &Command, line: &str) -> Option<String> {
     let words = shlex::split(line).unwrap_or_default();
     let mut command = root;
+
     for word in words
         .iter()
         .skip(1)
@@ -77,6 +79,7 @@ fn commands_of_page(page: &str) -> Vec<String> {
                 .map(|block| block.lines().collect::<Vec<_>>())
                 .unwrap_or_default(),
         });
+
     let code = code
         .flat_map(|line| line.split(" && "))
         .map(|line| line.trim_start_matches("sudo "));
@@ -110,6 +113,7 @@ fn every_documented_command_and_option_exists() {
         mistake(&root, "twinsite certify ada").is_some()
             && mistake(&root, "twinsite status --jsno").is_some()
     );
+
     lines.extend(pages().iter().flat_map(|page| commands_of_page(page)));
     let mistakes: Vec<_> = lines
         .iter()
@@ -124,15 +128,14 @@ fn every_documented_command_and_option_exists() {
 
 #[test]
 fn every_sample_of_output_is_part_of_its_snapshot() {
-    let (pages, snapshots) = (
-        pages(),
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("src/commands/snapshots"),
-    );
+    let pages = pages();
+    let snapshots = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/commands/snapshots");
     let samples: Vec<_> = pages
         .iter()
         .flat_map(|page| page.split("<!-- snapshot: ").skip(1))
         .collect();
     assert!(samples.len() >= 8, "{} samples", samples.len());
+
     for sample in samples {
         let (name, rest) = sample.split_once(" -->\n```text").unwrap();
         let lines = rest.split("```").next().unwrap();

@@ -72,6 +72,7 @@ pub(super) fn find(name: Option<&LabName>) -> Result<RegisteredLab, CliError> {
     if let Some(name) = name {
         return Ok(register.find(name)?);
     }
+
     let mut labs = register.labs()?;
     match (labs.pop(), labs.is_empty()) {
         (None, _) => Err(CliError::Unreachable(
@@ -106,8 +107,8 @@ pub(super) fn supervisor_gone_message(found: &RegisteredLab) -> String {
         .as_ref()
         .map_or_else(String::new, |record| format!(" {}", record.supervisor.pid));
     format!(
-        "the supervisor process{pid} of the lab `{name}` is gone, killed perhaps; `twinsite lab down \
-         --name {name}` removes the leftovers"
+        "the supervisor process{pid} of the lab `{name}` is gone, killed perhaps; `twinsite lab \
+         down --name {name}` removes the leftovers"
     )
 }
 
@@ -118,11 +119,13 @@ pub(super) fn ask_supervisor(
 ) -> Result<LabResponse, CliError> {
     let record = running_record(found)?;
     if !found.control().exists() {
-        let (name, pid) = (&found.name, record.supervisor.pid);
+        let name = &found.name;
+        let pid = record.supervisor.pid;
         let problem =
             format!("the lab `{name}` is starting or stopping (process {pid}); try again");
         return Err(CliError::Unreachable(problem));
     }
+
     match ask(&found.control(), request, ANSWER_TIMEOUT) {
         Ok(answer) => Ok(answer),
         // A supervisor that was just killed refuses connections before its process is gone.
@@ -164,9 +167,11 @@ fn link(arguments: &LinkArguments) -> Result<Exit, CliError> {
         (Some(from), Some(to)) => {
             let change = &arguments.change;
             if change.is_empty() {
-                let problem = "specify a change to the link: --delay, --jitter, --loss, --rate, --cut or --heal";
+                let problem = "specify a change to the link: --delay, --jitter, --loss, --rate, --cut or \
+                     --heal";
                 return Err(CliError::Usage(problem.to_owned()));
             }
+
             LabRequest::Link(LinkChange {
                 from: from.clone(),
                 to: to.clone(),
@@ -207,6 +212,7 @@ fn shell(arguments: &ShellArguments) -> Result<Exit, CliError> {
         );
         return Err(CliError::Usage(problem));
     };
+
     let mut command = Command::new("ip");
     command.args(["netns", "exec", &host.namespace]);
     match &arguments.command[..] {
@@ -226,18 +232,22 @@ fn shell(arguments: &ShellArguments) -> Result<Exit, CliError> {
             command.args(given);
         }
     }
+
     let prompt = format!("({} {}) ", found.name, host.name);
     command
         .env("TWINSITE_LAB", found.name.as_str())
         .env("TWINSITE_LAB_HOST", &host.name);
     command.env("TWINSITE_CLIENT", found.client_file());
-    // `PS1` is for sh. bash sets its prompt in its start-up files, so `PROMPT_COMMAND` prepends ours.
+
+    // `PS1` is for sh. bash sets its prompt in its start-up files, so `PROMPT_COMMAND` prepends
+    // ours.
     command.env("PS1", format!("{prompt}# "));
     command.env(
         "PROMPT_COMMAND",
         format!("case $PS1 in '{prompt}'*) ;; *) PS1=\"{prompt}$PS1\";; esac"),
     );
     command.env("PATH", path_with_this_program());
+
     let source = command.exec();
     Err(CliError::System {
         what: "run `ip netns exec`",
@@ -268,15 +278,18 @@ fn down(arguments: &DownArguments) -> Result<Exit, CliError> {
             Err(error) => return Err(error),
         },
     };
+
     if labs.is_empty() {
         output::line(&arguments.name.as_ref().map_or_else(
             || "no lab is up".to_owned(),
             |name| format!("no lab called `{name}` is up"),
         ))?;
     }
+
     for found in &labs {
         take_down(found)?;
     }
+
     // Also remove the leftovers of a killed demo.
     lab::remove_leftovers();
     Ok(Exit::Done)
@@ -286,14 +299,17 @@ fn take_down(found: &RegisteredLab) -> Result<(), CliError> {
     let name = &found.name;
     if let Some(place) = leftovers::own_namespace(&found.namespaces()) {
         let problem = format!(
-            "this shell runs within the lab `{name}`, in {place}, and would be stopped too: leave the shell first"
+            "this shell runs within the lab `{name}`, in {place}, and would be stopped too: \
+             leave the shell first"
         );
         return Err(CliError::Usage(problem));
     }
+
     let was_kept = found.is_supervised();
     if let Some(record) = found.record.as_ref().filter(|_| was_kept) {
         stop_supervisor(found, record.supervisor)?;
     }
+
     let removed = found.remove()?;
     client_file::forget_demo(&found.client_file());
     if !removed.left.is_empty() {
@@ -304,6 +320,7 @@ fn take_down(found: &RegisteredLab) -> Result<(), CliError> {
         );
         return Err(CliError::Refused(problem));
     }
+
     output::line(&if was_kept {
         format!("the lab `{name}` is down")
     } else {
@@ -314,7 +331,8 @@ fn take_down(found: &RegisteredLab) -> Result<(), CliError> {
     })
 }
 
-/// Asks the supervisor to shut the lab down, and kills it on timeout. The caller removes any leftovers.
+/// Asks the supervisor to shut the lab down, and kills it on timeout. The caller removes any
+/// leftovers.
 fn stop_supervisor(found: &RegisteredLab, supervisor: ProcessIdentity) -> Result<(), CliError> {
     let failed = |source| CliError::System {
         what: "stop the lab's supervisor",
@@ -331,10 +349,12 @@ fn stop_supervisor(found: &RegisteredLab, supervisor: ProcessIdentity) -> Result
     if supervisor.wait(timeout) {
         return Ok(());
     }
+
     supervisor.signal(Signal::KILL).map_err(failed)?;
     if supervisor.wait(TERMINATION_MAX) {
         return Ok(());
     }
+
     let problem = format!(
         "cannot stop process {}, the supervisor of the lab `{}`",
         supervisor.pid, found.name

@@ -1,5 +1,5 @@
-//! Manual pages, one for each command. Examples stay commands that can be copied: `clap_mangen` fills them as prose, which
-//! joins lines and hyphenates addresses.
+//! Manual pages, one for each command. Examples stay commands that can be copied: `clap_mangen`
+//! fills them as prose, which joins lines and hyphenates addresses.
 
 use super::configure::key_reference::manual_page;
 use super::configure::schema::configuration_files;
@@ -49,6 +49,7 @@ fn page(command: Command) -> io::Result<(String, String)> {
     let man = Man::new(command);
     let mut page = Vec::new();
     man.render(&mut page)?;
+
     let page = String::from_utf8(page).map_err(io::Error::other)?;
     // Without `.nh`, a long address or option is broken with a hyphen that is not part of it.
     let page = page.replacen(".SH NAME\n", ".nh\n.SH NAME\n", 1);
@@ -59,7 +60,8 @@ fn page(command: Command) -> io::Result<(String, String)> {
     ))
 }
 
-/// The text after the options. Indented lines are examples and stay as they are; the others are prose.
+/// The text after the options. Indented lines are examples and stay as they are; the others are
+/// prose.
 fn section(text: &str) -> String {
     let (title, text) = match text.strip_prefix("Examples:\n") {
         Some(rest) => ("EXAMPLES", rest),
@@ -67,6 +69,7 @@ fn section(text: &str) -> String {
     };
     let mut roff = Roff::new();
     roff.control("SH", [title]);
+
     let mut is_example = false;
     for line in text.lines() {
         if is_example != line.starts_with("  ") {
@@ -79,6 +82,7 @@ fn section(text: &str) -> String {
             roff.text([roman(line)]);
         }
     }
+
     if is_example {
         roff.control("EE", []);
     }
@@ -128,11 +132,13 @@ mod tests {
         let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).unwrap();
         assert!(read("twinsite-init.1").contains(".EX\n  twinsite init \\-\\-site gra=10.1.0.1"));
         assert!(read("twinsite-cluster.5").contains("\\fBfailovers_max\\fR (default: 2)"));
+
         let pages: Vec<_> = std::fs::read_dir(folder.path())
             .unwrap()
             .map(|page| page.unwrap())
             .collect();
         assert!(pages.len() > 40, "{}", pages.len());
+
         for page in pages {
             let text = std::fs::read_to_string(page.path()).unwrap();
             assert!(

@@ -1,4 +1,5 @@
-//! `twinsite render`: generates configuration for related software from `cluster.toml` and, if given, `node.toml`.
+//! `twinsite render`: generates configuration for related software from `cluster.toml` and, if
+//! given, `node.toml`.
 
 mod arguments;
 mod config_js;
@@ -27,6 +28,7 @@ pub(super) fn run(command: &RenderCommand) -> Result<Exit, CliError> {
         RenderCommand::Systemd(of) => systemd::render(&known, &known.host(&of.name)?),
         RenderCommand::Prometheus(_) => vec![prometheus::render(&known)],
     };
+
     match &command.source().output {
         Some(folder) => write(folder, &fragments)?,
         None => {

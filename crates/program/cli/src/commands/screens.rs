@@ -1,4 +1,5 @@
-//! Whole screens of output, from fixed data. `INSTA_UPDATE=always` rewrites the files in `snapshots/`.
+//! Whole screens of output, from fixed data. `INSTA_UPDATE=always` rewrites the files in
+//! `snapshots/`.
 
 use super::inspect::explain;
 use super::operate::{moves, redis};
@@ -47,13 +48,15 @@ impl SampleCluster {
         }
     }
 
-    /// Returns a paused cluster that has lost sbg. The remaining instance announces a wrong address.
+    /// Returns a paused cluster that has lost sbg. The remaining instance announces a wrong
+    /// address.
     pub(super) fn degraded() -> Self {
         let Self {
             mut state,
             mut health,
             mut explanation,
         } = Self::healthy();
+
         let silent = "sbg-1 is not heard";
         state.upstreams[0].announced_ip = "192.0.2.99".into();
         state.upstreams[1].set_verdict(v1::Verdict::Unhealthy);
@@ -66,6 +69,7 @@ impl SampleCluster {
             .as_mut()
             .unwrap()
             .paired = false;
+
         state.pause = Some(v1::Pause {
             since_ms: NOW_MS,
             until_ms: NOW_MS + 30 * MINUTE_MS,
@@ -76,10 +80,12 @@ impl SampleCluster {
             severity: v1::Severity::Warning.into(),
             text: "Served, but a failover is not possible now".into(),
         });
+
         health.alarms = vec![v1::Alarm {
             title: silent.into(),
             ..Default::default()
         }];
+
         health.members[1].heard = Some(false);
         health.tolerated_failures = Some(0);
         health.truths[0].outside.remove(0);
@@ -93,6 +99,7 @@ impl SampleCluster {
             why_not: vec![silent.into()],
             ..Default::default()
         });
+
         explanation.candidates[0].rank = None;
         explanation.candidates[0].unfit = silent.into();
         explanation.tolerated_failures = Some(0);
@@ -126,6 +133,7 @@ fn state() -> v1::State {
         version: "1.2.3".into(),
         ..Default::default()
     });
+
     let upstream = |site: &str, address: &str, announced: &str| v1::UpstreamState {
         name: format!("{site}-meet-1"),
         site: site.into(),
@@ -137,6 +145,7 @@ fn state() -> v1::State {
         expected_ip: announced.into(),
         ..Default::default()
     };
+
     let primary = v1::RedisPrimary {
         node: 1,
         node_name: "gra-1".into(),
@@ -145,6 +154,7 @@ fn state() -> v1::State {
         since_ms,
         paired: true,
     };
+
     let change = v1::RedisMove {
         from: "sbg-1".into(),
         to: "gra-1".into(),
@@ -157,6 +167,7 @@ fn state() -> v1::State {
         }),
         ..Default::default()
     };
+
     v1::State {
         cluster: "meet".into(),
         revision: 812,
@@ -195,6 +206,7 @@ fn health() -> v1::ClusterHealth {
         token: TOKEN,
         ..Default::default()
     };
+
     let server = |name: &str, primary: bool| v1::RedisServer {
         node_name: name.into(),
         primary,
@@ -204,6 +216,7 @@ fn health() -> v1::ClusterHealth {
         version: "7.0.15".into(),
         ..Default::default()
     };
+
     v1::ClusterHealth {
         leader_name: "wit-1".into(),
         members: members.into(),
@@ -298,12 +311,14 @@ fn a_plan_shows_steps_rules_and_the_refusal() {
         what: what.into(),
         at_most_ms,
     };
+
     let rule = |rule: &str, satisfied, overridden, detail: &str| v1::RuleResult {
         rule: rule.into(),
         satisfied,
         overridden,
         detail: detail.into(),
     };
+
     let plan = v1::Plan {
         floating_ip: "public".into(),
         kind: v1::OperationKind::Switchover.into(),

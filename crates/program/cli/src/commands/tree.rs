@@ -82,7 +82,8 @@ pub enum CliCommand {
     /// Run a persistent test cluster on a virtual network, to inspect and to inject faults into
     #[command(subcommand)]
     Lab(LabCommand),
-    /// Inject faults into a test cluster, or rehearse moves on the live one, and report the effect on clients
+    /// Inject faults into a test cluster, or rehearse moves on the live one, and report the effect
+    /// on clients
     #[command(subcommand)]
     Drill(DrillCommand),
     /// Run the seeded fault simulation and check that no rule is broken
@@ -115,11 +116,13 @@ pub enum CliCommand {
 The node gives up its floating IPs, and starts this program in its place. Its former process stays
 until its connections have ended. If this program fails to start, the former one runs again.")]
     Reload(ReloadArguments),
-    /// Run a node's guardian, which kills the node if it hangs and reports the node's exit to the cluster
+    /// Run a node's guardian, which kills the node if it hangs and reports the node's exit to the
+    /// cluster
     #[command(after_help = "Examples:
   twinsite guardian --config /etc/twinsite/node.toml      the same file as its node")]
     Guardian(NodeArguments),
-    /// Run the local Redis proxy for meeting servers; it keeps client connections open while Redis fails over
+    /// Run the local Redis proxy for meeting servers; it keeps client connections open while Redis
+    /// fails over
     #[command(after_help = "Examples:
   twinsite redis-endpoint --config /etc/twinsite/node.toml      the same file as its node
   redis-cli -p 6379 set a b                                     as a meeting server does")]
@@ -170,7 +173,8 @@ until its connections have ended. If this program fails to start, the former one
     /// Show or change the primary of the managed Redis
     #[command(subcommand)]
     Redis(RedisSubcommand),
-    /// Convert a Caddyfile to routes and upstreams, with warnings where twinsite behaves differently
+    /// Convert a Caddyfile to routes and upstreams, with warnings where twinsite behaves
+    /// differently
     Adapt(AdaptArguments),
     /// Observe your current setup read-only and report how a twinsite cluster would have acted
     Shadow(ShadowArguments),
@@ -219,7 +223,8 @@ until its connections have ended. If this program fails to start, the former one
     /// Write a support bundle (state, logs, reports; no secrets)
     #[command(name = "support-bundle", alias = "bundle")]
     Bundle(BundleArguments),
-    /// Force recovery after a permanent loss of quorum; run it on one stopped survivor and name the lost nodes
+    /// Force recovery after a permanent loss of quorum; run it on one stopped survivor and name the
+    /// lost nodes
     Recover(RecoverArguments),
     /// Generate configuration for meeting servers, firewalls, systemd or Prometheus
     #[command(subcommand)]
@@ -269,6 +274,7 @@ mod tests {
                 command.get_name()
             );
         }
+
         assert!(
             CliArguments::command()
                 .render_help()

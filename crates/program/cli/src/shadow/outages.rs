@@ -84,9 +84,11 @@ mod tests {
             Some(OutageEvent::Over(Duration::from_secs(3)))
         );
         assert_eq!(outages.observe(at(6), false), Some(OutageEvent::Began));
+
         outages.forget();
         assert_eq!(outages.observe(at(90), false), None);
         assert_eq!(outages.observe(at(99), true), None);
+
         outages.end(at(100));
         let once = Duration::from_secs(3);
         assert_eq!(
@@ -97,6 +99,7 @@ mod tests {
                 together: once
             }
         );
+
         outages.observe(at(101), false);
         outages.end(at(105));
         assert_eq!(

@@ -16,7 +16,8 @@ use twinsite_model::{ClusterSpec, FloatingIpName, NodeId};
 
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Failed attempts before a target counts as down. A lost first packet is retransmitted only after a second.
+/// Failed attempts before a target counts as down. A lost first packet is retransmitted only after
+/// a second.
 const ATTEMPTS: u32 = 2;
 
 /// The probes of all hosts, addresses and instances.
@@ -56,6 +57,7 @@ impl HostProbes {
             .iter()
             .map(|node| (node.id, listen(node.peer, ProbeCriterion::Any)))
             .collect();
+
         let addresses = spec.floating_ips.iter().filter_map(|ip| {
             let port = ip.ports.first()?;
             Some((
@@ -66,12 +68,14 @@ impl HostProbes {
                 ),
             ))
         });
+
         let addresses = addresses.collect();
         let upstreams = UpstreamProbes::start(DialMap::default(), u64::from(std::process::id()));
         upstreams.configure(
             &spec.health,
             spec.upstreams.iter().map(UpstreamTarget::of).collect(),
         );
+
         Self {
             hosts,
             addresses,
@@ -92,6 +96,7 @@ impl HostProbes {
             .addresses
             .iter()
             .map(|(ip, listen)| Some((ip.clone(), (*listen.borrow())?)));
+
         let opinions = self.opinions.borrow();
         let upstreams = opinions.iter().map(|(upstream, opinion)| UpstreamView {
             upstream: upstream.clone(),
@@ -99,6 +104,7 @@ impl HostProbes {
             detail: opinion.detail.clone(),
             age: opinion.probed_at.elapsed(),
         });
+
         Some(ProbeSnapshot {
             hosts: hosts?
                 .into_iter()

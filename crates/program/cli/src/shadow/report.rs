@@ -47,6 +47,7 @@ impl ShadowReporter {
             .floating_ips
             .iter()
             .map(|ip| (ip.name.clone(), ip.address.to_string()));
+
         Self {
             json,
             names: spec
@@ -84,8 +85,9 @@ impl ShadowReporter {
 
     /// Prints the number of observed hosts, instances and addresses.
     pub(super) fn print_start(&self) -> Result<(), CliError> {
-        let (hosts, instances, addresses) =
-            (self.names.len(), self.instances, self.addresses.len());
+        let hosts = self.names.len();
+        let instances = self.instances;
+        let addresses = self.addresses.len();
         let what = format!("{hosts} hosts, {instances} instances, {addresses} addresses");
         self.print_line(
             Column::Seen,
@@ -99,6 +101,7 @@ impl ShadowReporter {
         if *seen == self.before {
             return Ok(());
         }
+
         let before = std::mem::replace(&mut self.before, seen.clone());
         for gone in before.hosts.difference(&seen.hosts) {
             self.print_line(
@@ -107,6 +110,7 @@ impl ShadowReporter {
                 &format!("{} is silent", self.name(*gone)),
             )?;
         }
+
         for back in seen.hosts.difference(&before.hosts) {
             self.print_line(
                 Column::Seen,
@@ -114,12 +118,15 @@ impl ShadowReporter {
                 &format!("{} responds again", self.name(*back)),
             )?;
         }
+
         for now in &seen.upstreams {
             let known = before
                 .upstreams
                 .iter()
                 .find(|known| known.upstream == now.upstream);
-            let (name, detail) = (&now.upstream, &now.detail);
+
+            let name = &now.upstream;
+            let detail = &now.detail;
             match (known.is_none_or(|known| known.healthy), now.healthy) {
                 (true, false) => {
                     self.print_line(
@@ -138,6 +145,7 @@ impl ShadowReporter {
                 _ => {}
             }
         }
+
         for (ip, answers) in &seen.addresses {
             if !answers && !before.addresses.contains_key(ip) {
                 let text = format!(
@@ -147,6 +155,7 @@ impl ShadowReporter {
                 self.print_line(Column::Seen, "address", &text)?;
             }
         }
+
         Ok(())
     }
 
@@ -191,9 +200,15 @@ impl ShadowReporter {
     /// Prints that this host lost or regained contact with a quorum.
     pub(super) fn print_quorum_change(&self, change: OutageEvent) -> Result<(), CliError> {
         let text = match change {
-            OutageEvent::Began => "most hosts are unreachable, probably because of this host's own network; this period is not counted"
-                .to_owned(),
-            OutageEvent::Over(away) => format!("most hosts are reachable again after {}", format_tenths(away)),
+            OutageEvent::Began => {
+                "most hosts are unreachable, probably because of this host's own network; this \
+                 period is not counted"
+                    .to_owned()
+            }
+            OutageEvent::Over(away) => format!(
+                "most hosts are reachable again after {}",
+                format_tenths(away)
+            ),
         };
         self.print_line(Column::Seen, "quorum", &text)
     }
@@ -211,6 +226,7 @@ impl ShadowReporter {
                 .cloned()
                 .unwrap_or_else(|| format!("node {node}"))
         };
+
         let line = match event {
             ShadowEvent::Notice(notice @ Notice::Decided(decision)) => {
                 let evidence = decision.evidence.join("; ");
@@ -244,6 +260,7 @@ impl ShadowReporter {
                 })
             }
         };
+
         line.map_or(Ok(()), |(about, text)| {
             self.print_line(Column::Would, &about, &text)
         })
@@ -267,6 +284,7 @@ impl ShadowReporter {
                     (ip.to_string(), both)
                 })
                 .collect();
+
             return output::json(&json!({
                 "kind": "summary",
                 "watched_ms": millis(watched),
@@ -274,6 +292,7 @@ impl ShadowReporter {
                 "addresses": addresses,
             }));
         }
+
         let mut table = output::table(&["ADDRESS", "", "AWAY", "LONGEST", "TOGETHER"]);
         for (ip, account) in accounts {
             for (world, sum) in [
@@ -290,6 +309,7 @@ impl ShadowReporter {
                 ]);
             }
         }
+
         output::line("")?;
         output::line(&table.to_string())?;
         let blind = match blind.together {

@@ -1,5 +1,5 @@
-//! The shadow cluster: the real controller, with nodes that carry out its decisions immediately. Host and
-//! instance health comes from the probes. No I/O.
+//! The shadow cluster: the real controller, with nodes that carry out its decisions immediately.
+//! Host and instance health comes from the probes. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -127,6 +127,7 @@ impl ShadowCluster {
         let Some(owner) = self.cluster.state.owner(ip).filter(|owner| !owner.revoked) else {
             return false;
         };
+
         let lease = self
             .cluster
             .state
@@ -158,8 +159,8 @@ impl ShadowCluster {
         named.is_some_and(|ip| ip.provider.needs_calls())
     }
 
-    /// Updates the leadership. A leader steps down if it loses its quorum or its host; a successor needs one
-    /// election timeout.
+    /// Updates the leadership. A leader steps down if it loses its quorum or its host; a successor
+    /// needs one election timeout.
     fn update_leadership(&mut self, now: BootTime, wall: WallTime) {
         let quorum = self.reaches_quorum();
         match self.leadership {
@@ -196,7 +197,9 @@ impl ShadowCluster {
 
     /// Processes an input with all its consequences. Returns whether a lease was granted.
     fn process(&mut self, now: BootTime, wall: WallTime, input: Input) -> bool {
-        let (mut successor, mut is_granted) = (None, false);
+        let mut successor = None;
+        let mut is_granted = false;
+
         let effects = self.cluster.decide(now, wall, input);
         for output in self.cluster.execute(now, wall, effects) {
             match output {
@@ -229,6 +232,7 @@ impl ShadowCluster {
                 Output::Effect(_) => {}
             }
         }
+
         if let Some(node) = successor.filter(|node| self.hosts.contains(node)) {
             self.elect(now, wall, node);
         }
@@ -256,12 +260,14 @@ impl ShadowCluster {
         let Some(spec) = self.cluster.state.spec.clone() else {
             return report;
         };
+
         if spec.sessions.store != SessionStoreKind::Embedded {
             report.store = StoreView::Reachable;
         }
         if spec.node(node).is_some_and(|node| node.kind.serves()) {
             report.upstreams = Some(seen.upstreams.clone());
         }
+
         for (ip, entry) in &self.cluster.state.floating_ips {
             let view = report.floating_ips.entry(ip.clone()).or_default();
             let Some(owner) = &entry.owner else { continue };
@@ -279,6 +285,7 @@ impl ShadowCluster {
                     .calls
                     .report(node, entry, route.to, route.under_way.is_some(), view);
             }
+
             if owner.node != node
                 && self.hosts.contains(&owner.node)
                 && self.arrives_at(ip, owner.node)
@@ -289,6 +296,7 @@ impl ShadowCluster {
                 });
             }
         }
+
         report
     }
 }
@@ -322,6 +330,7 @@ mod tests {
                 upstreams: spec.upstreams.iter().map(well).collect(),
                 addresses: BTreeMap::new(),
             };
+
             let now = Duration::from_secs(1_000);
             let shadow_cluster = ShadowCluster::new(spec, BootTime(now), wall(now));
             let mut watch = Self {
@@ -371,10 +380,12 @@ mod tests {
             GRA.contains(&watch.owner()),
             "the preferred site has it first"
         );
+
         watch.seen.hosts.retain(|node| !GRA.contains(node));
         watch.until(Duration::from_secs(1), |watch| !watch.answers());
         let away = watch.until(Duration::from_secs(20), ShadowFixture::answers);
         assert!(!GRA.contains(&watch.owner()));
+
         let wait = watch
             .shadow_cluster
             .state()
@@ -425,6 +436,7 @@ mod tests {
         });
         watch.seen.hosts.retain(|node| !GRA.contains(node));
         watch.until(Duration::from_secs(1), |watch| !watch.answers());
+
         let away = watch.until(Duration::from_mins(2), ShadowFixture::answers);
         assert!(away > ROUTING_TAKES, "{away:?}");
         assert!(!GRA.contains(&watch.owner()));

@@ -56,6 +56,7 @@ fn owner(view: &ClusterView<'_>, ip: &v1::FloatingIpState, now_ms: u64) -> Fact 
     let Some(owner) = &ip.owner else {
         return Severity::Critical.of("No owner");
     };
+
     let place = format!("{} at {}", owner.node_name, owner.site);
     if !view.is_up(owner.node) {
         Severity::Critical.of(format!("{place}, which does not respond"))
@@ -84,6 +85,7 @@ fn served(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
             Severity::Unknown.of("Unknown without the leader")
         };
     }
+
     let truth = view.truth(&ip.name);
     let probes = truth.map_or(&[][..], |truth| &truth.outside);
     let owner = ip.owner.as_ref().map(|owner| owner.node);
@@ -96,9 +98,11 @@ fn served(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
         let line = format!("No: {}", unable.why);
         return Severity::Critical.of(view.without_known_reason(&line));
     }
+
     if truth.is_some_and(|truth| truth.lacks_certificate) {
         return Severity::Critical.of("Not by HTTPS: there is no certificate");
     }
+
     let reached = probes
         .iter()
         .filter(|probe| probe.node.is_some() && probe.node == owner)
@@ -113,6 +117,7 @@ fn served(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
             _ => Severity::Good.of(format!("Yes, seen by {}", counted(reached, "node"))),
         };
     };
+
     let result = if miss.node.is_some() {
         format!("reaches {}", miss.node_name)
     } else {
@@ -135,15 +140,18 @@ fn failover(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
             "Both entrances are at {site}, so its loss takes both"
         ));
     }
+
     if ip.fixed {
         return Severity::Good.of(format!("It never moves; its clients can take {}", ip.joins));
     }
+
     if !view.newest.has_quorum {
         return Severity::Critical.of("Not possible without a quorum");
     }
     if ip.operation.is_some() {
         return Severity::Warning.of("A move is in progress");
     }
+
     match view.leader.and(view.forecast(&ip.name)) {
         None => Severity::Unknown.of("Unknown without the leader"),
         Some(forecast) if !forecast.possible() && view.state.pause.is_some() => {

@@ -58,7 +58,8 @@ pub(super) fn unreachable(observations: &Observations) -> Problem {
         Severity::Critical,
         format!("No response from {}", list(errors.collect())),
         "The nodes are down, or this host cannot reach them. The state of the service is unknown.",
-        "Check the network and the certificate, then run `systemctl status twinsite-node` on the hosts.",
+        "Check the network and the certificate, then run `systemctl status twinsite-node` on \
+         the hosts.",
     )
 }
 
@@ -78,6 +79,7 @@ fn of_cluster(known: &v1::Problem) -> Problem {
         v1::Repair::Rollback => Some(Repair::Rollback),
         v1::Repair::Unspecified => None,
     };
+
     let runbook = (!known.runbook.is_empty()).then(|| format!("Runbook: {}", known.runbook));
     Problem {
         details: known.consequences.iter().cloned().chain(runbook).collect(),
@@ -93,7 +95,8 @@ fn of_cluster(known: &v1::Problem) -> Problem {
     }
 }
 
-/// Derives the problems from the state, for an older leader, and for the time in which no leader responds.
+/// Derives the problems from the state, for an older leader, and for the time in which no leader
+/// responds.
 fn derive(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
     let state = view.state;
     let alarms = view
@@ -108,6 +111,7 @@ fn derive(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
             .map(|it| it.name.clone())
             .collect(),
     );
+
     if !view.newest.has_quorum {
         let title = if missing.is_empty() {
             "The nodes do not reach each other".to_owned()
@@ -118,8 +122,9 @@ fn derive(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
             Severity::Critical,
             title,
             "Without a quorum, the owner's lease expires, and no other node can take over.",
-            "Start the missing nodes with `systemctl start twinsite-node`, or repair their network. \
-             Only if they are permanently lost, run `twinsite recover` on a surviving node.",
+            "Start the missing nodes with `systemctl start twinsite-node`, or repair their \
+             network. Only if they are permanently lost, run `twinsite recover` on a surviving \
+             node.",
         ));
     } else if !missing.is_empty() && !alarms.iter().any(|alarm| alarm.name == "redundancy-lost") {
         // The leader raises its alarm only after a delay, and only for voters.
@@ -131,16 +136,15 @@ fn derive(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
             remedy,
         ));
     }
+
     let unhealthy = state
         .upstreams
         .iter()
         .filter(|upstream| upstream.verdict() == v1::Verdict::Unhealthy && !upstream.not_primary);
     let unhealthy = list(unhealthy.map(|upstream| upstream.name.clone()).collect());
     if !unhealthy.is_empty() {
-        let (title, remedy) = (
-            format!("Unhealthy: {unhealthy}"),
-            "`twinsite upstream list` shows the evidence.",
-        );
+        let title = format!("Unhealthy: {unhealthy}");
+        let remedy = "`twinsite upstream list` shows the evidence.";
         found.push(problem(
             Severity::Warning,
             title,
@@ -148,12 +152,14 @@ fn derive(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
             remedy,
         ));
     }
+
     if let Some(pause) = &state.pause {
         let reason = if pause.reason.is_empty() {
             String::new()
         } else {
             format!(": {}", pause.reason)
         };
+
         let rest = duration(pause.until_ms.saturating_sub(now_ms));
         let title = format!("Paused for another {rest} by {}{reason}", pause.by);
         let paused = problem(
@@ -167,6 +173,7 @@ fn derive(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
             ..paused
         });
     }
+
     let (critical, others): (Vec<_>, Vec<_>) = found
         .into_iter()
         .partition(|it| it.severity == Severity::Critical);
@@ -181,6 +188,7 @@ fn of_alarm(alarm: &v1::Alarm, state: &v1::State) -> Problem {
         "not-served" => Some(Repair::Failover),
         _ => None,
     };
+
     Problem {
         action,
         ..problem(

@@ -55,13 +55,15 @@ pub(crate) struct SiteLink {
 }
 
 pub(super) fn sites(view: &ClusterView<'_>) -> Vec<Site> {
-    // The leader keeps the last counts of a dead node for a while, although its participants have reconnected.
+    // The leader keeps the last counts of a dead node for a while, although its participants have
+    // reconnected.
     let counts = view.leader.iter().flat_map(|leader| &leader.connections);
     let counts: Vec<_> = counts.filter(|counts| view.is_up(counts.node)).collect();
     let mut connections = BTreeMap::<&str, u32>::new();
     for upstream in counts.iter().flat_map(|node| &node.upstreams) {
         *connections.entry(&upstream.upstream).or_default() += upstream.connections;
     }
+
     let site = |name: &str| {
         let nodes = view.state.nodes.iter().filter(|node| node.site == name);
         let upstreams = view
@@ -70,6 +72,7 @@ pub(super) fn sites(view: &ClusterView<'_>) -> Vec<Site> {
             .iter()
             .filter(|upstream| upstream.site == name);
         let upstream_count = upstreams.clone().count();
+
         // A short list keeps its order, so that no row jumps.
         let is_first = |it: &&v1::UpstreamState| {
             upstream_count <= UPSTREAMS_MAX || it.verdict() != v1::Verdict::Healthy
@@ -85,6 +88,7 @@ pub(super) fn sites(view: &ClusterView<'_>) -> Vec<Site> {
                     .map(|_| connections.get(it.name.as_str()).copied().unwrap_or(0)),
             )
         };
+
         Site {
             name: name.to_owned(),
             nodes: nodes
@@ -115,6 +119,7 @@ fn site_names(state: &v1::State) -> Vec<&str> {
             names.push(name);
         }
     }
+
     // A replaced node comes last among the nodes, and must not move its site.
     names.sort_by_key(|name| {
         (
@@ -143,6 +148,7 @@ fn node(
     } else {
         Severity::Good.of("up")
     };
+
     let counts = counts.filter(|_| node.kind != "witness");
     NodeSummary {
         name: node.name.clone(),
@@ -170,7 +176,9 @@ fn upstream(upstream: &v1::UpstreamState, connections: Option<u32>) -> UpstreamS
         }
         v1::Verdict::Unknown | v1::Verdict::Unspecified => Severity::Unknown.of("unknown"),
     };
-    let (name, revision) = (upstream.name.clone(), upstream.revision);
+
+    let name = upstream.name.clone();
+    let revision = upstream.revision;
     UpstreamSummary {
         name,
         revision,
@@ -190,6 +198,7 @@ pub(super) fn links(view: &ClusterView<'_>) -> Vec<SiteLink> {
     };
     let mut names = site_names(view.state);
     names.retain(|name| nodes.iter().any(|node| node.site == *name));
+
     let link = |one: &str, other: &str| {
         let ends = view
             .healths
@@ -204,6 +213,7 @@ pub(super) fn links(view: &ClusterView<'_>) -> Vec<SiteLink> {
                 .iter()
                 .filter(move |it| site_of(it.node) == Some(far))
         });
+
         let is_heard = ends
             .clone()
             .any(|(health, far)| health.hears.iter().any(|node| site_of(*node) == Some(far)));
@@ -220,6 +230,7 @@ pub(super) fn links(view: &ClusterView<'_>) -> Vec<SiteLink> {
             status,
         }
     };
+
     let pairs = names
         .iter()
         .enumerate()
@@ -231,6 +242,7 @@ pub(super) fn redis(view: &ClusterView<'_>) -> Vec<Fact> {
     let Some(redis) = &view.state.redis else {
         return Vec::new();
     };
+
     let mut facts = vec![match (&redis.changing, &redis.primary) {
         (Some(why), _) => Severity::Warning.of(format!("The primary is changing: {why}")),
         (None, None) => Severity::Critical.of("No primary"),
@@ -245,6 +257,7 @@ pub(super) fn redis(view: &ClusterView<'_>) -> Vec<Fact> {
     let Some(health) = view.leader_health() else {
         return facts;
     };
+
     facts.extend(
         health
             .redis
@@ -260,6 +273,7 @@ pub(super) fn redis(view: &ClusterView<'_>) -> Vec<Fact> {
                     .of(format!("Replica beside {}, not in sync", server.node_name)),
             }),
     );
+
     facts.extend(
         health
             .redis_problems
@@ -285,6 +299,7 @@ pub(super) fn certificates(observations: &Observations, now_ms: u64) -> Vec<Fact
             severity.of(format!("{subject}: expires in {}", duration(rest)))
         }
     };
+
     let servers = observations.server_certificates.iter().map(|it| {
         let subject = format!(
             "HTTPS for {}",
@@ -294,6 +309,7 @@ pub(super) fn certificates(observations: &Observations, now_ms: u64) -> Vec<Fact
                 it.hosts.join(", ")
             }
         );
+
         match it.expires_ms {
             Some(ends_ms) if it.failures > 0 => {
                 let Fact { severity, text } = expiry(subject, ends_ms, false);
@@ -305,6 +321,7 @@ pub(super) fn certificates(observations: &Observations, now_ms: u64) -> Vec<Fact
             None => Severity::Warning.of(format!("{subject}: {}", it.status)),
         }
     });
+
     let first = observations
         .node_certificates
         .iter()

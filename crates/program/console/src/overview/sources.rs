@@ -78,6 +78,7 @@ pub(super) fn quorum(view: &ClusterView<'_>) -> Fact {
     let Some(health) = view.leader_health() else {
         return Severity::Warning.of("The leader does not respond to this host");
     };
+
     let leader = &health.node_name;
     match health.tolerated_failures {
         None => Severity::Good.of(format!("{leader} leads")),

@@ -22,6 +22,7 @@ fn view(node: u64, leader: u64, term: u64) -> NodeView {
         site: "gra".to_owned(),
         ..v1::Owner::default()
     };
+
     let ip = v1::FloatingIpState {
         name: "public".to_owned(),
         owner: Some(owner),
@@ -33,6 +34,7 @@ fn view(node: u64, leader: u64, term: u64) -> NodeView {
         floating_ips: vec![ip],
         ..v1::State::default()
     };
+
     let probe = v1::OutsideProbe {
         asked_by: "wit-1".to_owned(),
         node: Some(1),
@@ -55,6 +57,7 @@ fn view(node: u64, leader: u64, term: u64) -> NodeView {
         }],
         ..v1::ClusterHealth::default()
     };
+
     let forecast = v1::Forecast {
         possible: Some(true),
         target_name: "sbg-1".to_owned(),
@@ -65,6 +68,7 @@ fn view(node: u64, leader: u64, term: u64) -> NodeView {
         failover: Some(forecast),
         ..v1::Explanation::default()
     };
+
     let response = v1::GetStateResponse {
         state: Some(state),
         revision: term,
@@ -162,6 +166,7 @@ fn without_a_quorum_no_failover_is_promised() {
     let overview = overview([Ok(alone), Err("refused".to_owned())]);
     assert_eq!(overview.addresses[0].failover.severity, Severity::Critical);
     assert_eq!(overview.problems[0].title, "Missing: gra-1, wit-1");
+
     let links: Vec<_> = overview
         .links
         .iter()
@@ -186,6 +191,7 @@ fn the_connections_of_a_dead_node_are_not_counted() {
         .upstreams
         .push(upstream);
     leader.response.health.as_mut().unwrap().hears = vec![3];
+
     let upstreams = vec![v1::UpstreamConnections {
         upstream: "meet".to_owned(),
         connections: 4,
@@ -196,6 +202,7 @@ fn the_connections_of_a_dead_node_are_not_counted() {
         ..v1::NodeConnections::default()
     };
     leader.connections = vec![counts(1), counts(2)];
+
     let gra = overview([Ok(leader)]).sites.remove(0);
     assert_eq!(
         (gra.nodes[0].connections, gra.upstreams[0].connections),
@@ -222,6 +229,7 @@ fn a_reason_cannot_control_the_terminal() {
         reason,
         ..v1::Pause::default()
     });
+
     let overview = overview([Ok(leader)]);
     assert_eq!(overview.problems[0].action, Some(Repair::Resume));
     let lines = terminal::lines(&overview, 200);
@@ -253,7 +261,9 @@ fn top_shows_the_address_the_problems_and_the_sites() {
         ("gra-meet-2", "gra", v1::Verdict::Unhealthy),
         ("sbg-meet-1", "sbg", v1::Verdict::Healthy),
     ] {
-        let (name, site, verdict) = (name.into(), site.into(), verdict.into());
+        let name = name.into();
+        let site = site.into();
+        let verdict = verdict.into();
         state.upstreams.push(v1::UpstreamState {
             name,
             site,
@@ -339,6 +349,7 @@ fn the_timeline_begins_with_the_detection() {
         ended_ms: 4_050,
         ..v1::Operation::default()
     };
+
     leader
         .response
         .state
@@ -346,6 +357,7 @@ fn the_timeline_begins_with_the_detection() {
         .unwrap()
         .history
         .push(operation);
+
     let entry = overview([Ok(leader)]).timeline.remove(0);
     let phases: Vec<_> = entry
         .phases

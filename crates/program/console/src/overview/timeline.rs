@@ -65,6 +65,7 @@ pub(super) fn entries(view: &ClusterView<'_>, now_ms: u64) -> Vec<TimelineEntry>
         .iter()
         .flat_map(|redis| redis.moves.iter().rev().take(ENTRIES_MAX))
         .map(of_switch);
+
     // A move shows its own outage.
     let has_move = |outage: &v1::Outage| {
         let all = state
@@ -79,6 +80,7 @@ pub(super) fn entries(view: &ClusterView<'_>, now_ms: u64) -> Vec<TimelineEntry>
                     .contains(&step.started_ms)
             })
     };
+
     let outages = state
         .outages
         .iter()
@@ -106,6 +108,7 @@ fn of_move(operation: &v1::Operation, now_ms: u64) -> TimelineEntry {
         duration_ms: operation.detection_ms,
         detail: "until the fault was certain".to_owned(),
     });
+
     let steps = operation.steps.iter().map(|step| Phase {
         name: convert::step(step.step()).map_or("step", Step::as_str),
         offset_ms: step.started_ms.saturating_sub(began_ms),
@@ -117,8 +120,10 @@ fn of_move(operation: &v1::Operation, now_ms: u64) -> TimelineEntry {
         .saturating_sub(step.started_ms),
         detail: step.detail.clone(),
     });
+
     let phases: Vec<_> = detection.into_iter().chain(steps).collect();
     let from = operation.from.as_ref().map_or("", |owner| &owner.node_name);
+
     let reason = convert::reason(operation.reason()).map_or("unknown reason", Reason::as_str);
     TimelineEntry {
         title: format!(
@@ -148,7 +153,8 @@ fn of_move(operation: &v1::Operation, now_ms: u64) -> TimelineEntry {
 }
 
 fn of_outage(outage: &v1::Outage, now_ms: u64) -> TimelineEntry {
-    let (is_running, duration_ms) = (outage.ended_ms == 0, outage.length_ms(now_ms));
+    let is_running = outage.ended_ms == 0;
+    let duration_ms = outage.length_ms(now_ms);
     TimelineEntry {
         title: format!("{}: outage", outage.floating_ip),
         evidence: vec![outage.cause.clone()],
@@ -185,6 +191,7 @@ fn of_switch(switch: &v1::RedisMove) -> TimelineEntry {
         .loss
         .as_ref()
         .map(|loss| format!("the new primary may lack {}", convert::redis_loss(loss)));
+
     TimelineEntry {
         title: format!("Redis: {}", movement("switch", &switch.from, &switch.to)),
         outcome: if loss.is_some() {
@@ -223,6 +230,7 @@ pub(super) fn drills(state: &v1::State) -> Vec<DrillSummary> {
             Err(_) => Severity::Warning.of("running"),
         },
     };
+
     state
         .drill
         .iter()

@@ -77,9 +77,11 @@ fn rows<'a>(
             sum.duration_us += point.duration_us;
         }
     }
+
     let row = |(name, points): (&String, [TrafficPoint; POINTS])| {
         let sum = |of: fn(&TrafficPoint) -> u64| points.iter().map(of).sum::<u64>();
-        let (requests, errors) = (sum(|it| it.requests), sum(|it| it.errors));
+        let requests = sum(|it| it.requests);
+        let errors = sum(|it| it.errors);
         let latency_ms = f64::from(
             u32::try_from(sum(|it| it.duration_us).checked_div(requests)?).unwrap_or(u32::MAX),
         ) / 1e3;
@@ -117,6 +119,7 @@ mod tests {
                 upstreams: Vec::new(),
             }
         };
+
         let nodes = [
             node(900_000, 0),
             node(900_000, 3),
@@ -126,6 +129,7 @@ mod tests {
         let [row] = &Traffic::of(nodes.iter(), 905_000).routes[..] else {
             panic!("not one row")
         };
+
         assert_eq!((row.requests, row.errors, row.latency_ms), (30, 3, 2.5));
         assert_eq!(
             row.points[57..]

@@ -1,5 +1,5 @@
-//! `[provider.*]` in `node.toml`: the accounts with which this host calls the providers of routed addresses.
-//! Secrets are in separate files, or in the service's credentials.
+//! `[provider.*]` in `node.toml`: the accounts with which this host calls the providers of routed
+//! addresses. Secrets are in separate files, or in the service's credentials.
 
 use crate::config::secret;
 use schemars::JsonSchema;
@@ -137,6 +137,7 @@ impl ProvidersConfig {
             files.into_iter().flatten().for_each(secret);
             ovh.ca_file.iter_mut().for_each(secret);
         }
+
         if let Some(hetzner) = &mut self.hetzner_robot {
             secret(&mut hetzner.password_file);
             hetzner.ca_file.iter_mut().for_each(secret);
@@ -155,11 +156,13 @@ impl ProvidersConfig {
         let Some(section) = self.ovh.clone() else {
             return Ok(None);
         };
+
         let application = (
             section.application_key,
             section.application_secret_file,
             section.consumer_key_file,
         );
+
         let login = match (application, (section.client_id, section.client_secret_file)) {
             ((Some(key), Some(secret), Some(consumer)), (None, None)) => OvhLogin::Application {
                 key,
@@ -174,11 +177,13 @@ impl ProvidersConfig {
                     .unwrap_or_else(|| ovh_tokens(&section.endpoint)),
             },
             _ => {
-                return Err("write `application_key`, `application_secret_file` and `consumer_key_file`, or `client_id` \
-                            and `client_secret_file` of a service account"
+                return Err("write `application_key`, `application_secret_file` and \
+                     `consumer_key_file`, or `client_id` and `client_secret_file` of a service \
+                     account"
                     .to_owned());
             }
         };
+
         Ok(Some(OvhClientConfig {
             endpoint: section.endpoint,
             authorities: section.ca_file,
@@ -231,7 +236,10 @@ mod tests {
 
     #[test]
     fn ovh_is_called_by_an_application_or_a_service_account() {
-        let application = "[ovh]\napplication_key = \"AK\"\napplication_secret_file = \"as\"\nconsumer_key_file = \"ck\"\n";
+        let application = "[ovh]\n\
+             application_key = \"AK\"\n\
+             application_secret_file = \"as\"\n\
+             consumer_key_file = \"ck\"\n";
         let mut config = read(application);
         config.absolutize(Path::new("/etc/twinsite"), None);
         let ovh = config.ovh().unwrap().unwrap();
@@ -298,6 +306,7 @@ mod tests {
             hetzner.endpoint.to_string(),
             "https://robot-ws.your-server.de"
         );
+
         let exec = read("[exec]\nprogram = \"/bin/route\"\n").exec().unwrap();
         assert_eq!(exec.timeout, Duration::from_secs(10));
         assert!(

@@ -20,6 +20,7 @@ pub(super) fn oversized(node: &NodeConfig) -> Option<(&'static str, String)> {
         .map(|mail| mail.to.len())
         .max()
         .unwrap_or_default();
+
     let sizes = [
         ("cores", node.cores.unwrap_or_default(), CORES_MAX, "cores"),
         ("instance", node.instances.len(), INSTANCES_MAX, "instances"),
@@ -43,6 +44,7 @@ pub(super) fn oversized(node: &NodeConfig) -> Option<(&'static str, String)> {
         ),
         ("notify.mail", recipients, RECIPIENTS_MAX, "recipients"),
     ];
+
     let (key, size, max, unit) = sizes.into_iter().find(|(_, size, max, _)| size > max)?;
     Some((
         key,
@@ -58,7 +60,14 @@ mod tests {
 
     #[test]
     fn a_size_beyond_its_limit_is_named() {
-        let text = "node = 'gra-1'\ncluster_file = 'cluster.toml'\ndata = 'data'\n[tls]\nca = 'a'\ncert = 'b'\nkey = 'c'";
+        let text = "node = 'gra-1'\n\
+             cluster_file = 'cluster.toml'\n\
+             data = 'data'\n\
+             [tls]\n\
+             ca = 'a'\n\
+             cert = 'b'\n\
+             key = 'c'";
+
         let with_cores = |cores| {
             oversized(
                 &parse_node(Path::new("node.toml"), &format!("cores = {cores}\n{text}")).unwrap(),

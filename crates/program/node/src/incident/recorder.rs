@@ -1,4 +1,5 @@
-//! Records recent observations and decides when an incident report is due. No I/O; the caller passes the time.
+//! Records recent observations and decides when an incident report is due. No I/O; the caller
+//! passes the time.
 
 use super::report;
 use std::collections::{BTreeMap, VecDeque};
@@ -20,13 +21,16 @@ const LINES_MAX: usize = 512;
 const BEFORE: Duration = Duration::from_secs(30);
 /// Time to keep observing after an incident before its report is created.
 const AFTER: Duration = Duration::from_secs(2);
-/// Minimum interval between near-failover reports for one address. The timeline still records every occurrence.
+/// Minimum interval between near-failover reports for one address. The timeline still records every
+/// occurrence.
 const NEARLY_EVERY: Duration = Duration::from_mins(1);
-/// Maximum age of a move's end when this node learns of it. A node that was cut off learns of old moves in one batch.
+/// Maximum age of a move's end when this node learns of it. A node that was cut off learns of old
+/// moves in one batch.
 const UPDATE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Maximum number of pending reports. Beyond that, the oldest is created immediately.
 const DUE_MAX: usize = 16;
-/// Maximum number of reports about one lost owner. Otherwise its addresses would displace all earlier reports.
+/// Maximum number of reports about one lost owner. Otherwise its addresses would displace all
+/// earlier reports.
 const REPORTS_PER_LOSS: usize = 8;
 
 /// An observation of this node.
@@ -105,8 +109,8 @@ pub(crate) struct LocalIncarnation {
 #[derive(Debug)]
 pub(super) struct IncidentRecorder {
     local: LocalIncarnation,
-    /// Upper bound, in milliseconds, on how far this node's clock is ahead of the cluster's. `None` until the
-    /// committed state contains this incarnation, because earlier changes predate it.
+    /// Upper bound, in milliseconds, on how far this node's clock is ahead of the cluster's. `None`
+    /// until the committed state contains this incarnation, because earlier changes predate it.
     ahead_ms: Option<i128>,
     lines: VecDeque<TimelineLine>,
     outside: BTreeMap<FloatingIpName, ExternalProbeResult>,
@@ -161,6 +165,7 @@ impl IncidentRecorder {
             IncidentObservation::Outside(answers) => self.answers(at, &answers),
             IncidentObservation::Notice(notice) => self.notice(at, &notice),
         }
+
         let crowded = self.due.len() > DUE_MAX;
         crowded
             .then(|| self.due.pop_front())
@@ -190,6 +195,7 @@ impl IncidentRecorder {
             .rev()
             .find(of_subject)
             .map_or(due.seen, |line| line.at);
+
         let since = WallTime(
             zero.0
                 .saturating_sub(u64::try_from(BEFORE.as_millis()).unwrap_or(u64::MAX)),
@@ -240,8 +246,8 @@ impl IncidentRecorder {
         self.due.iter().filter(is_same).count()
     }
 
-    /// Estimates the clock offset. A change always arrives after its commit, so the smallest difference is
-    /// the best estimate.
+    /// Estimates the clock offset. A change always arrives after its commit, so the smallest
+    /// difference is the best estimate.
     fn compare_clocks(&mut self, at: WallTime) {
         let is_recorded =
             |recorded: &NodeIncarnation| recorded.incarnation >= self.local.incarnation;
@@ -257,8 +263,8 @@ impl IncidentRecorder {
         }
     }
 
-    /// Whether a move has just ended. The log also has moves from before this incarnation or before a
-    /// reconnection; other nodes have reported those.
+    /// Whether a move has just ended. The log also has moves from before this incarnation or before
+    /// a reconnection; other nodes have reported those.
     fn is_recent(&self, at: WallTime, operation: &Operation) -> bool {
         let ended = operation.ended.map_or(self.state.wall, |(ended, _)| ended);
         let age = |ahead: i128| i128::from(at.0) - ahead - i128::from(ended.0);
@@ -271,6 +277,7 @@ impl IncidentRecorder {
             if self.outside.get(ip) == Some(answer) {
                 continue;
             }
+
             let (what, answers) = match answer {
                 ExternalProbeResult::Answered(Responder { node, token, .. }) => {
                     let name = self.names.name(*node);
@@ -307,6 +314,7 @@ impl IncidentRecorder {
                 {
                     return;
                 }
+
                 self.near_failover.insert(ip.clone(), at);
                 IncidentSubject::Nearly {
                     ip: ip.clone(),

@@ -11,7 +11,8 @@ use twinsite_drill::report::{
 use twinsite_model::spec::SessionStoreKind;
 use twinsite_model::{FloatingIpName, Operation, Outcome, Profile, State, Step, WallTime};
 
-/// Builds a report from this node's observations. `zero` is the start of the incident by this node's clock.
+/// Builds a report from this node's observations. `zero` is the start of the incident by this
+/// node's clock.
 pub(super) fn build(
     subject: &IncidentSubject,
     lines: &[&TimelineLine],
@@ -29,7 +30,8 @@ pub(super) fn build(
         } => IncidentText {
             title: "near-failover",
             description: format!(
-                "{ip}: {} was silent for {} ms and recovered; after {} ms it would have been replaced",
+                "{ip}: {} was silent for {} ms and recovered; after {} ms it would have been \
+                 replaced",
                 names.name(*owner),
                 silent_for.as_millis(),
                 lease.as_millis()
@@ -43,6 +45,7 @@ pub(super) fn build(
             ..IncidentText::default()
         },
     };
+
     let answers = answers(ip(subject), lines);
     let silence = longest_silence(&answers, zero);
     let end = lines.last().map_or(zero, |line| line.at);
@@ -59,8 +62,10 @@ pub(super) fn build(
         timeline: lines.iter().map(|line| entry(line, zero)).collect(),
         ..RunReport::default()
     };
+
     let spec = state.spec.as_ref();
     let embedded = spec.is_none_or(|spec| spec.sessions.store == SessionStoreKind::Embedded);
+
     DrillReport {
         version: REPORT_VERSION,
         origin: Origin::Real,
@@ -104,7 +109,8 @@ struct IncidentText {
 }
 
 fn moved(operation: &Operation, names: &NodeNames) -> IncidentText {
-    let (from, to) = (operation.from.as_ref(), names.name(operation.target));
+    let from = operation.from.as_ref();
+    let to = names.name(operation.target);
     let description = format!(
         "{}: {} -> {to} by {}, because {}",
         operation.ip,
@@ -116,12 +122,14 @@ fn moved(operation: &Operation, names: &NodeNames) -> IncidentText {
         },
         operation.reason.as_str()
     );
+
     let broken = match operation.ended {
         Some((_, Outcome::Verified)) => None,
         Some((_, Outcome::Unverified)) => Some("no probe reached the address with its new token"),
         Some((_, Outcome::Aborted)) => Some("the move was aborted"),
         None => Some("the move has not ended"),
     };
+
     let details = operation
         .steps
         .iter()
@@ -163,7 +171,8 @@ fn ip(subject: &IncidentSubject) -> &FloatingIpName {
     }
 }
 
-/// Returns the sequence of nodes that responded to this node's probes of the address, each with its start time.
+/// Returns the sequence of nodes that responded to this node's probes of the address, each with its
+/// start time.
 fn answers<'a>(
     ip: &FloatingIpName,
     lines: &[&'a TimelineLine],
@@ -207,6 +216,7 @@ fn spans(
                 .push((since(*from), since(to)));
         }
     }
+
     let phases = match subject {
         IncidentSubject::Moved(operation) => phase_spans(operation),
         IncidentSubject::Nearly { .. } | IncidentSubject::Blocked { .. } => Vec::new(),
@@ -216,6 +226,7 @@ fn spans(
         from_ms: since(from),
         to_ms: since(to),
     });
+
     Spans {
         observed_ms: since(end),
         phases,
@@ -235,13 +246,15 @@ fn phase_spans(operation: &Operation) -> Vec<PhaseSpan> {
     let Some(zero) = operation.steps.first().map(|record| record.started) else {
         return Vec::new();
     };
+
     let spans = operation
         .steps
         .iter()
         .filter(|record| record.step != Step::Decide)
         .filter_map(|record| {
             let (finished, _) = record.finished?;
-            let (from_ms, to_ms) = (since(record.started, zero), since(finished, zero));
+            let from_ms = since(record.started, zero);
+            let to_ms = since(finished, zero);
             Some(PhaseSpan {
                 of_move: 1,
                 phase: record.step.as_str().into(),

@@ -14,7 +14,8 @@ use twinsite_model::State;
 
 /// Name of the report folder in the data directory.
 const FOLDER: &str = "reports";
-/// Capacity of the queue of changes. Further changes are dropped, because reporting must never burden the node.
+/// Capacity of the queue of changes. Further changes are dropped, because reporting must never
+/// burden the node.
 const WAITING_MAX: usize = 1_024;
 
 /// Handle that sends changes to the report writer.
@@ -81,6 +82,7 @@ impl IncidentWriter {
                     None => std::future::pending().await,
                 }
             };
+
             let seen = tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
@@ -98,6 +100,7 @@ impl IncidentWriter {
                     continue;
                 }
             };
+
             if let Some(report) = self
                 .incident_recorder
                 .observe(TokioRuntime::wall_now(), seen)
@@ -110,15 +113,27 @@ impl IncidentWriter {
     /// Saves a report. On failure the report is dropped and the error is logged.
     async fn write(&self, report: DrillReport) {
         let archive = Archive::at(&self.folder);
-        let (what, description) = (report.scenario.clone(), report.description.clone());
+        let what = report.scenario.clone();
+        let description = report.description.clone();
         metrics::counter!("twinsite_reports_total", "of" => what.clone()).increment(1);
+
         let written = tokio::task::spawn_blocking(move || archive.keep(&report, None)).await;
         match written {
             Ok(Ok(path)) => {
-                tracing::warn!(of = %what, %description, path = %path.display(), "incident report written");
+                tracing::warn!(
+                    of = %what,
+                    %description,
+                    path = %path.display(),
+                    "incident report written"
+                );
             }
             Ok(Err(error)) => {
-                tracing::error!(of = %what, %description, %error, "incident report could not be written");
+                tracing::error!(
+                    of = %what,
+                    %description,
+                    %error,
+                    "incident report could not be written"
+                );
             }
             Err(error) => {
                 tracing::error!(of = %what, %error, "incident report could not be written")

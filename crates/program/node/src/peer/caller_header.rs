@@ -1,4 +1,5 @@
-//! The consensus header as metadata of a call, so that a node of another history gets no lease, read or permit.
+//! The consensus header as metadata of a call, so that a node of another history gets no lease,
+//! read or permit.
 
 use prost::Message;
 use tonic::metadata::{BinaryMetadataValue, MetadataMap};
@@ -35,6 +36,7 @@ pub(super) fn check(
     let Some(value) = metadata.get_bin(HEADER) else {
         return Ok(());
     };
+
     let header = value
         .to_bytes()
         .ok()

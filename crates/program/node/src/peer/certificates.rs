@@ -1,4 +1,5 @@
-//! Both sides of the peer calls for automatic HTTPS: private keys, and a node's readiness for challenges.
+//! Both sides of the peer calls for automatic HTTPS: private keys, and a node's readiness for
+//! challenges.
 
 use super::client::CallPriority;
 use super::{PeerClient, PeerError, pb};
@@ -59,6 +60,7 @@ impl CertificateDeps {
                 .unwrap_or_default(),
             None => BTreeSet::new(),
         };
+
         let loaded = self
             .proxy
             .as_ref()
@@ -72,6 +74,7 @@ impl CertificateDeps {
             );
             Some((file.name.clone(), (file.hosts.clone(), expires)))
         });
+
         let handles = self.floating_ips.lock();
         let attached = handles
             .iter()

@@ -33,12 +33,14 @@ use twinsite_model::{
 };
 use twinsite_rooms::{Gossip, RoomPin};
 
-/// Time without any response after which a connection is replaced, because TCP may wait for minutes after a
-/// partition. One timed-out call is not enough: many callers give up long before a response could arrive.
+/// Time without any response after which a connection is replaced, because TCP may wait for minutes
+/// after a partition. One timed-out call is not enough: many callers give up long before a response
+/// could arrive.
 const STALE_AFTER: Duration = Duration::from_millis(500);
 /// Time for which the clock in a ping response counts.
 const CLOCK_FRESH: Duration = Duration::from_secs(3);
-/// Padding of a large ping, in bytes. It fills several packets, and fits into the initial congestion window.
+/// Padding of a large ping, in bytes. It fills several packets, and fits into the initial
+/// congestion window.
 const LARGE_BYTES: usize = 8 << 10;
 
 type ServiceClient = NodeServiceClient<InterceptedService<Channel, CallerHeader>>;
@@ -46,7 +48,8 @@ type ServiceClient = NodeServiceClient<InterceptedService<Channel, CallerHeader>
 /// Traffic class. Each class has its own connection, so that neither waits for the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CallPriority {
-    /// Calls that a lease depends on. Pings keep this connection open. When it stalls, they change to a second one.
+    /// Calls that a lease depends on. Pings keep this connection open. When it stalls, they change
+    /// to a second one.
     Urgent,
     /// All other calls.
     Ordinary,
@@ -151,7 +154,8 @@ impl PeerClient {
         self.0.addresses.store(Arc::new(new));
     }
 
-    /// Switches to another certificate and replaces all connections. Calls in flight finish on the old ones.
+    /// Switches to another certificate and replaces all connections. Calls in flight finish on the
+    /// old ones.
     pub fn renew_certificate(&self, tls: PeerTls) {
         let mut connections = self.connections();
         self.0.tls.store(Arc::new(tls));
@@ -163,7 +167,8 @@ impl PeerClient {
         self.0.removed.load(Ordering::Relaxed)
     }
 
-    /// Returns the public addresses of this host, and those of the other nodes as of their last pings.
+    /// Returns the public addresses of this host, and those of the other nodes as of their last
+    /// pings.
     pub(crate) fn public_addresses(&self) -> &PublicAddresses {
         &self.0.public_addresses
     }
@@ -204,8 +209,8 @@ impl PeerClient {
         Ok(wire::applied(&proposal.command, answer)?)
     }
 
-    /// Asks the leader to propose a command about certificates or dynamic upstreams. Returns the revision, or
-    /// the state's refusal.
+    /// Asks the leader to propose a command about certificates or dynamic upstreams. Returns the
+    /// revision, or the state's refusal.
     pub async fn propose_command(
         &self,
         to: NodeId,
@@ -295,7 +300,8 @@ impl PeerClient {
         Ok(wire::permit(&answer)?)
     }
 
-    /// Asks the leader to start a drill that this node runs. A dry run returns zero if the leader would accept it.
+    /// Asks the leader to start a drill that this node runs. A dry run returns zero if the leader
+    /// would accept it.
     pub async fn begin_drill(
         &self,
         to: NodeId,
@@ -348,6 +354,7 @@ impl PeerClient {
                 client.ping(request).await
             })
             .await?;
+
         let clock = Some(WallTime(answer.wall_ms)).filter(|clock| clock.0 > 0);
         self.0.public_addresses.set(
             to,
@@ -356,6 +363,7 @@ impl PeerClient {
                 .iter()
                 .filter_map(|text| text.parse().ok()),
         );
+
         Ok(PingResult {
             took: sent_at.elapsed(),
             clock,
@@ -393,8 +401,9 @@ impl PeerClient {
             }
             Err(_) => return Err(PeerError::Unreachable(to)),
         };
-        // Any result clears the mark, even a refused connection, because the channel then reconnects
-        // automatically. Only a timeout leaves it.
+
+        // Any result clears the mark, even a refused connection, because the channel then
+        // reconnects automatically. Only a timeout leaves it.
         if let Some(connection) = self.connections().get_mut(&(to, lane)) {
             connection.unanswered_since = None;
             connection.pair.record_response(index);
@@ -415,6 +424,7 @@ impl PeerClient {
             .get(&to)
             .copied()
             .ok_or(PeerError::Unknown(to))?;
+
         let mut connections = self.connections();
         let connection = connections.entry((to, lane)).or_default();
         let now = Instant::now();
@@ -426,17 +436,21 @@ impl PeerClient {
         if let Some(channel) = connection.channel_for_call(now, index) {
             return Ok((channel, index));
         }
-        // Accept only the expected node's certificate, regardless of which process listens at the address.
+
+        // Accept only the expected node's certificate, regardless of which process listens at the
+        // address.
         let expected = PeerIdentity {
             cluster: self.0.cluster.clone(),
             node: to,
         };
+
         // A connection's task runs on the runtime in which the connection is created.
         let runtime = if lane == CallPriority::Urgent {
             urgent_runtime()
         } else {
             Handle::current()
         };
+
         let _entered = runtime.enter();
         let channel = self
             .0
@@ -603,7 +617,8 @@ impl ConnectionSync for PeerClient {
 }
 
 impl Connection {
-    /// Returns the channel, unless it is missing or stale. A caller that gives up leaves `unanswered_since` set.
+    /// Returns the channel, unless it is missing or stale. A caller that gives up leaves
+    /// `unanswered_since` set.
     fn channel_for_call(&mut self, now: Instant, index: usize) -> Option<Channel> {
         let since = *self.unanswered_since.get_or_insert(now);
         if now - since > STALE_AFTER {
@@ -637,6 +652,7 @@ mod tests {
                 "calls that are abandoned early prove no fault: {millis} ms"
             );
         }
+
         connection.unanswered_since = None; // one call got a response
         let later = began + Duration::from_secs(3_600);
         assert!(

@@ -34,6 +34,7 @@ pub(super) fn drill_request(
     if wire.name.len().max(wire.person.len()) > DRILL_TEXT_BYTES_MAX {
         return Err(MalformedMessage("the drill's name or operator is too long"));
     }
+
     Ok(DrillStartRequest {
         name: wire.name,
         person: wire.person,
@@ -74,6 +75,7 @@ pub(super) fn drill_ended(wire: pb::EndDrillRequest) -> Result<EndedDrill, Malfo
     if wire.summary.len() > SUMMARY_BYTES_MAX {
         return Err(MalformedMessage("the summary of a drill is too long"));
     }
+
     Ok(EndedDrill {
         drill: DrillId(wire.drill),
         runner: NodeId(wire.runner),
@@ -87,7 +89,8 @@ fn request(id: String) -> Result<RequestId, MalformedMessage> {
     RequestId::new(id).ok_or(MalformedMessage("a request id has 1 to 64 bytes"))
 }
 
-/// Converts the leader's decision. A lost leadership becomes a call error, so that the caller retries with the new leader.
+/// Converts the leader's decision. A lost leadership becomes a call error, so that the caller
+/// retries with the new leader.
 pub(super) fn drill_begun_to_pb(
     begun: Result<u64, ApiError>,
 ) -> Result<pb::BeginDrillResponse, Status> {
@@ -171,6 +174,7 @@ mod tests {
             drill_request(drill_request_to_pb(&start_request(), false)),
             Ok(start_request())
         );
+
         for outcome in DrillOutcome::ALL {
             let ended = EndedDrill {
                 drill: DrillId(9),
@@ -190,14 +194,17 @@ mod tests {
             ..start_request()
         };
         assert!(drill_request(drill_request_to_pb(&long, false)).is_err());
+
         let mut nameless = drill_request_to_pb(&start_request(), true);
         nameless.request_id.clear();
         assert!(drill_request(nameless).is_err());
+
         let end = pb::EndDrillRequest {
             request_id: "r".to_owned(),
             ..pb::EndDrillRequest::default()
         };
         assert!(drill_ended(end.clone()).is_err(), "how it ended is missing");
+
         let summary = "x".repeat(SUMMARY_BYTES_MAX + 1);
         let end = pb::EndDrillRequest {
             end: pb::DrillEnd::Passed.into(),

@@ -1,4 +1,5 @@
-//! Fuzz tests: any message from a peer is either rejected as malformed or survives a round trip unchanged.
+//! Fuzz tests: any message from a peer is either rejected as malformed or survives a round trip
+//! unchanged.
 
 use super::report_wire;
 use super::{pb, wire};
@@ -43,11 +44,13 @@ fn report() -> Vec<u8> {
         }),
         ..Default::default()
     };
+
     let announced = pb::ReportedAnnouncement {
         upstream: upstream(),
         address: "192.0.2.1".to_owned(),
         token: Some(token()),
     };
+
     let report = pb::ReportRequest {
         node: 1,
         version: "1".to_owned(),
@@ -75,6 +78,7 @@ fn report() -> Vec<u8> {
 
 fn sync_messages() -> Vec<Vec<u8>> {
     use pb::call_roll_request::Piece;
+
     let connection = |client: &[u8]| pb::RollConnection {
         client: client.to_vec(),
         client_port: 4_711,
@@ -89,6 +93,7 @@ fn sync_messages() -> Vec<Vec<u8>> {
         changes: vec![change],
         sum: 9,
     });
+
     let part = Piece::Part(pb::RollPart {
         connections: vec![connection(&[7; 16])],
         last: true,

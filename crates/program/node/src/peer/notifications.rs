@@ -66,6 +66,7 @@ impl PeerClient {
             )
             .await
             .map_err(|error| DeliveryError::Later(error.to_string()))?;
+
         let kind = if response.is_temporary {
             DeliveryError::Later
         } else {

@@ -1,4 +1,5 @@
-//! Converts the reported paths and faults to and from protobuf. A newer node may send names that this version does not know.
+//! Converts the reported paths and faults to and from protobuf. A newer node may send names that
+//! this version does not know.
 
 use super::pb;
 use super::wire::{LIST_MAX, MalformedMessage, bounded};
@@ -35,6 +36,7 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
         PathView::Good => (GOOD, ""),
         PathView::Broken { fault, why } => (fault.as_str(), why.as_str()),
     };
+
     let ObserverView {
         beyond_router,
         has_reached,
@@ -49,6 +51,7 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
         port: port.into(),
         quality: quality.as_str().to_owned(),
     };
+
     let of_candidates = candidate_ports
         .iter()
         .map(|((node, port), it)| probed(Some(node.0), *port, *it));
@@ -73,7 +76,8 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
     }
 }
 
-/// Adds the paths to a view. An older node does not classify its clients, so all of them count as routed.
+/// Adds the paths to a view. An older node does not classify its clients, so all of them count as
+/// routed.
 pub(super) fn with_paths(
     view: FloatingIpView,
     m: Option<pb::ReportedPaths>,
@@ -87,6 +91,7 @@ pub(super) fn with_paths(
     if m.candidates.len().max(m.ports.len()) > LIST_MAX {
         return Err(MalformedMessage("a list is too long"));
     }
+
     let path = match PathFault::ALL
         .into_iter()
         .find(|fault| fault.as_str() == m.own)
@@ -98,12 +103,14 @@ pub(super) fn with_paths(
         None if m.own == GOOD => PathView::Good,
         None => PathView::Unknown,
     };
+
     let quality = |name: &str| {
         PathQuality::ALL
             .into_iter()
             .find(|quality| quality.as_str() == name)
             .unwrap_or_default()
     };
+
     let mut observer = ObserverView {
         beyond_router: m.beyond_router,
         has_reached: m.has_reached,
@@ -116,8 +123,10 @@ pub(super) fn with_paths(
         silent_for: m.silent_for_ms.map(Duration::from_millis),
         ..ObserverView::default()
     };
+
     for probed in &m.ports {
-        let (port, result) = (port_number(probed.port)?, quality(&probed.quality));
+        let port = port_number(probed.port)?;
+        let result = quality(&probed.quality);
         match probed.candidate {
             Some(node) => observer
                 .candidate_ports
@@ -125,8 +134,9 @@ pub(super) fn with_paths(
             None => observer.ports.insert(port, result),
         };
     }
-    let (last_routed_clients, last_traffic) =
-        (clients(&m.last_routed_clients)?, clients(&m.last_traffic)?);
+
+    let last_routed_clients = clients(&m.last_routed_clients)?;
+    let last_traffic = clients(&m.last_traffic)?;
     Ok(FloatingIpView {
         last_routed_clients,
         last_traffic,

@@ -6,7 +6,8 @@ use std::time::Duration;
 use twinsite_controller::RoutingView;
 use twinsite_model::{NodeId, ProviderCallId, RequestLog, RequestSlot, WallTime};
 
-/// Lifetime of a routing from an older node. Such a node repeats it in every report while it is current.
+/// Lifetime of a routing from an older node. Such a node repeats it in every report while it is
+/// current.
 const UNSTATED_LIFETIME: Duration = Duration::from_secs(10);
 
 pub(super) fn routing_to_pb(view: RoutingView) -> pb::ReportedRouting {
@@ -49,6 +50,7 @@ pub(super) fn requests_to_pb(log: RequestLog) -> pb::ProviderRequests {
         expires_ms: expires.0,
         count,
     };
+
     let mut m = pb::ProviderRequests {
         counts: log.counts.into_iter().map(count).collect(),
         ..Default::default()
@@ -62,10 +64,12 @@ pub(super) fn requests_to_pb(log: RequestLog) -> pb::ProviderRequests {
 }
 
 pub(super) fn requests(m: Option<pb::ProviderRequests>) -> Result<RequestLog, MalformedMessage> {
-    let (m, mut log) = (m.unwrap_or_default(), RequestLog::default());
+    let m = m.unwrap_or_default();
+    let mut log = RequestLog::default();
     if m.counts.len().max(m.pauses_ms.len()) > LIST_MAX {
         return Err(MalformedMessage("a list is too long"));
     }
+
     for entry in m.counts {
         let slot = RequestSlot {
             budget: bounded(&entry.budget),
@@ -74,6 +78,7 @@ pub(super) fn requests(m: Option<pb::ProviderRequests>) -> Result<RequestLog, Ma
         };
         log.counts.insert(slot, entry.count);
     }
+
     for (budget, until) in m.pauses_ms {
         log.pause(&bounded(&budget), WallTime(until));
     }
@@ -94,6 +99,7 @@ mod tests {
         let view = routing(older_node, NodeId(3)).older_by(Duration::from_secs(4));
         assert!(view.by == NodeId(3) && view.is_current());
         assert_eq!(routing(routing_to_pb(view.clone()), NodeId(9)), view);
+
         let mut log = RequestLog::default();
         log.record("ovh AK", 5, Duration::from_mins(1), WallTime(1_000));
         log.pause("ovh AK", WallTime(9_000));

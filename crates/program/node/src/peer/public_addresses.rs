@@ -1,5 +1,5 @@
-//! The address from which each host sends through its default route. Nodes exchange them in pings, because the
-//! specification often has only their addresses on a private network.
+//! The address from which each host sends through its default route. Nodes exchange them in pings,
+//! because the specification often has only their addresses on a private network.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

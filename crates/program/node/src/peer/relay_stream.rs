@@ -1,4 +1,5 @@
-//! Carries a relay's channel over TLS. It uses the peer port, but not gRPC, whose threads renew the leases.
+//! Carries a relay's channel over TLS. It uses the peer port, but not gRPC, whose threads renew the
+//! leases.
 
 use super::pb;
 use super::wire::{self, MalformedMessage};
@@ -22,12 +23,14 @@ pub(crate) fn channel(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> R
             mut receiver,
         },
     ) = RelayChannel::pair();
+
     let (mut reader, mut writer) = tokio::io::split(stream);
     tokio::spawn(async move {
         let read = async {
             while sender.send(read_frame(&mut reader).await?).await.is_ok() {}
             io::Result::Ok(())
         };
+
         let write = async {
             while let Some(message) = receiver.recv().await {
                 writer.write_all(&encode(message)).await?;
@@ -41,6 +44,7 @@ pub(crate) fn channel(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> R
             () = sender.closed() => Ok(()),
         };
         tracing::debug!(?ended, "relay link closed");
+
         if ended.is_err_and(|error| {
             matches!(
                 error.kind(),
@@ -82,6 +86,7 @@ fn encode(message: RelayMessage) -> Vec<u8> {
         delivers,
         is_reset: _,
     } = message;
+
     let changes = changes.into_iter().map(|(flow, change)| pb::RelayChange {
         address: wire::address_to_pb(flow.address),
         connection: Some(wire::connection_to_pb(flow.tuple)),
@@ -93,6 +98,7 @@ fn encode(message: RelayMessage) -> Vec<u8> {
         held: status.held.into_iter().map(wire::address_to_pb).collect(),
         retiring: status.is_retiring,
     });
+
     let ice_checks = ice_checks
         .into_iter()
         .map(|IceCheck { flow, request }| pb::RelayIceCheck {
@@ -100,6 +106,7 @@ fn encode(message: RelayMessage) -> Vec<u8> {
             connection: Some(wire::connection_to_pb(flow.tuple)),
             request,
         });
+
     let frame = pb::RelayFrame {
         changes: changes.collect(),
         version,
@@ -129,6 +136,7 @@ fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
         owner_delivers,
     } = pb::RelayFrame::decode(frame)
         .map_err(|_| MalformedMessage("not a message of the relay"))?;
+
     let changes = changes.into_iter().map(|m| {
         let flow = flow(&m.address, m.connection)?;
         let end = if m.aborted {
@@ -138,6 +146,7 @@ fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
         };
         Ok((flow, if m.removed { end } else { FlowChange::Added }))
     });
+
     let status = status.map(|m| {
         let held = m
             .held
@@ -150,6 +159,7 @@ fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
             is_retiring: m.retiring,
         })
     });
+
     let ice_checks = ice_checks.into_iter().map(|m| {
         Ok(IceCheck {
             flow: flow(&m.address, m.connection)?,
@@ -160,6 +170,7 @@ fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
         (RelayEnd::Keeper, keeper_delivers),
         (RelayEnd::Owner, owner_delivers),
     ];
+
     Ok(RelayMessage {
         changes: changes.collect::<Result<_, _>>()?,
         version,
@@ -192,6 +203,7 @@ mod tests {
             "[2001:db8::9]:5000".parse().unwrap(),
             "[2001:db8::1]:443".parse().unwrap(),
         );
+
         RelayMessage {
             changes: [FlowChange::Added, FlowChange::Closed, FlowChange::Aborted]
                 .map(|change| (flow, change))

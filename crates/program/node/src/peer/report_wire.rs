@@ -1,4 +1,5 @@
-//! Converts reports and their answers to and from protobuf. Incoming values are checked and bounded.
+//! Converts reports and their answers to and from protobuf. Incoming values are checked and
+//! bounded.
 
 use super::path_wire::{
     clients, clients_to_pb, faults, faults_to_pb, paths_to_pb, port_number, with_paths,
@@ -37,6 +38,7 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         detail: view.detail,
         age_ms: u32::try_from(view.age.as_millis()).unwrap_or(u32::MAX),
     };
+
     let VoteChanges { votes, withdrawn } = *report.vote_changes;
     let addresses = report
         .floating_ips
@@ -50,6 +52,7 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
             address: view.address.to_string(),
             token: Some(token_to_pb(view.token)),
         });
+
     pb::ReportRequest {
         node: report.node.0,
         incarnation: report.incarnation.0,
@@ -119,6 +122,7 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
             (None, None, Some(detail), port.map(u32::from))
         }
     };
+
     pb::ReportedAddress {
         ip: ip.to_string(),
         held: view.held.map(token_to_pb),
@@ -162,6 +166,7 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
         EndpointView::Stopped(token) => Some(token_to_pb(token)),
         EndpointView::None | EndpointView::InUse => None,
     };
+
     let server = view.server.map(|server| {
         let (replicas, linked) = match server.part {
             RedisRole::Primary { replicas } => (Some(replicas), false),
@@ -176,7 +181,9 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
             condition,
             ..
         } = server;
-        let (age_ns, silence_ns) = (nanos(age), silence.map(nanos));
+
+        let age_ns = nanos(age);
+        let silence_ns = silence.map(nanos);
         pb::ReportedRedisServer {
             life: incarnation.0,
             replicas,
@@ -196,6 +203,7 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
                 .map_or(0, |progress| nanos(progress.behind)),
         }
     });
+
     let access = view.access.into_iter().map(|(node, access)| {
         let (failing_ns, login_failed) = match access {
             RedisAccess::Reached => (None, false),
@@ -209,6 +217,7 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
             login_failed,
         }
     });
+
     pb::ReportedRedis {
         endpoint: view.endpoint != EndpointView::None,
         stopped,
@@ -227,6 +236,7 @@ fn redis(m: pb::ReportedRedis) -> RedisView {
         None if m.endpoint => EndpointView::InUse,
         None => EndpointView::None,
     };
+
     let server = m.server.map(|server| RedisServerView {
         incarnation: RedisIncarnation(server.life),
         part: match server.replicas {
@@ -252,6 +262,7 @@ fn redis(m: pb::ReportedRedis) -> RedisView {
             }),
         },
     });
+
     let access = m.access.into_iter().map(|probe| {
         let cause = if probe.login_failed {
             RedisAccessFailure::Login
@@ -267,6 +278,7 @@ fn redis(m: pb::ReportedRedis) -> RedisView {
             probe.failing_ns.map_or(RedisAccess::Reached, failed),
         )
     });
+
     RedisView {
         endpoint,
         server,
@@ -304,6 +316,7 @@ pub(super) fn report_ack_to_pb(heard: ReportAck) -> pb::ReportResponse {
         views,
         requests,
     } = heard.providers;
+
     let mut m = pb::ReportResponse {
         leads: heard.leads,
         has_quorum: heard.quorum_age.is_some(),
@@ -317,6 +330,7 @@ pub(super) fn report_ack_to_pb(heard: ReportAck) -> pb::ReportResponse {
             .into_iter()
             .map(|(ip, node)| (ip.to_string(), node.0)),
     );
+
     m.routings.extend(
         views
             .into_iter()
@@ -329,6 +343,7 @@ pub(super) fn report_ack_to_pb(heard: ReportAck) -> pb::ReportResponse {
         .iter()
         .map(ToString::to_string)
         .collect();
+
     m.alarms.extend(
         heard
             .health
@@ -343,6 +358,7 @@ pub(super) fn report_ack(m: pb::ReportResponse) -> Result<ReportAck, MalformedMe
     if m.routes.len().max(m.routings.len()).max(m.unreached.len()) > LIST_MAX {
         return Err(MalformedMessage("a list is too long"));
     }
+
     let mut providers = ProviderDigest {
         requests: requests(m.provider_requests)?,
         ..ProviderDigest::default()
@@ -350,11 +366,13 @@ pub(super) fn report_ack(m: pb::ReportResponse) -> Result<ReportAck, MalformedMe
     for (ip, node) in m.routes {
         providers.routes.insert(ip_name(ip)?, NodeId(node));
     }
+
     for (ip, view) in m.routings {
         providers
             .views
             .insert(ip_name(ip)?, routing(view, NodeId(0)));
     }
+
     let health = HealthDigest {
         unreached: m
             .unreached
@@ -366,6 +384,7 @@ pub(super) fn report_ack(m: pb::ReportResponse) -> Result<ReportAck, MalformedMe
             .filter_map(|name| Some((name, *m.alarms.get(name)?)))
             .collect(),
     };
+
     Ok(ReportAck {
         health,
         leads: m.leads,
@@ -390,6 +409,7 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
     {
         return Err(MalformedMessage("a list is too long"));
     }
+
     let store = match m.store() {
         pb::StoreState::Embedded => StoreView::Embedded,
         pb::StoreState::Reachable => StoreView::Reachable,
@@ -397,6 +417,7 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
             detail: m.store_detail.clone(),
         },
     };
+
     let upstream = |view: pb::ReportedUpstream| {
         let upstream = upstream_name(view.upstream)?;
         Ok(UpstreamView {
@@ -411,6 +432,7 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
         .into_iter()
         .map(upstream)
         .collect::<Result<_, MalformedMessage>>()?;
+
     let announcement = |view: pb::ReportedAnnouncement| {
         Ok(AnnouncedView {
             upstream: upstream_name(view.upstream)?,
@@ -421,6 +443,7 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
             token: required_token(view.token)?,
         })
     };
+
     Ok(NodeReport {
         node: NodeId(m.node),
         incarnation: Incarnation(m.incarnation),
@@ -520,6 +543,7 @@ fn address(
         }),
         _ => None,
     };
+
     let view = FloatingIpView {
         held: m.held.map(token),
         drained: m.drained.map(token),

@@ -106,7 +106,8 @@ impl NodePeerService {
 
     /// Returns the calling node, which must not be a witness.
     fn serving_caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
-        let (caller, state) = (self.caller(request)?, self.raft().state());
+        let caller = self.caller(request)?;
+        let state = self.raft().state();
         let node = state
             .spec
             .as_ref()
@@ -118,7 +119,8 @@ impl NodePeerService {
 
     /// Rejects a caller that can never lead.
     fn check_voter<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        let (caller, state) = (self.caller(request)?, self.raft().state());
+        let caller = self.caller(request)?;
+        let state = self.raft().state();
         let node = state
             .spec
             .as_ref()
@@ -205,6 +207,7 @@ impl NodeService for NodePeerService {
                 more: Vec::new(),
             });
         }
+
         let first = responses.remove(0);
         Ok(Response::new(pb::ReleaseResponse {
             more: responses,
@@ -238,6 +241,7 @@ impl NodeService for NodePeerService {
                 "only session commands may be proposed by peers",
             ));
         }
+
         match self.raft().propose(&proposal).await {
             Ok(applied) => Ok(Response::new(wire::applied_to_pb(applied))),
             Err(error @ ProposeError::NotLeader { .. }) => {
@@ -259,6 +263,7 @@ impl NodeService for NodePeerService {
                 "a peer may not propose this command",
             ));
         }
+
         let at = self
             .local
             .request_handler
@@ -270,6 +275,7 @@ impl NodeService for NodePeerService {
             by,
             ..Proposal::by_controller(at, command)
         };
+
         let applied = self
             .raft()
             .propose(&proposal)
@@ -384,6 +390,7 @@ impl NodeService for NodePeerService {
         {
             return Err(Status::not_found("there is no such floating IP"));
         }
+
         let taken = self
             .local
             .connections

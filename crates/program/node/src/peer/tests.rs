@@ -113,7 +113,8 @@ impl PeerServerFixture {
         for node in &mut spec.nodes {
             node.peer = address;
         }
-        let (authority, me) = (TestCa::new(), spec.nodes[0].id);
+        let authority = TestCa::new();
+        let me = spec.nodes[0].id;
 
         let options = RaftOptions::new(spec.cluster.clone(), me, Timing::of(Profile::Lan));
         let transport = GrpcTransport::new(spec.cluster.clone(), DialMap::default(), None);
@@ -153,7 +154,8 @@ impl PeerServerFixture {
             .lock()
             .set_term(Some(7), twinsite_model::BootTime::default());
         let cluster = spec.cluster.clone();
-        let (connections, data) = (Connections::default(), tempfile::tempdir().unwrap());
+        let connections = Connections::default();
+        let data = tempfile::tempdir().unwrap();
         let server = Server::builder()
             .tls_config(authority.node(&spec, me).server())
             .unwrap()
@@ -223,13 +225,16 @@ fn is_refused(result: &Result<impl Sized, PeerError>, why: &str) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_passes_open_alarms_between_members() {
     let served = PeerServerFixture::start().await;
-    let (subject, name, title) = ("subject".to_owned(), "name".to_owned(), "title".to_owned());
+    let subject = "subject".to_owned();
+    let name = "name".to_owned();
+    let title = "title".to_owned();
     let open = vec![super::OpenAlarm {
         subject,
         name,
         title,
         is_ending: false,
     }];
+
     let exchange = async |caller, term, alarms| {
         served
             .peers_of(caller)
@@ -255,6 +260,7 @@ async fn only_an_agreed_voter_may_send_notifications() {
         served.spec.cluster.clone(),
         served.spec.nodes[1].name.clone(),
     );
+
     // No specification is committed, so the second node is known, but is no voter yet.
     for (caller, why) in [
         (NodeId(99), "not in the specification"),
@@ -273,7 +279,9 @@ async fn only_an_agreed_voter_may_send_notifications() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_members_may_call_and_only_as_themselves() {
     let served = PeerServerFixture::start().await;
-    let (first, second, third) = (served.id(0), served.id(1), served.id(2));
+    let first = served.id(0);
+    let second = served.id(1);
+    let third = served.id(2);
     served.peers_of(second).ping(first, TIMEOUT).await.unwrap();
     let echo = served
         .peers_of(second)
@@ -333,7 +341,8 @@ async fn only_members_may_call_and_only_as_themselves() {
     let retired = served.peers_of(third).ping(first, TIMEOUT).await;
     assert!(is_refused(&retired, "removed permanently"), "{retired:?}");
     // Its releases are still accepted, because other nodes may be waiting for them.
-    let (incarnation, token) = (Incarnation(1), Token::new(1, 1));
+    let incarnation = Incarnation(1);
+    let token = Token::new(1, 1);
     let release = Release {
         ip,
         node: third,
@@ -381,12 +390,11 @@ async fn only_members_may_call_and_only_as_themselves() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connection_logs_replicate_only_for_known_addresses() {
     let served = PeerServerFixture::start().await;
-    let (first, ip) = (served.id(0), served.spec.floating_ips[0].name.clone());
+    let first = served.id(0);
+    let ip = served.spec.floating_ips[0].name.clone();
     let connection = |client: &str, port| ConnectionTuple::new(client.parse().unwrap(), port);
-    let (v4, v6) = (
-        connection("192.0.2.9:50000", 443),
-        connection("[2001:db8::9]:65535", 80),
-    );
+    let v4 = connection("192.0.2.9:50000", 443);
+    let v6 = connection("[2001:db8::9]:65535", 80);
     let call = |ip: &FloatingIpName, piece| SyncMessage {
         ip: ip.clone(),
         token: Token::new(1, 4),
@@ -443,9 +451,11 @@ async fn only_the_expected_node_may_respond() {
     let served = PeerServerFixture::start().await;
     let peers = served.peers_of(served.id(1));
     peers.ping(served.id(0), TIMEOUT).await.unwrap();
+
     // The same server, reached under another node's address.
     let other = peers.ping(served.id(2), TIMEOUT).await;
     assert_eq!(other, Err(PeerError::Unreachable(served.id(2))));
+
     let foreign = ClusterSpec {
         cluster: twinsite_model::ClusterName::new("other").unwrap(),
         ..served.spec.clone()
@@ -467,11 +477,9 @@ async fn a_witness_gets_no_key_and_a_peer_forwards_only_its_own_commands() {
             spec: Arc::new(served.spec.clone()),
         })
         .await;
-    let (first, standby, witness) = (
-        served.id(0),
-        served.peers_of(served.id(1)),
-        served.peers_of(served.id(4)),
-    );
+    let first = served.id(0);
+    let standby = served.peers_of(served.id(1));
+    let witness = served.peers_of(served.id(4));
     let key = PrivateKey::generate(twinsite_model::spec::KeyType::P256).unwrap();
     witness.put_key(first, &key, TIMEOUT).await.unwrap();
     assert_eq!(

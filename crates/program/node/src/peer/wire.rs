@@ -81,6 +81,7 @@ pub(super) fn permit(
     let Some(token) = m.token.map(token) else {
         return Ok(None);
     };
+
     let server = m
         .server
         .parse()
@@ -147,6 +148,7 @@ pub(super) fn answer(m: pb::RenewResponse) -> Result<RenewalAnswer, MalformedMes
             lease: Duration::from_nanos(nanos),
         });
     }
+
     let why = match m.refusal() {
         pb::RenewRefusal::NotLeader => RenewalRefusal::NotLeader,
         pb::RenewRefusal::NoQuorum => RenewalRefusal::NoQuorum,
@@ -159,6 +161,7 @@ pub(super) fn answer(m: pb::RenewResponse) -> Result<RenewalAnswer, MalformedMes
             return Err(MalformedMessage("neither granted nor refused"));
         }
     };
+
     Ok(RenewalAnswer::Refused {
         seq: m.sequence,
         why,
@@ -190,7 +193,9 @@ pub(super) fn releases(m: pb::ReleaseRequest) -> Result<Vec<Release>, MalformedM
     if m.more.len() > LIST_MAX {
         return Err(MalformedMessage("a list is too long"));
     }
-    let (node, incarnation) = (NodeId(m.node), Incarnation(m.incarnation));
+
+    let node = NodeId(m.node);
+    let incarnation = Incarnation(m.incarnation);
     let by = match (m.reloads, m.by_guardian) {
         (true, _) => ReleaseSource::ReloadingHolder,
         (false, true) => ReleaseSource::Guardian,
@@ -201,6 +206,7 @@ pub(super) fn releases(m: pb::ReleaseRequest) -> Result<Vec<Release>, MalformedM
         token: m.token,
     })
     .chain(m.more);
+
     all.map(|it| {
         Ok(Release {
             ip: ip_name(it.ip)?,
@@ -256,6 +262,7 @@ pub(super) fn gossip_to_pb(gossip: &Gossip) -> pb::SpreadPinsRequest {
                 })
                 .collect(),
         });
+
     let pins = gossip
         .pins
         .iter()
@@ -277,6 +284,7 @@ pub(super) fn gossip(from: NodeId, m: pb::SpreadPinsRequest) -> Result<Gossip, M
                 .collect::<Result<_, _>>()?,
         })
     };
+
     let pins = m
         .pins
         .into_iter()
@@ -292,6 +300,7 @@ pub(super) fn gossip(from: NodeId, m: pb::SpreadPinsRequest) -> Result<Gossip, M
 
 pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
     use pb::call_roll_request::Piece as Pb;
+
     let piece = match call.piece {
         SyncChunk::Changes { from, changes, sum } => {
             let changes = changes
@@ -323,6 +332,7 @@ pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
             })
         }
     };
+
     pb::CallRollRequest {
         ip: call.ip.to_string(),
         token: Some(token_to_pb(call.token)),
@@ -332,6 +342,7 @@ pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
 
 pub(super) fn sync_message(m: pb::CallRollRequest) -> Result<SyncMessage, MalformedMessage> {
     use pb::call_roll_request::Piece as Pb;
+
     let too_long = |length: usize| length > PIECE_MAX;
     let piece = match m
         .piece
@@ -374,6 +385,7 @@ pub(super) fn sync_message(m: pb::CallRollRequest) -> Result<SyncMessage, Malfor
             }
         }
     };
+
     Ok(SyncMessage {
         ip: ip_name(m.ip)?,
         token: required_token(m.token)?,
@@ -415,6 +427,7 @@ pub(super) fn connection(m: pb::RollConnection) -> Result<ConnectionTuple, Malfo
 /// Converts the result of a session command for the requesting node.
 pub(super) fn applied_to_pb(applied: ApplyResult) -> pb::ProposeSessionResponse {
     use pb::propose_session_response::Result as Pb;
+
     let revision = applied.revision.0;
     let result = match applied.result {
         Ok(Effect::Placed(place)) => Pb::Placed(pb::Pin {
@@ -428,6 +441,7 @@ pub(super) fn applied_to_pb(applied: ApplyResult) -> pb::ProposeSessionResponse 
         Err(Refusal::SessionsFull) => Pb::Full(true),
         Err(refusal) => Pb::Refused(refusal.to_string()),
     };
+
     pb::ProposeSessionResponse {
         result: Some(result),
         revision,
@@ -441,14 +455,17 @@ pub(super) fn applied(
     m: pb::ProposeSessionResponse,
 ) -> Result<ApplyResult, MalformedMessage> {
     use pb::propose_session_response::Result as Pb;
+
     let given = match command {
         Command::PinRoom { token, .. } | Command::TouchRooms { token, .. } => *token,
         _ => Token::default(),
     };
+
     let mut events = Vec::new();
     let result = match m.result.ok_or(MalformedMessage("no result"))? {
         Pb::Placed(pin) => {
-            let (upstream, token) = (upstream_name(pin.upstream)?, required_token(pin.token)?);
+            let upstream = upstream_name(pin.upstream)?;
+            let token = required_token(pin.token)?;
             if let (true, Command::PinRoom { room, .. }) = (m.changed, command) {
                 events.push(Event::RoomPinned {
                     room: *room,
@@ -456,6 +473,7 @@ pub(super) fn applied(
                     token,
                 });
             }
+
             let placed = Some(Revision(pin.version));
             Ok(Effect::Placed(twinsite_model::Pin {
                 upstream,
@@ -472,6 +490,7 @@ pub(super) fn applied(
         Pb::Full(_) => Err(Refusal::SessionsFull),
         Pb::Refused(_) => Err(Refusal::NoSpec),
     };
+
     Ok(ApplyResult {
         revision: Revision(m.revision),
         events,

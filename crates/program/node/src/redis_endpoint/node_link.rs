@@ -1,4 +1,5 @@
-//! The endpoint's connection to the node of its host: receives permits, confirms stops, and reports counters.
+//! The endpoint's connection to the node of its host: receives permits, confirms stops, and reports
+//! counters.
 
 use super::router::Router;
 use crate::redis_protocol::{
@@ -53,6 +54,7 @@ async fn receive(
         {
             return Ok(());
         }
+
         let route_update =
             RedisRouteUpdate::from(serde_json::from_slice::<RedisRouteMessage>(&line)?);
         router.apply(&route_update);

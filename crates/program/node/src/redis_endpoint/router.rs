@@ -22,7 +22,8 @@ use twinsite_rooms::{
 /// Time between two reads of the settings, and between two queries of the Sentinels.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Publishes the endpoint's route. It runs on the endpoint's thread, so a change applies before the next response is read.
+/// Publishes the endpoint's route. It runs on the endpoint's thread, so a change applies before the
+/// next response is read.
 pub(super) struct Router {
     loaded: HostConfig,
     settings: RefCell<EndpointSettings>,
@@ -41,7 +42,8 @@ impl Router {
         peers: Option<PeerClient>,
     ) -> Result<Self, RedisConfigError> {
         let route = watch::Sender::new(first_route(&loaded, &settings.source)?);
-        let (holder, named_by_sentinels) = (Cell::default(), RefCell::default());
+        let holder = Cell::default();
+        let named_by_sentinels = RefCell::default();
         let router = Self {
             loaded,
             settings: RefCell::new(settings),
@@ -71,6 +73,7 @@ impl Router {
             else {
                 continue;
             };
+
             endpoint.configure(new.patience, new.serve_stale);
             let source = new.source.clone();
             if self.settings.replace(new).source != source {
@@ -91,10 +94,14 @@ impl Router {
         }
     }
 
-    /// Follows the Sentinels, if the settings name any. While none responds, the last server stays in use.
+    /// Follows the Sentinels, if the settings name any. While none responds, the last server stays
+    /// in use.
     pub(super) async fn follow_sentinels(&self) {
         // The clients are kept, because their TLS settings are expensive.
-        let (mut known, mut sentinels, mut problem) = (Vec::new(), Ok(Vec::new()), None);
+        let mut known = Vec::new();
+        let mut sentinels = Ok(Vec::new());
+
+        let mut problem = None;
         loop {
             let source = self.settings.borrow().source.clone();
             if let PrimarySource::Sentinels { name, addresses } = &source {
@@ -105,10 +112,12 @@ impl Router {
                         .map(|address| self.sentinel(*address))
                         .collect();
                 }
+
                 let primary = match &sentinels {
                     Ok(sentinels) => primary_by_sentinels(sentinels, name).await,
                     Err(error) => Err(RedisConfigError::to_string(error)),
                 };
+
                 match &primary {
                     _ if self.settings.borrow().source != source => {}
                     Ok((host, port)) => self.use_sentinel_primary(host, *port),
@@ -167,6 +176,7 @@ impl Router {
         if self.named_by_sentinels.replace(Some(url.clone())).as_ref() == Some(&url) {
             return;
         }
+
         match external(&self.loaded, &url) {
             Ok(mut server) => {
                 // Sentinels may name a server that has just become a replica.

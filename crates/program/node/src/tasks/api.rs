@@ -1,4 +1,5 @@
-//! This node's implementation of the public API, backed by its state, its controller and its consensus.
+//! This node's implementation of the public API, backed by its state, its controller and its
+//! consensus.
 
 pub(crate) mod callers;
 mod certificates;
@@ -56,7 +57,8 @@ pub(super) struct NodeBackend {
 }
 
 impl NodeBackend {
-    /// Creates the backend. `access` lets the node call its own cluster, to forward calls and to run drills.
+    /// Creates the backend. `access` lets the node call its own cluster, to forward calls and to
+    /// run drills.
     pub(super) fn new(shared: Arc<NodeShared>, access: ClusterAccess, config: NodeConfig) -> Self {
         let access = Arc::new(access);
         let drills = Arc::new(DrillRunner::new(Arc::clone(&shared), Arc::clone(&access)));
@@ -69,13 +71,14 @@ impl NodeBackend {
         }
     }
 
-    /// Returns the error for a node that does not lead. An unreachable last known leader is not named,
-    /// because it may be down.
+    /// Returns the error for a node that does not lead. An unreachable last known leader is not
+    /// named, because it may be down.
     fn not_leader(&self, leader: Option<NodeId>) -> ApiError {
         let voters = self.voters();
         if !self.quorum().0 {
             return voters.no_quorum(&self.shared);
         }
+
         let state = self.shared.node.raft.state();
         let hint = leader
             .filter(|leader| voters.heard.contains(leader))
@@ -118,6 +121,7 @@ impl NodeBackend {
         let Some(leader) = reachable else {
             return Err(self.not_leader(None));
         };
+
         self.shared
             .node
             .peers
@@ -155,6 +159,7 @@ impl NodeBackend {
                 revision: state.revision,
             });
         }
+
         // An isolated leader cannot commit, so limit the caller's wait.
         let timeout = 2 * timing(&self.shared.node.raft).lease + Duration::from_secs(1);
         match tokio::time::timeout(timeout, self.shared.node.controller_task.operator(request))
@@ -170,7 +175,8 @@ impl NodeBackend {
         }
     }
 
-    /// Asks the controller a question that may have to wait for first reports. The question gets the newest state.
+    /// Asks the controller a question that may have to wait for first reports. The question gets
+    /// the newest state.
     async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Controller, &State) -> Result<T, OperatorRefusal> + Clone + Send + 'static,
@@ -196,7 +202,8 @@ impl NodeBackend {
         convert::refusal(&self.local_state(), refusal)
     }
 
-    /// Returns the reports of all nodes that are not silent. Fails while this node cannot know them all.
+    /// Returns the reports of all nodes that are not silent. Fails while this node cannot know them
+    /// all.
     async fn complete_reports(&self) -> Result<Vec<NodeReport>, ApiError> {
         self.query(|controller, state| {
             let contacts =
@@ -243,7 +250,9 @@ impl ApiBackend for NodeBackend {
             let status = status.borrow();
             (status.is_leader, status.leader)
         };
-        // An isolated leader does not know of its successor. Its refusals would be wrong, and clients take them as final.
+
+        // An isolated leader does not know of its successor. Its refusals would be wrong, and
+        // clients take them as final.
         let is_isolated = !self.quorum().0 && !self.voters().are_quorum();
         if leads && !is_isolated {
             Ok(())
@@ -266,7 +275,9 @@ impl ApiBackend for NodeBackend {
         let index = self.read_index().await?;
         let caught_up = self.shared.node.raft.wait_applied(index, APPLY_MAX).await;
         caught_up.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?;
-        // The first leader after `init`, `restore` or `recover` commits the specification and the generation in a moment.
+
+        // The first leader after `init`, `restore` or `recover` commits the specification and the
+        // generation in a moment.
         let is_complete = |state: &State| {
             state.spec.is_some() && state.generation >= self.shared.node.raft.generation()
         };
@@ -278,6 +289,7 @@ impl ApiBackend for NodeBackend {
             };
             tokio::time::timeout(APPLY_MAX, complete).await.ok();
         }
+
         Ok(self.shared.node.raft.state())
     }
 
@@ -288,12 +300,14 @@ impl ApiBackend for NodeBackend {
     async fn refresh_upstreams(&self, upstreams: &mut [v1::UpstreamState]) {
         let state = self.shared.node.raft.state();
         let look = move |controller: &Controller| {
-            let (now, wall) = (TokioRuntime::boot_now(), TokioRuntime::wall_now());
+            let now = TokioRuntime::boot_now();
+            let wall = TokioRuntime::wall_now();
             (
                 controller.upstream_evidence(now, wall, &state),
                 controller.reports(now, wall, &state),
             )
         };
+
         let (evidence, reports) = self
             .shared
             .node
@@ -306,10 +320,8 @@ impl ApiBackend for NodeBackend {
 
     fn quorum(&self) -> (bool, Option<Duration>) {
         let timing = timing(&self.shared.node.raft);
-        let (known, age) = (
-            self.shared.node.quorum.is_known::<TokioRuntime>(&timing),
-            self.shared.node.quorum.age::<TokioRuntime>(),
-        );
+        let known = self.shared.node.quorum.is_known::<TokioRuntime>(&timing);
+        let age = self.shared.node.quorum.age::<TokioRuntime>();
         // On a busy machine voters may answer late, while the leader goes on confirming its quorum.
         let fresh = (2 * report_interval(&timing)).max(QUORUM_FRESH_MIN);
         let is_fresh = age.is_some_and(|age| age < fresh);
@@ -327,7 +339,9 @@ impl ApiBackend for NodeBackend {
         } else {
             self.confirm_leadership().await?
         };
-        let (looked_at, wanted) = (Arc::clone(&state), ip.clone());
+
+        let looked_at = Arc::clone(&state);
+        let wanted = ip.clone();
         let look = move |controller: &Controller| {
             controller.explain(
                 TokioRuntime::boot_now(),
@@ -336,6 +350,7 @@ impl ApiBackend for NodeBackend {
                 &wanted,
             )
         };
+
         let explained = self.shared.node.controller_task.inspect(look).await;
         let explained =
             explained.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
@@ -349,6 +364,7 @@ impl ApiBackend for NodeBackend {
         if !is_local || self.quorum().0 {
             return Ok(explanation);
         }
+
         Ok(convert::without_quorum(
             explanation,
             self.no_quorum().message,
@@ -370,6 +386,7 @@ impl ApiBackend for NodeBackend {
             )
             .await?;
         }
+
         if plan_only || mutation.dry_run {
             let state = self.confirm_leadership().await?;
             let plan = move |controller: &Controller, state: &State| {
@@ -380,6 +397,7 @@ impl ApiBackend for NodeBackend {
                     &request,
                 )
             };
+
             let plan = self.query(plan).await?;
             let plan = Some(convert::plan(&state, &plan));
             return Ok(MoveResponse {
@@ -388,9 +406,11 @@ impl ApiBackend for NodeBackend {
                 plan,
             });
         }
+
         let answer = self
             .operate(caller, mutation, OperatorAction::Move(request))
             .await?;
+
         Ok(match answer {
             OperatorAnswer::Began {
                 operation,
@@ -400,7 +420,8 @@ impl ApiBackend for NodeBackend {
                 revision,
                 plan: None,
             },
-            // The original request started a move, and a move's id is the revision at which it began.
+            // The original request started a move, and a move's id is the revision at which it
+            // began.
             OperatorAnswer::Repeated { revision } => MoveResponse {
                 operation: Some(OperationId(revision.0)),
                 revision,
@@ -516,9 +537,11 @@ impl ApiBackend for NodeBackend {
             );
             return Err(ApiError::new(ErrorReason::UnknownNode, problem));
         }
+
         if dry_run || node == self.shared.node.me {
             return Ok(());
         }
+
         tracing::info!(%node, by = caller, "transferring leadership");
         let transfer = twinsite_cluster_tasks::transfer_leadership_to(
             &self.shared.node.raft,
@@ -531,6 +554,7 @@ impl ApiBackend for NodeBackend {
                 .to_string()
                 .replacen(&format!("node {node}"), &name, 1)
         };
+
         transfer.await.map_err(|error| match error {
             TransferError::NotLeader { leader } => self.not_leader(leader),
             TransferError::NotVoter(_) => ApiError::new(ErrorReason::UnknownNode, text(error)),
@@ -547,8 +571,10 @@ impl ApiBackend for NodeBackend {
         if let Some(id) = &call.mutation.request {
             reject_repetition(&*self.linearizable().await?, id)?;
         }
-        // A separate task, because a caller that disconnects must not leave a registered drill without its run.
-        let (drills, caller) = (Arc::clone(&self.drills), caller.to_owned());
+        // A separate task, because a caller that disconnects must not leave a registered drill
+        // without its run.
+        let drills = Arc::clone(&self.drills);
+        let caller = caller.to_owned();
         let started =
             tokio::spawn(async move { drills.run(&caller, access, call).await }.boxed()).await;
         started.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?
@@ -582,6 +608,7 @@ impl ApiBackend for NodeBackend {
                 Refusal::UnknownUpstream(to).to_string(),
             ));
         }
+
         let is_placed = self.shared.sessions.is_placed(room).await;
         if !is_placed.map_err(|why| ApiError::new(ErrorReason::Busy, why.to_string()))? {
             let problem = format!("room {room} is not placed: ListPins lists the rooms");
@@ -594,9 +621,11 @@ impl ApiBackend for NodeBackend {
             );
             return Err(ApiError::new(ErrorReason::RuleForbids, why));
         }
+
         if dry_run {
             return Ok(from);
         }
+
         tracing::info!(%room, %from, %to, caller, "moving room");
         let placed = self.shared.sessions.place(room, to, Some(from)).await;
         placed
@@ -611,6 +640,7 @@ impl ApiBackend for NodeBackend {
                 *participants.entry(room).or_default() += count;
             }
         }
+
         let known = self
             .shared
             .sessions

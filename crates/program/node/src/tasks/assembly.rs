@@ -48,7 +48,8 @@ pub(super) const GUARDIAN_TIMEOUT: Duration = Duration::from_secs(10);
 const CHANGES_KEPT: usize = 4_096;
 /// Timeout for a graceful shutdown.
 const END_TIMEOUT: Duration = Duration::from_secs(20).saturating_add(SHUTDOWN_DRAIN_MAX);
-/// Shutdown timeout after a vital task has failed. The guardian then reports the held addresses more reliably.
+/// Shutdown timeout after a vital task has failed. The guardian then reports the held addresses
+/// more reliably.
 const BROKEN_END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a node stops: after a signal, for a reload, or for a failure.
@@ -63,7 +64,8 @@ pub(super) async fn run_until_stopped(
     listeners: NodeListeners,
     ended: &CancellationToken,
 ) -> StopReason {
-    let (node, data) = (&shared.node, loaded.node.data.clone());
+    let node = &shared.node;
+    let data = loaded.node.data.clone();
     let mut assembly = Assembly::new(loaded, Arc::clone(shared));
     let mut reconciler = assembly.start_reconciler();
     let readiness = assembly.start_observers(recovery);
@@ -156,6 +158,7 @@ impl Assembly {
             node: node.me,
             incarnation: node.incarnation,
         };
+
         let (incidents, reports) =
             IncidentSender::new(&loaded.node.data, incarnation, node.raft.state());
         let writing = reports.run(
@@ -164,6 +167,7 @@ impl Assembly {
             node.stop.clone(),
         );
         tasks.optional("the writer of incident reports", writing);
+
         let components = NodeComponents {
             shared: Arc::clone(shared),
             config: loaded.node.clone(),
@@ -175,6 +179,7 @@ impl Assembly {
             incidents,
             providers: ProviderCallRunners::new(shared.provider_clients.clone()),
         };
+
         let traffic = shared.relay.as_ref().map(HostRelay::traffic);
         let reconciler = StateReconciler::new(
             Arc::clone(node),
@@ -189,7 +194,8 @@ impl Assembly {
         ))
     }
 
-    /// Starts the probes, the reports and the announcements. Returns the monitor that reads their findings.
+    /// Starts the probes, the reports and the announcements. Returns the monitor that reads their
+    /// findings.
     fn start_observers(&mut self, recovery: Option<RecoveryNote>) -> ReadinessMonitor {
         let permits = self.start_redis();
         let Self {
@@ -201,6 +207,7 @@ impl Assembly {
         let outside = &shared.outside;
         let (preflight, obstacles) = Preflight::new(Arc::clone(shared), loaded.node.clone());
         tasks.optional("the preflight checks", preflight.run());
+
         let network = KernelNetwork::new(Arc::clone(shared), loaded.node.clone());
         let sources = ObservationSources {
             shared: Arc::clone(shared),
@@ -212,6 +219,7 @@ impl Assembly {
             permits,
             has_program: loaded.node.program.is_some(),
         };
+
         let sender = Arc::new(KernelProbeSender::new(loaded.node.dial.clone()));
         let paths = PathMonitor::new(Arc::clone(&shared.node), network, sender);
         let findings = paths.findings();
@@ -220,7 +228,9 @@ impl Assembly {
             .instances
             .iter()
             .map(|instance| (instance.upstream.clone(), instance.announced_file.clone()));
-        let (node, sessions) = (Arc::clone(&shared.node), shared.sessions.clone());
+
+        let node = Arc::clone(&shared.node);
+        let sessions = shared.sessions.clone();
         let inputs = TaskInputs {
             name: shared.name.clone(),
             bootstrap_input: BootstrapInput {
@@ -243,6 +253,7 @@ impl Assembly {
         for task in shared.node.tasks(inputs) {
             tasks.running.spawn(task);
         }
+
         let about = format!("node {} of cluster {}", loaded.me.name, loaded.spec.cluster);
         ReadinessMonitor {
             shared: Arc::clone(shared),
@@ -267,14 +278,14 @@ impl Assembly {
                 .running
                 .spawn(shared.node.redis_task(control, shared.redis.beside.clone()));
         }
+
         loaded.node.redis.as_ref()?;
         let (permits, renewals) = shared.node.permit_task();
         tasks.running.spawn(renewals);
-        let (data, issuer, shared) = (
-            loaded.node.data.clone(),
-            permits.clone(),
-            Arc::clone(shared),
-        );
+        let data = loaded.node.data.clone();
+        let issuer = permits.clone();
+        let shared = Arc::clone(shared);
+
         // Without this link the endpoint stops automatically.
         tasks.optional("the link to the Redis endpoint", async move {
             if let Err(error) = serve_endpoint(
@@ -291,7 +302,8 @@ impl Assembly {
         Some(permits)
     }
 
-    /// Starts the tasks that keep this host's files and rules, and the cluster's secrets, up to date.
+    /// Starts the tasks that keep this host's files and rules, and the cluster's secrets, up to
+    /// date.
     fn start_upkeep(&mut self) {
         let Self {
             loaded,
@@ -299,10 +311,12 @@ impl Assembly {
             tasks,
             ..
         } = self;
-        let (node, config) = (&shared.node, &loaded.node);
+        let node = &shared.node;
+        let config = &loaded.node;
         let storing =
             known_spec::keep_stored(config.clone(), node.raft.clone(), node.quorum.clone());
         tasks.optional("the copy of the specification", storing);
+
         let storing =
             exclusions::keep_stored(config.data.clone(), node.raft.membership_check().clone());
         tasks.optional("the copy of the exclusions", storing);
@@ -315,7 +329,9 @@ impl Assembly {
             "the rules and routes of this host",
             NetworkReconciler::new(config.clone()).run(Arc::clone(shared)),
         );
-        let (sessions, endpoint) = (shared.sessions.clone(), self.announced.endpoint.clone());
+
+        let sessions = shared.sessions.clone();
+        let endpoint = self.announced.endpoint.clone();
         let restarter = InstanceRestarter::new(
             node.me,
             node.raft.clone(),
@@ -328,6 +344,7 @@ impl Assembly {
             "the restart of meeting instances",
             restarter.run(node.stop.clone()),
         );
+
         tasks.vital(
             "the rotation of session ticket keys",
             ticket_keys::rotate(Arc::clone(shared)),
@@ -348,11 +365,14 @@ impl Assembly {
             ..
         } = self;
         let Some(host) = &shared.relay else { return };
-        let (proxy, stop) = (&host.proxy, &shared.node.stop);
+
+        let proxy = &host.proxy;
+        let stop = &shared.node.stop;
         tasks.vital(
             "the resolver of dynamic upstreams",
             dynamic_upstreams::run(Arc::clone(shared)),
         );
+
         let replicator = connections::replicator(shared, proxy.clone());
         tasks.vital(
             "the replication of connections",
@@ -366,6 +386,7 @@ impl Assembly {
             "the history of traffic",
             shared.traffic_history.clone().record(proxy.clone()),
         );
+
         tasks.vital(
             "the check of file roots",
             file_roots::run(Arc::clone(shared)),
@@ -378,6 +399,7 @@ impl Assembly {
             "the review of kept connections",
             host.clone().review(Arc::clone(shared)),
         );
+
         if let Some(program) = loaded
             .node
             .program
@@ -389,6 +411,7 @@ impl Assembly {
                 local_program::run(Arc::clone(shared), program),
             );
         }
+
         if loaded.me.kind.may_own() {
             tasks.optional(
                 "the relay's reader of connectivity checks",
@@ -397,24 +420,29 @@ impl Assembly {
         }
     }
 
-    /// Keeps the connection to the guardian. Returns a token that is cancelled if the guardian does not return.
+    /// Keeps the connection to the guardian. Returns a token that is cancelled if the guardian does
+    /// not return.
     fn keep_guardian(&mut self) -> CancellationToken {
-        let (node, unguarded) = (&self.shared.node, CancellationToken::new());
+        let node = &self.shared.node;
+        let unguarded = CancellationToken::new();
         let Some(guard) = self.shared.guard.clone() else {
             return unguarded;
         };
-        // Without a guardian the node holds no address and extends no lease. It gives up its leases before
-        // they expire, and can then wait longer.
+
+        // Without a guardian the node holds no address and extends no lease. It gives up its leases
+        // before they expire, and can then wait longer.
         let timeouts = GuardianTimeouts {
             fit: self.loaded.spec.timing().lease / 2,
             alive: GUARDIAN_TIMEOUT,
         };
-        let (context, ending) = (Arc::clone(node), self.ending.clone());
+        let context = Arc::clone(node);
+        let ending = self.ending.clone();
         let missing = move |is_missing| {
             if !ending.is_cancelled() {
                 context.set_draining(is_missing);
             }
         };
+
         let keeping = guard.maintain(
             self.loaded.node.data.clone(),
             node.incarnation,
@@ -441,6 +469,7 @@ impl Assembly {
         if cause != ShutdownCause::Reload {
             service_manager::stopping();
         }
+
         let release = async {
             self.releasing.cancel();
             if !reconciler.is_finished() {
@@ -454,6 +483,7 @@ impl Assembly {
         } else {
             END_TIMEOUT
         };
+
         if tokio::time::timeout(timeout, end).await.is_err() {
             tracing::warn!("node shutdown took too long; the guardian reports the held addresses");
             // Only the exit of this process releases them, so it must not stay for its connections.
@@ -465,6 +495,7 @@ impl Assembly {
                 })
             });
         }
+
         self.shared.node.stop.cancel();
         // The media of a routed address keeps arriving while the successor starts.
         if cause != ShutdownCause::Reload {
@@ -473,6 +504,7 @@ impl Assembly {
                 local_program::stand_by(&self.shared, program).await;
             }
         }
+
         why
     }
 }

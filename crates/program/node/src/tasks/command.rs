@@ -63,12 +63,16 @@ pub(crate) async fn run(
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::piped());
+
     let failed = |source| CommandError::Start {
         program: program.clone(),
         source,
     };
+
     let mut group = ProcessGroup(command.spawn().map_err(failed)?);
-    let (pipe, mut first_line) = (group.0.stderr.take(), Vec::new());
+    let pipe = group.0.stderr.take();
+
+    let mut first_line = Vec::new();
     let status = {
         // The command would block on a full pipe, so all its output is read.
         let reading = async {
@@ -83,7 +87,9 @@ pub(crate) async fn run(
             );
             drop(tokio::io::copy_buf(&mut pipe, &mut tokio::io::sink()).await);
         };
-        let (mut reading, mut waiting) = (pin!(reading), pin!(timeout(limit, group.0.wait())));
+
+        let mut reading = pin!(reading);
+        let mut waiting = pin!(timeout(limit, group.0.wait()));
         tokio::select! {
             () = &mut reading => waiting.await,
             status = &mut waiting => {
@@ -92,6 +98,7 @@ pub(crate) async fn run(
             }
         }
     };
+
     let late = |_| CommandError::Late {
         program: program.clone(),
         limit: HumanDuration(limit),
@@ -100,6 +107,7 @@ pub(crate) async fn run(
     if status.success() {
         return Ok(());
     }
+
     let stderr = String::from_utf8_lossy(&first_line).trim_end().to_owned();
     Err(CommandError::Failed {
         program: program.clone(),
@@ -124,6 +132,7 @@ mod tests {
         )
         .await;
         assert_eq!(result.unwrap_err().to_string(), "`sh` took longer than 2s");
+
         let child = std::fs::read_to_string(file.path()).unwrap();
         let arguments =
             || std::fs::read(format!("/proc/{}/cmdline", child.trim())).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! This node's own removal, and the exclusions for the host's processes that have no state: the guardian, the Redis
-//! endpoint and the former processes of reloads.
+//! This node's own removal, and the exclusions for the host's processes that have no state: the
+//! guardian, the Redis endpoint and the former processes of reloads.
 
 use super::shared::NodeShared;
 use std::fs;
@@ -19,11 +19,11 @@ const READ_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// The reason why a removed node is not ready, with the remedy.
-pub(super) const REMOVED: &str = "removed from the cluster: stop this node (`systemctl disable --now twinsite-node twinsite-guardian`); `twinsite members \
-     replace` gives the machine a new id";
+pub(super) const REMOVED: &str = "removed from the cluster: stop this node (`systemctl disable --now twinsite-node \
+     twinsite-guardian`); `twinsite members replace` gives the machine a new id";
 
-/// Whether this node was removed, according to its own state or to a peer. Only a peer knows if this node was
-/// down at the time.
+/// Whether this node was removed, according to its own state or to a peer. Only a peer knows if
+/// this node was down at the time.
 pub(super) fn is_removed(shared: &NodeShared) -> bool {
     shared.node.raft.is_retired(shared.node.me) || shared.node.peers.is_removed()
 }
@@ -32,10 +32,9 @@ pub(super) fn is_removed(shared: &NodeShared) -> bool {
 pub(super) async fn keep_stored(data: PathBuf, check: MembershipCheck) {
     let mut changes = check.subscribe();
     loop {
-        let (text, path) = (
-            exclusions_file::to_text(&changes.borrow_and_update()),
-            data.join(FILE),
-        );
+        let text = exclusions_file::to_text(&changes.borrow_and_update());
+        let path = data.join(FILE);
+
         // No sync is needed, because each start writes the file again.
         let store = spawn_blocking(move || {
             let new = path.with_added_extension("new");

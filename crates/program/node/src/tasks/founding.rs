@@ -1,4 +1,5 @@
-//! The start of a founder, and the alarm about peers with another history. The rules are in the consensus.
+//! The start of a founder, and the alarm about peers with another history. The rules are in the
+//! consensus.
 
 use super::Raft;
 use super::shared::NodeShared;
@@ -29,16 +30,15 @@ pub(super) async fn wait_for_founding(loaded: &HostConfig, raft: &Raft) -> Resul
     Ok(())
 }
 
-/// Reports the members that this node rejects,. Never returns. Only the leader does, so that there is one alarm.
+/// Reports the members that this node rejects,. Never returns. Only the leader does, so that there
+/// is one alarm.
 pub(super) async fn report_conflicts(shared: Arc<NodeShared>) {
     let mut looks = tokio::time::interval(LOOK_EVERY);
     loop {
         record_success();
         looks.tick().await;
-        let (state, leads) = (
-            shared.node.raft.state(),
-            shared.node.raft.status().borrow().is_leader,
-        );
+        let state = shared.node.raft.state();
+        let leads = shared.node.raft.status().borrow().is_leader;
         let spec = state.spec.as_ref().filter(|_| leads);
         let why = spec.and_then(|spec| describe(spec, &shared.node.raft.peer_conflicts()));
         shared.node.faults.set(FaultKind::History, why);
@@ -51,12 +51,15 @@ fn describe(spec: &ClusterSpec, conflicts: &BTreeMap<NodeId, PeerConflict>) -> O
         let name = &spec.node(*node)?.name;
         Some(match conflict {
             PeerConflict::OtherHistory => format!(
-                "{name} has another history, because the cluster was founded twice: it may be the only real one; \
-                 to keep it, stop the other nodes and run `twinsite recover` on {name}; \
-                 `twinsite members replace {name}` discards it"
+                "{name} has another history, because the cluster was founded twice: it may be \
+                 the only real one; to keep it, stop the other nodes and run `twinsite recover` \
+                 on {name}; `twinsite members replace {name}` discards it"
             ),
             PeerConflict::OtherDisk => {
-                format!("{name} has lost its disk: give it a new node id with `twinsite members replace {name}`")
+                format!(
+                    "{name} has lost its disk: give it a new node id with `twinsite members \
+                     replace {name}`"
+                )
             }
         })
     });

@@ -8,9 +8,9 @@ use twinsite_node_config::checksum_file::{self, ChecksumFileError};
 /// File that counts the incarnations of a data directory.
 const FILE: &str = "lives";
 
-/// Starts a new incarnation, and persists the counter before the value is used. If `used` is set, the
-/// directory is not new and the counter must exist; otherwise this incarnation could be mistaken for an
-/// earlier one.
+/// Starts a new incarnation, and persists the counter before the value is used. If `used` is set,
+/// the directory is not new and the counter must exist; otherwise this incarnation could be
+/// mistaken for an earlier one.
 pub(super) fn begin(data: &Path, used: bool) -> Result<Incarnation, ChecksumFileError> {
     let before: u32 = match checksum_file::read(data, FILE)? {
         Some(text) => text.parse().map_err(|_| {
@@ -37,6 +37,7 @@ mod tests {
         let first = begin(folder.path(), false).unwrap();
         let second = begin(folder.path(), true).unwrap();
         assert!(second > first);
+
         let path = folder.path().join(FILE);
         let whole = std::fs::read_to_string(&path).unwrap();
         for damaged in [whole.replacen('2', "1", 1), "2\n".to_owned(), String::new()] {
@@ -46,6 +47,7 @@ mod tests {
                 Err(ChecksumFileError::Damaged(_))
             ));
         }
+
         std::fs::remove_file(&path).unwrap();
         assert!(matches!(
             begin(folder.path(), true),

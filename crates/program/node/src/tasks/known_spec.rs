@@ -1,4 +1,5 @@
-//! Stores the agreed specification in the data directory: for the next start, the guardian and the Redis endpoint.
+//! Stores the agreed specification in the data directory: for the next start, the guardian and the
+//! Redis endpoint.
 
 use super::Raft;
 use std::sync::Arc;
@@ -16,10 +17,13 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// Follows the agreed specification. Never returns.
 pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWatch) {
-    let (config, mut stored) = (Arc::new(config), None);
+    let config = Arc::new(config);
+    let mut stored = None;
+
     loop {
         tokio::time::sleep(INTERVAL).await;
         let state = raft.state();
+
         // Until it knows of a quorum, a starting node may have an older state than the files.
         if stored == Some(state.spec_changed()) || !quorum.is_known::<TokioRuntime>(&timing(&raft))
         {
@@ -28,7 +32,10 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
         let Some(spec) = state.spec_as_written().cloned() else {
             continue;
         };
-        let (config, me, is_first) = (Arc::clone(&config), raft.node(), stored.is_none());
+
+        let config = Arc::clone(&config);
+        let me = raft.node();
+        let is_first = stored.is_none();
         let store = tokio::task::spawn_blocking(move || {
             EndpointSettings::store(EndpointSettings::of(&spec).as_ref(), &config.data)?;
             KnownSpec::store(&config, me, &spec)?;
@@ -37,6 +44,7 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
             }
             std::io::Result::Ok(())
         });
+
         if let Ok(Err(error)) = store.await {
             tracing::warn!(%error, "the agreed specification could not be stored");
             tokio::time::sleep(RETRY_PAUSE).await;

@@ -1,4 +1,5 @@
-//! Stores when this node last knew of a quorum. After a power cut, only that shows how long the cluster was down.
+//! Stores when this node last knew of a quorum. After a power cut, only that shows how long the
+//! cluster was down.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -38,10 +39,10 @@ pub(super) async fn keep_stored(data: PathBuf, quorum: QuorumWatch) {
         let Some(active) = quorum.active_at().filter(|active| stored != Some(*active)) else {
             continue;
         };
-        let (data, at) = (
-            data.clone(),
-            TokioRuntime::wall_now().minus(TokioRuntime::boot_now().since(active)),
-        );
+
+        let data = data.clone();
+        let at = TokioRuntime::wall_now().minus(TokioRuntime::boot_now().since(active));
+
         // The check of the disk reports a write that fails.
         if let Ok(Ok(())) = tokio::task::spawn_blocking(move || {
             checksum_file::write(&data, FILE, &at.0.to_string())

@@ -15,8 +15,8 @@ fn leader(shared: &NodeShared) -> Option<NodeId> {
     shared.node.raft.status().borrow().leader
 }
 
-/// Retries a command until this node has applied it, or the state has rejected it. The command may be
-/// committed twice, so it must be idempotent or name the revision that it expects.
+/// Retries a command until this node has applied it, or the state has rejected it. The command may
+/// be committed twice, so it must be idempotent or name the revision that it expects.
 pub(super) async fn commit(shared: &NodeShared, command: Command) -> Result<Revision, String> {
     loop {
         let at = shared
@@ -24,6 +24,7 @@ pub(super) async fn commit(shared: &NodeShared, command: Command) -> Result<Revi
             .controller_task
             .proposal_time::<TokioRuntime>()
             .await;
+
         let proposal = Proposal::by_controller(at, command.clone());
         let outcome = match leader(shared) {
             Some(leader) if leader == shared.node.me => {
@@ -46,6 +47,7 @@ pub(super) async fn commit(shared: &NodeShared, command: Command) -> Result<Revi
                 .ok(),
             None => None,
         };
+
         if let Some(outcome) = outcome {
             let revision = outcome?;
             while shared
@@ -63,7 +65,8 @@ pub(super) async fn commit(shared: &NodeShared, command: Command) -> Result<Revi
     }
 }
 
-/// Waits until this node has applied all commands that were committed before the call. An excluded node keeps waiting.
+/// Waits until this node has applied all commands that were committed before the call. An excluded
+/// node keeps waiting.
 pub(super) async fn catch_up(shared: &NodeShared) {
     loop {
         let index = match leader(shared) {

@@ -1,5 +1,5 @@
-//! Gives the committed state to the parts of this process: peer connections, probes, routing and the public API.
-//! The reconciler and its decisions are in `twinsite-cluster-tasks`.
+//! Gives the committed state to the parts of this process: peer connections, probes, routing and
+//! the public API. The reconciler and its decisions are in `twinsite-cluster-tasks`.
 
 use super::address::connections::inherited_connections;
 use super::address::floating_ip_deps;
@@ -42,8 +42,8 @@ pub(super) struct NodeComponents {
 }
 
 impl NodeComponents {
-    /// Logs the events of drills on every node. Only the leader counts an end, so that the sum over all nodes is the
-    /// number of drills.
+    /// Logs the events of drills on every node. Only the leader counts an end, so that the sum over
+    /// all nodes is the number of drills.
     fn log_drill(&self, event: &Event) {
         match event {
             Event::DrillBegan {
@@ -95,7 +95,8 @@ impl NodeHooks for NodeComponents {
     }
 
     fn publish(&mut self, change: &StateChange) {
-        let (revision, wall) = (change.revision, change.state.wall);
+        let revision = change.revision;
+        let wall = change.state.wall;
         self.hub.publish(
             revision,
             wall,
@@ -116,6 +117,7 @@ impl NodeHooks for NodeComponents {
                 spec.upstreams.iter().map(UpstreamTarget::of).collect(),
             );
         }
+
         self.announced.configure(spec);
         self.providers.follow(spec, &self.shared.node);
         self.media.configure(spec);
@@ -129,6 +131,7 @@ impl NodeHooks for NodeComponents {
                 .published
                 .store(state.revision.0, Ordering::Release);
         }
+
         self.rejoining
             .follow(before, state, arrivals, self.shared.proxy.as_ref());
         if let Some(host) = &self.shared.relay {
@@ -138,6 +141,7 @@ impl NodeHooks for NodeComponents {
         if before.moves != state.moves {
             self.media.moved(state);
         }
+
         if before.spec.is_some() && before.format != state.format {
             for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
                 self.prepare_address(ip, state);
@@ -159,6 +163,7 @@ impl NodeHooks for NodeComponents {
                 &self.shared,
             ));
         }
+
         self.prepare_address(ip, &self.shared.node.raft.state());
         Some(floating_ip_deps::leased_deps(
             ip,
@@ -170,10 +175,15 @@ impl NodeHooks for NodeComponents {
     }
 
     fn reset_earlier_clients(&mut self, ip: &FloatingIpSpec, token: Token) {
-        let (earlier, address) = (inherited_connections(ip, &self.shared), ip.address);
+        let earlier = inherited_connections(ip, &self.shared);
+        let address = ip.address;
         tokio::task::spawn_blocking(move || {
             if let Err(error) = tickle_clients(address, move || earlier(token), &|| true) {
-                tracing::warn!(ip = %address, %error, "sending tickle ACKs failed; they need CAP_NET_RAW");
+                tracing::warn!(
+                    ip = %address,
+                    %error,
+                    "sending tickle ACKs failed; they need CAP_NET_RAW"
+                );
             }
         });
     }

@@ -48,6 +48,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let credentials = live_credentials::load(&loaded)?;
     telemetry::start(log);
     raise_descriptor_limit(&loaded);
+
     let (urgent, ordinary) = urgent::start_runtimes()?;
     let lasting = urgent::start_relay_runtime()?;
     let ended = lasting.block_on(async { cancel_on_signal() })?;
@@ -60,6 +61,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     ));
     ordinary.shutdown_timeout(RUNTIME_END_TIMEOUT);
     urgent.shutdown_timeout(RUNTIME_END_TIMEOUT);
+
     // The node's listeners have closed with its tasks, so a successor can start.
     let result = result
         .and_then(|remainder| remainder.map_or(Ok(()), |remainder| lasting.block_on(remainder)));
@@ -73,11 +75,13 @@ fn raise_descriptor_limit(loaded: &HostConfig) {
     if !loaded.me.kind.serves() {
         return;
     }
+
     descriptors.grow_table();
     let allowed = loaded.spec.proxy.connections_max;
     if let Some(shortage) = descriptors.shortage(allowed) {
         tracing::warn!("{shortage}");
     }
+
     let connections = descriptors.connections_max().min(allowed);
     tracing::info!(
         descriptors = descriptors.max(),
@@ -86,7 +90,8 @@ fn raise_descriptor_limit(loaded: &HostConfig) {
     );
 }
 
-/// Runs a node from start-up to shutdown. After a reload, it returns the work that remains for the runtime `lasting`.
+/// Runs a node from start-up to shutdown. After a reload, it returns the work that remains for the
+/// runtime `lasting`.
 async fn run_node(
     config_file: &Path,
     loaded: HostConfig,
@@ -114,7 +119,8 @@ async fn run_node(
             tracing::warn!(%error, "the token of an earlier cluster could not be removed");
         }
     }
-    // Count the incarnation before creating the database, so that a database without a counter indicates data loss.
+    // Count the incarnation before creating the database, so that a database without a counter
+    // indicates data loss.
     let incarnation = begin_incarnation(&data)?;
     let disk = urgent::open_disk(&loaded).await?;
     tracing::info!(
@@ -123,8 +129,8 @@ async fn run_node(
     );
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
 
-    // Prepare all that a leader needs before the first vote. An elected but unresponsive leader would prevent
-    // the election of another.
+    // Prepare all that a leader needs before the first vote. An elected but unresponsive leader
+    // would prevent the election of another.
     let guard = tokio::select! {
         guard = urgent::find_guardian(&loaded, incarnation, GUARDIAN_TIMEOUT) => guard?,
         () = ended.cancelled() => return Ok(None),
@@ -234,8 +240,8 @@ fn read_recovery_note(data: &Path) -> Result<Option<RecoveryNote>, NodeError> {
     })
 }
 
-/// Returns a recovery note for a restored cluster, so that it records its generation as a recovered one does.
-/// The note has no effect once that is recorded.
+/// Returns a recovery note for a restored cluster, so that it records its generation as a recovered
+/// one does. The note has no effect once that is recorded.
 fn restore_note(generation: Generation) -> Option<RecoveryNote> {
     (generation > Generation(1)).then(|| RecoveryNote {
         generation,
@@ -252,6 +258,7 @@ fn start_proxy(
     if !loaded.me.kind.serves() {
         return Ok(None);
     }
+
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let options = ProxyOptions {
         node: loaded.me.id,

@@ -1,4 +1,5 @@
-//! A node's listeners other than the proxy's: for peers, the public API, Prometheus and local meeting instances.
+//! A node's listeners other than the proxy's: for peers, the public API, Prometheus and local
+//! meeting instances.
 
 pub(crate) mod incoming;
 pub(crate) mod renewal;
@@ -44,7 +45,8 @@ const API_STREAMS_MAX: u32 = 2_256;
 /// Maximum size of a request for health or reflection, in bytes. Such a request holds only a name.
 const NAME_REQUEST_BYTES_MAX: usize = 4 << 10;
 
-/// The node's listening sockets. They are bound first, so that an address in use is detected immediately.
+/// The node's listening sockets. They are bound first, so that an address in use is detected
+/// immediately.
 pub(super) struct NodeListeners {
     peer: TcpListener,
     api: TcpListener,
@@ -70,6 +72,7 @@ impl NodeListeners {
             }
             None => None,
         };
+
         let announce = match &loaded.node.announce {
             Some(config) => Some(bind("announce.listen", config.listen).await?),
             None => None,
@@ -103,7 +106,8 @@ pub(super) fn start(
     announced: AnnounceEndpoint,
 ) -> Result<(), NodeError> {
     let cluster = loaded.spec.cluster.clone();
-    let (supervisor, stop) = (&shared.node.supervisor, &shared.node.stop);
+    let supervisor = &shared.node.supervisor;
+    let stop = &shared.node.stop;
     let local = PeerServerDeps {
         cluster: cluster.clone(),
         request_handler: shared.node.request_handler(),
@@ -136,7 +140,8 @@ pub(super) fn start(
         Port::Peer,
     )?
     .inspect_ok(|_| record_success());
-    let (relay, keepers) = (shared.relay.clone(), callers.clone());
+    let relay = shared.relay.clone();
+    let keepers = callers.clone();
     let accepted = accepted
         .try_filter_map(move |stream| ready(Ok(unless_relayed(stream, relay.as_ref(), &keepers))));
     let stopped = stop.clone().cancelled_owned();
@@ -175,7 +180,8 @@ pub(super) fn start(
         caller,
         with_reflection(Routes::new(health_service))?,
     );
-    // The routes limit the calls of each certificate. A queue in front of them would hold unchecked requests.
+    // The routes limit the calls of each certificate. A queue in front of them would hold unchecked
+    // requests.
     let api = server()
         .max_concurrent_streams(API_STREAMS_MAX)
         .accept_http1(true)
@@ -241,6 +247,7 @@ fn with_reflection(routes: Routes) -> Result<Routes, NodeError> {
         what: "describe the API",
         source: std::io::Error::other(error),
     };
+
     Ok(routes
         .add_service(
             builder()

@@ -1,5 +1,6 @@
-//! Tasks that a lease depends on: the guardian, the log on the disk, the consensus. Their dedicated threads have priority
-//! over the host's others, so that no probe, report, specification or request delays a renewal.
+//! Tasks that a lease depends on: the guardian, the log on the disk, the consensus. Their dedicated
+//! threads have priority over the host's others, so that no probe, report, specification or request
+//! delays a renewal.
 
 use super::Raft;
 use super::address::guardian_handle::GuardianHandle;
@@ -23,7 +24,8 @@ use twinsite_scheduling::raise_thread_priority;
 
 /// Worker threads of each runtime.
 const THREADS: usize = 2;
-/// Turns of the relay's tasks between two checks of its sockets and timers. In an overload, a turn takes milliseconds.
+/// Turns of the relay's tasks between two checks of its sockets and timers. In an overload, a turn
+/// takes milliseconds.
 const RELAY_EVENT_INTERVAL: u32 = 2;
 
 /// Starts the runtime for urgent tasks and the one for all others, in this order.
@@ -76,19 +78,22 @@ pub(super) async fn find_guardian(
     Ok(Some(found.await.map_err(|error| startup_error(&error))??))
 }
 
-/// Opens the data directory. The disk writer thread inherits the priority of the thread that opens it.
+/// Opens the data directory. The disk writer thread inherits the priority of the thread that opens
+/// it.
 pub(super) async fn open_disk(loaded: &HostConfig) -> Result<Arc<RedbDisk>, NodeError> {
     let new_disk = getrandom::u64().map_err(|error| NodeError::System {
         what: "generate a random number",
         source: std::io::Error::other(error),
     })?;
-    let (cluster, node) = (loaded.spec.cluster.clone(), loaded.me.id);
+    let cluster = loaded.spec.cluster.clone();
+    let node = loaded.me.id;
     let identity = DiskIdentity {
         cluster,
         node,
         new_disk,
         new_generation: loaded.node.first_generation,
     };
+
     let data = loaded.node.data.clone();
     let open = move || telemetry::without_panic_messages(|| RedbDisk::open(&data, &identity));
     let opened = urgent_runtime()
@@ -104,7 +109,8 @@ pub(super) async fn prepare_consensus(
     credentials: &LiveCredentials,
     disk: Arc<RedbDisk>,
 ) -> Result<(Raft, RenewableTransport), NodeError> {
-    let (cluster, dial) = (loaded.spec.cluster.clone(), loaded.node.dial.clone());
+    let cluster = loaded.spec.cluster.clone();
+    let dial = loaded.node.dial.clone();
     let transport = RenewableTransport::new(cluster, dial, credentials)?;
     let mut options = RaftOptions::new(
         loaded.spec.cluster.clone(),
@@ -117,12 +123,12 @@ pub(super) async fn prepare_consensus(
         .node
         .bootstrap
         .then(|| FoundingPlan::of(&loaded.spec));
-    // The preparation computes for up to 200 ms. At real-time priority it would stall every other process of
-    // the host, so it runs on an ordinary thread. The tasks that it spawns go to the urgent runtime.
-    let (urgent, prepare) = (
-        urgent_runtime(),
-        Consensus::<TokioRuntime>::prepare(options, disk, transport.clone()),
-    );
+
+    // The preparation computes for up to 200 ms. At real-time priority it would stall every other
+    // process of the host, so it runs on an ordinary thread. The tasks that it spawns go to the
+    // urgent runtime.
+    let urgent = urgent_runtime();
+    let prepare = Consensus::<TokioRuntime>::prepare(options, disk, transport.clone());
     let prepared = tokio::task::spawn_blocking(move || urgent.block_on(prepare));
     Ok((
         prepared.await.map_err(|error| startup_error(&error))??,

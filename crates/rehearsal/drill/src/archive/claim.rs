@@ -1,8 +1,9 @@
-//! The lock that allows one drill per archive. Other processes use it to find the drill and to abort it.
+//! The lock that allows one drill per archive. Other processes use it to find the drill and to
+//! abort it.
 //!
-//! The claim is a file lock, so the kernel releases it when the process dies. The file names the runner. To
-//! request an abort, a process creates a file named after the runner's PID and start time. The runner polls
-//! for that file.
+//! The claim is a file lock, so the kernel releases it when the process dies. The file names the
+//! runner. To request an abort, a process creates a file named after the runner's PID and start
+//! time. The runner polls for that file.
 
 use super::{Archive, ArchiveError};
 use crate::process_identity::ProcessIdentity;
@@ -48,6 +49,7 @@ impl Archive {
             .read(true)
             .write(true)
             .open(&path);
+
         let mut lock = opened.map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => {}
@@ -63,6 +65,7 @@ impl Archive {
             }
             Err(TryLockError::Error(source)) => return Err(failed(source)),
         }
+
         let identity = ProcessIdentity::own().map_err(failed)?;
         self.remove_abort_requests();
         let running = ActiveLocalDrill {
@@ -101,7 +104,8 @@ impl Archive {
             .join(format!("{ABORT}{}-{}", identity.pid, identity.started))
     }
 
-    /// Removes abort requests for drills that have ended. A leftover request never applies to another drill.
+    /// Removes abort requests for drills that have ended. A leftover request never applies to
+    /// another drill.
     fn remove_abort_requests(&self) {
         for entry in fs::read_dir(self.root()).into_iter().flatten().flatten() {
             if entry
@@ -124,7 +128,8 @@ impl DrillClaim {
 
 impl Drop for DrillClaim {
     fn drop(&mut self) {
-        // Keep the file. If it were removed, two processes could lock different files with the same name.
+        // Keep the file. If it were removed, two processes could lock different files with the same
+        // name.
         let forgotten = self
             .lock
             .seek(SeekFrom::Start(0))

@@ -32,10 +32,12 @@ pub fn junit(report: &DrillReport) -> String {
         .iter()
         .filter(|case| matches!(case.end, CaseOutcome::Skipped(_)))
         .count();
+
     let seconds: f64 = cases.iter().map(|case| case.seconds).sum();
     let name = EscapedText(&report.scenario);
     let counts = format!(
-        "tests=\"{}\" failures=\"{failures}\" errors=\"0\" skipped=\"{skipped}\" time=\"{seconds:.3}\"",
+        "tests=\"{}\" failures=\"{failures}\" errors=\"0\" skipped=\"{skipped}\" \
+         time=\"{seconds:.3}\"",
         cases.len()
     );
     let mut xml = format!(
@@ -45,6 +47,7 @@ pub fn junit(report: &DrillReport) -> String {
          \x20   <properties>\n",
         utc(report.began_ms).trim_end_matches('Z')
     );
+
     let runs = report.runs.len().to_string();
     let properties = [
         ("description", report.description.as_str()),
@@ -54,6 +57,7 @@ pub fn junit(report: &DrillReport) -> String {
         ("store", &report.store),
         ("runs", &runs),
     ];
+
     for (key, value) in properties {
         // Writing to a string cannot fail, here and below.
         let _ = writeln!(
@@ -62,6 +66,7 @@ pub fn junit(report: &DrillReport) -> String {
             EscapedText(value)
         );
     }
+
     xml.push_str("    </properties>\n");
     for case in &cases {
         let _ = write!(
@@ -70,6 +75,7 @@ pub fn junit(report: &DrillReport) -> String {
             EscapedText(&case.name),
             case.seconds
         );
+
         match &case.end {
             CaseOutcome::Passed => xml.push_str("/>\n"),
             CaseOutcome::Failed(why) => {
@@ -90,6 +96,7 @@ pub fn junit(report: &DrillReport) -> String {
             }
         }
     }
+
     if !report.audit.evidence.is_empty() {
         let evidence = report.audit.evidence.join("\n");
         let _ = writeln!(
@@ -114,12 +121,14 @@ fn cases(report: &DrillReport) -> Vec<Case> {
         (false, None) => CaseOutcome::Failed(line),
         (false, Some(why)) => CaseOutcome::Skipped(why.to_owned()),
     };
+
     let mut cases = Vec::new();
     let checks = if report.is_audited() {
         report.audit.checks()
     } else {
         Vec::new()
     };
+
     for check in checks {
         let end = if check.holds {
             CaseOutcome::Passed
@@ -132,6 +141,7 @@ fn cases(report: &DrillReport) -> Vec<Case> {
             end,
         });
     }
+
     for limit in &report.limits {
         let measured = limit.median_ms.map_or_else(
             || "no measurement".to_owned(),
@@ -144,6 +154,7 @@ fn cases(report: &DrillReport) -> Vec<Case> {
             end,
         });
     }
+
     for count in &report.counts {
         let line = format!(
             "{}: {}, at most {} allowed",
@@ -155,9 +166,11 @@ fn cases(report: &DrillReport) -> Vec<Case> {
             end: judged(count.holds(), line),
         });
     }
+
     for run in &report.runs {
         cases.extend(of_run(run));
     }
+
     if let Some(why) = unjudged {
         let name = if report.verdict == DrillVerdict::Disturbed {
             "measured undisturbed"
@@ -170,6 +183,7 @@ fn cases(report: &DrillReport) -> Vec<Case> {
             end: CaseOutcome::Failed(why.to_owned()),
         });
     }
+
     let has_failed = cases
         .iter()
         .any(|case| matches!(case.end, CaseOutcome::Failed(_)));
@@ -181,6 +195,7 @@ fn cases(report: &DrillReport) -> Vec<Case> {
             end,
         });
     }
+
     cases
 }
 
@@ -198,6 +213,7 @@ fn of_run(run: &RunReport) -> Vec<Case> {
         .filter(|line| !is_expectation(line))
         .map(String::as_str)
         .collect();
+
     let mut cases = vec![Case {
         name: format!("run {}: steps and way back", run.run),
         seconds: run.spans.observed_ms.max(0) as f64 / 1_000.0,
@@ -207,6 +223,7 @@ fn of_run(run: &RunReport) -> Vec<Case> {
             CaseOutcome::Failed(lines.join("\n"))
         },
     }];
+
     cases.extend(run.expectations.iter().map(|check| Case {
         name: format!("run {}: expect {}", run.run, check.name),
         seconds: 0.0,

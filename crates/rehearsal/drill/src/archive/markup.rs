@@ -8,6 +8,7 @@ pub(super) struct EscapedText<T>(pub(super) T);
 impl<T: AsRef<str>> fmt::Display for EscapedText<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use fmt::Write as _;
+
         for c in self.0.as_ref().chars() {
             match c {
                 '&' => f.write_str("&amp;")?,
@@ -22,6 +23,7 @@ impl<T: AsRef<str>> fmt::Display for EscapedText<T> {
                 c => f.write_char(c)?,
             }
         }
+
         Ok(())
     }
 }

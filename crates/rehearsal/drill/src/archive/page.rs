@@ -15,15 +15,25 @@ const LINES_MAX: usize = 5_000;
 /// Renders the report as an HTML page. All text from the report is escaped.
 pub fn page(report: &DrillReport) -> String {
     let mut html = format!(
-        "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
+        "<!DOCTYPE html>\n\
+         <html lang=\"en\">\n\
+         <head>\n\
+         <meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-         <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
-         <title>{} \u{2013} {}</title>\n<style>\n{}</style>\n</head>\n<body>\n<main>\n",
+         <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src \
+         'unsafe-inline'\">\n\
+         <title>{} \u{2013} {}</title>\n\
+         <style>\n\
+         {}</style>\n\
+         </head>\n\
+         <body>\n\
+         <main>\n",
         EscapedText(&report.scenario),
         report.verdict.as_str(),
         include_str!("page.css")
     );
     head(&mut html, report);
+
     if report.is_audited() {
         cards(&mut html, report);
     }
@@ -36,6 +46,7 @@ pub fn page(report: &DrillReport) -> String {
     if report.runs.len() > 1 {
         runs(&mut html, report);
     }
+
     if let Some(run) = chosen(report) {
         if report.is_audited() {
             clients(&mut html, run);
@@ -70,17 +81,19 @@ fn head(html: &mut String, report: &DrillReport) {
         Origin::Live => "on a live cluster",
         Origin::Real => "no drill: it happened",
     };
+
     // Writing to a string cannot fail, here and below.
     let _ = write!(
         html,
         "<header><span class=\"verdict {verdict}\">{verdict}</span><h1>{}</h1></header>\n\
          <p class=\"description\">{}</p>\n\
-         <p class=\"meta\">{} &middot; {place} &middot; timings <b>{}</b> &middot; session store <b>{}</b> &middot; {times}</p>\n",
+         <p class=\"meta\">{} &middot; {place} &middot; timings <b>{}</b> &middot; session store \
+         <b>{}</b> &middot; {times}</p>\n",
         EscapedText(&report.scenario),
         EscapedText(&report.description),
         utc(report.began_ms).replace('T', " ").replace('Z', " UTC"),
         EscapedText(&report.profile),
-        EscapedText(&report.store),
+        EscapedText(&report.store)
     );
 }
 
@@ -99,6 +112,7 @@ fn cards(html: &mut String, report: &DrillReport) {
         };
         (what.to_owned(), median, more, false)
     };
+
     let sum =
         |count: fn(&RunReport) -> u64| report.runs.iter().map(count).fold(0, u64::saturating_add);
     let failed = sum(|run| run.requests.failed);
@@ -108,11 +122,13 @@ fn cards(html: &mut String, report: &DrillReport) {
         .iter()
         .map(|run| run.tunnels.lost)
         .fold(0, usize::saturating_add);
+
     let back: usize = report
         .runs
         .iter()
         .map(|run| run.tunnels.back)
         .fold(0, usize::saturating_add);
+
     let longest = report
         .runs
         .iter()
@@ -124,6 +140,7 @@ fn cards(html: &mut String, report: &DrillReport) {
         .two_hosts_ms
         .unwrap_or_default()
         .max(report.audit.dual_answer_ms);
+
     let probe_interval = report
         .runs
         .iter()
@@ -133,6 +150,7 @@ fn cards(html: &mut String, report: &DrillReport) {
         || "measured from the answers to clients".to_owned(),
         |us| format!("each host probed every {:.1} ms", us as f64 / 1_000.0),
     );
+
     let all = [
         gap("HTTP gap", |run| run.gap_ms.http),
         gap("WebSocket gap", |run| run.gap_ms.websocket),
@@ -155,12 +173,13 @@ fn cards(html: &mut String, report: &DrillReport) {
             two > 0,
         ),
     ];
+
     for (what, number, more, bad) in all {
         let class = if bad { "card bad" } else { "card" };
         let _ = writeln!(
             html,
-            "<div class=\"{class}\"><div class=\"what\">{what}</div><div class=\"number\">{number}</div>\
-             <div class=\"more\">{more}</div></div>"
+            "<div class=\"{class}\"><div class=\"what\">{what}</div><div \
+             class=\"number\">{number}</div><div class=\"more\">{more}</div></div>"
         );
     }
     html.push_str("</div>\n");
@@ -187,6 +206,7 @@ fn drawn(html: &mut String, report: &DrillReport) {
         }
         return;
     };
+
     html.push_str("<section class=\"long\">\n");
     picture(html, report, first);
     let others = report
@@ -194,6 +214,7 @@ fn drawn(html: &mut String, report: &DrillReport) {
         .iter()
         .filter(|run| run.run != first.run)
         .take(DRAWN_MAX);
+
     for run in others {
         let gap = run
             .gap_ms
@@ -216,18 +237,21 @@ fn picture(html: &mut String, report: &DrillReport, run: &RunReport) {
     } else {
         "the decision or the detection"
     };
+
     let (whole, close) = windows(run);
     let nobody = || "nobody".to_owned();
     let owner = |owner: &Option<String>| owner.clone().unwrap_or_else(nobody);
     let _ = writeln!(
         html,
-        "<h2>Run {} of {}, to scale</h2>\n<p class=\"note\">Time 0 is {zero}. Owner before: <b>{}</b>. Owner \
-         after settling: <b>{}</b>. The band is the longest time without an answer to HTTP.</p>",
+        "<h2>Run {} of {}, to scale</h2>\n\
+         <p class=\"note\">Time 0 is {zero}. Owner before: <b>{}</b>. Owner after settling: \
+         <b>{}</b>. The band is the longest time without an answer to HTTP.</p>",
         run.run,
         report.runs.len(),
         EscapedText(owner(&run.owner_before)),
-        EscapedText(owner(&run.owner_after)),
+        EscapedText(owner(&run.owner_after))
     );
+
     for (window, title) in close
         .map(|close| (close, "Close-up"))
         .into_iter()
@@ -250,15 +274,18 @@ fn limits(html: &mut String, report: &DrillReport) {
     if report.limits.is_empty() && report.counts.is_empty() {
         return;
     }
+
     html.push_str(
         "<section>\n<h2>Limits</h2>\n<table><tr><th>limit</th><th class=\"num\">measured</th>\
          <th class=\"num\">allowed</th><th></th><th></th></tr>\n",
     );
+
     let bad = if report.verdict.unjudged().is_some() {
         "not judged"
     } else {
         "broken"
     };
+
     for limit in &report.limits {
         let LimitReport {
             name,
@@ -276,13 +303,16 @@ fn limits(html: &mut String, report: &DrillReport) {
             (*median_ms, *limit_ms),
         );
     }
+
     for count in &report.counts {
         let CountReport {
             name,
             highest,
             limit,
         } = count;
-        let (measured, allowed) = (highest.to_string(), limit.to_string());
+        let measured = highest.to_string();
+        let allowed = limit.to_string();
+
         let mark = mark(count.holds(), "held", bad);
         limit_row(
             html,
@@ -293,8 +323,11 @@ fn limits(html: &mut String, report: &DrillReport) {
             (Some(*highest), *limit),
         );
     }
+
     html.push_str(
-        "</table>\n<p class=\"note\">Times: the median of all runs. Counts: the highest.</p>\n</section>\n",
+        "</table>\n\
+         <p class=\"note\">Times: the median of all runs. Counts: the highest.</p>\n\
+         </section>\n",
     );
 }
 
@@ -311,6 +344,7 @@ fn limit_row(
         (Some(_), 0) => 100.0,
         (Some(value), limit) => (value as f64 / limit as f64 * 100.0).min(100.0),
     };
+
     let over = if value.is_some_and(|value| value > limit) {
         " class=\"over\""
     } else {
@@ -318,9 +352,10 @@ fn limit_row(
     };
     let _ = writeln!(
         html,
-        "<tr><td class=\"mono\">{}</td><td class=\"num\">{measured}</td><td class=\"num\">{allowed}</td>\
-         <td class=\"share\"><div><span{over} style=\"width:{share:.1}%\"></span></div></td>{mark}</tr>",
-        EscapedText(name),
+        "<tr><td class=\"mono\">{}</td><td class=\"num\">{measured}</td><td \
+         class=\"num\">{allowed}</td><td class=\"share\"><div><span{over} \
+         style=\"width:{share:.1}%\"></span></div></td>{mark}</tr>",
+        EscapedText(name)
     );
 }
 
@@ -344,6 +379,7 @@ fn audit(html: &mut String, report: &DrillReport) {
         let mark = mark(check.holds, "holds", "broken");
         let _ = writeln!(html, "<tr>{mark}<td>{}</td></tr>", EscapedText(&check.line));
     }
+
     let runs = report.runs.iter();
     for (run, check) in
         runs.flat_map(|run| run.expectations.iter().map(move |check| (run.run, check)))
@@ -362,6 +398,7 @@ fn audit(html: &mut String, report: &DrillReport) {
             );
         }
     }
+
     html.push_str("</table>\n");
     if !report.audit.evidence.is_empty() {
         html.push_str("<details open><summary>Observations</summary>\n<ul>\n");
@@ -375,11 +412,14 @@ fn audit(html: &mut String, report: &DrillReport) {
 
 fn runs(html: &mut String, report: &DrillReport) {
     html.push_str(
-        "<section class=\"long\">\n<h2>Runs</h2>\n<table><tr><th>run</th><th class=\"num\">HTTP gap</th>\
-         <th class=\"num\">keep-alive gap</th><th class=\"num\">WebSocket gap</th><th class=\"num\">detect</th>\
-         <th class=\"num\">fence</th><th class=\"num\">failed</th><th class=\"num\">refused</th>\
-         <th class=\"num\">tunnels lost</th><th>owner before</th><th>after</th></tr>\n",
+        "<section class=\"long\">\n\
+         <h2>Runs</h2>\n\
+         <table><tr><th>run</th><th class=\"num\">HTTP gap</th><th class=\"num\">keep-alive \
+         gap</th><th class=\"num\">WebSocket gap</th><th class=\"num\">detect</th><th \
+         class=\"num\">fence</th><th class=\"num\">failed</th><th class=\"num\">refused</th><th \
+         class=\"num\">tunnels lost</th><th>owner before</th><th>after</th></tr>\n",
     );
+
     let ms = |value: Option<u64>| value.map_or_else(|| "\u{2013}".to_owned(), duration);
     for run in &report.runs {
         let _ = write!(
@@ -388,6 +428,7 @@ fn runs(html: &mut String, report: &DrillReport) {
             run.run,
             if run.aborted { " (aborted)" } else { "" }
         );
+
         let numbers = [
             ms(run.gap_ms.http),
             ms(run.gap_ms.keep_alive),
@@ -401,6 +442,7 @@ fn runs(html: &mut String, report: &DrillReport) {
         for number in numbers {
             let _ = write!(html, "<td class=\"num\">{number}</td>");
         }
+
         for owner in [&run.owner_before, &run.owner_after] {
             let _ = write!(
                 html,
@@ -417,9 +459,12 @@ fn runs(html: &mut String, report: &DrillReport) {
 fn clients(html: &mut String, run: &RunReport) {
     let _ = writeln!(
         html,
-        "<section>\n<h2>Clients</h2>\n<table><tr><th></th><th class=\"num\">answered</th><th class=\"num\">tried again</th>\
-         <th class=\"num\">failed</th><th>why</th></tr>"
+        "<section>\n\
+         <h2>Clients</h2>\n\
+         <table><tr><th></th><th class=\"num\">answered</th><th class=\"num\">tried \
+         again</th><th class=\"num\">failed</th><th>why</th></tr>"
     );
+
     for (name, requests) in [
         ("keep-alive clients", &run.requests),
         ("new connections", &run.connects),
@@ -432,17 +477,21 @@ fn clients(html: &mut String, run: &RunReport) {
             .collect();
         let _ = writeln!(
             html,
-            "<tr><td>{name}</td><td class=\"num\">{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td><td>{}</td></tr>",
+            "<tr><td>{name}</td><td class=\"num\">{}</td><td class=\"num\">{}</td><td \
+             class=\"num\">{}</td><td>{}</td></tr>",
             requests.ok,
             requests.retried,
             requests.failed,
             EscapedText(why.join(", "))
         );
     }
+
     let _ = writeln!(
         html,
-        "</table>\n<p class=\"note\">Attempts of HTTP clients, including retried ones: {} could not connect, {} \
-         got no valid response. New connections are never retried.</p>\n</section>",
+        "</table>\n\
+         <p class=\"note\">Attempts of HTTP clients, including retried ones: {} could not \
+         connect, {} got no valid response. New connections are never retried.</p>\n\
+         </section>",
         run.attempts.refused, run.attempts.broken
     );
 }
@@ -457,6 +506,7 @@ fn events(html: &mut String, run: &RunReport, several: bool) {
         html,
         "<section class=\"long\">\n<h2>Timeline{of}</h2>\n<table class=\"events\">"
     );
+
     for entry in run.timeline.iter().take(LINES_MAX) {
         let class = if entry.source == "drill" {
             " class=\"drill\""
@@ -471,6 +521,7 @@ fn events(html: &mut String, run: &RunReport, several: bool) {
             EscapedText(&entry.what)
         );
     }
+
     html.push_str("</table>\n");
     if let Some(more) = run
         .timeline

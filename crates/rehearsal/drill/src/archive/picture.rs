@@ -52,6 +52,7 @@ pub(super) fn windows(run: &RunReport) -> (Window, Option<Window>) {
         .map(|entry| entry.at_ms)
         .max()
         .unwrap_or_default();
+
     let to_ms = spans
         .observed_ms
         .max(if spans.observed_ms > 0 { 0 } else { last })
@@ -61,6 +62,7 @@ pub(super) fn windows(run: &RunReport) -> (Window, Option<Window>) {
         to_ms,
     };
     let phases = spans.phases.iter().map(|phase| phase.to_ms);
+
     // Without a move, the pauses between responses are not worth a close-up.
     let gaps = spans
         .gaps
@@ -70,6 +72,7 @@ pub(super) fn windows(run: &RunReport) -> (Window, Option<Window>) {
     let Some(end) = phases.chain(gaps).max() else {
         return (whole, None);
     };
+
     let margin = (end / 6).max(20);
     let close = Window {
         from_ms: whole.from_ms.max(-margin),
@@ -82,7 +85,8 @@ pub(super) fn windows(run: &RunReport) -> (Window, Option<Window>) {
     )
 }
 
-/// Returns the gap that the report gives as its HTTP gap. In a lab this is the gap of new connections.
+/// Returns the gap that the report gives as its HTTP gap. In a lab this is the gap of new
+/// connections.
 pub(super) fn main_gap(run: &RunReport, origin: Origin) -> Option<&GapSpan> {
     let length = |gap: &&GapSpan| gap.to_ms.saturating_sub(gap.from_ms);
     let http = run
@@ -110,10 +114,12 @@ pub(super) fn draw(run: &RunReport, origin: Origin, window: Window, title: &str)
     drawing.phases(run);
     drawing.gaps(run);
     drawing.answers(run);
+
     let bottom = drawing.y;
     let height = bottom + AXIS + 4.0;
     let mut svg = format!(
-        "<svg viewBox=\"0 0 {WIDTH} {height:.0}\" role=\"img\" aria-label=\"{}\" class=\"picture\">\n",
+        "<svg viewBox=\"0 0 {WIDTH} {height:.0}\" role=\"img\" aria-label=\"{}\" \
+         class=\"picture\">\n",
         EscapedText(title)
     );
     drawing.background(&mut svg, main_gap(run, origin), bottom);
@@ -141,11 +147,12 @@ impl Drawing {
             // Writing to a string cannot fail, here and below.
             let _ = writeln!(
                 svg,
-                "<rect class=\"gap-band\" x=\"{from:.2}\" y=\"{top}\" width=\"{:.2}\" height=\"{height:.1}\">\
-                 <title>no answer for {length}</title></rect>",
+                "<rect class=\"gap-band\" x=\"{from:.2}\" y=\"{top}\" width=\"{:.2}\" \
+                 height=\"{height:.1}\"><title>no answer for {length}</title></rect>",
                 (to - from).max(1.0)
             );
         }
+
         for mark in self.scale.marks() {
             let x = self.scale.x(mark);
             let line = if mark == 0 { "zero" } else { "grid" };
@@ -153,9 +160,10 @@ impl Drawing {
             let anchor = if x > RIGHT - 24.0 { "end" } else { "middle" };
             let _ = writeln!(
                 svg,
-                "<line class=\"{line}\" x1=\"{x:.2}\" x2=\"{x:.2}\" y1=\"{top}\" y2=\"{bottom:.1}\"/>\
-                 <text class=\"axis\" x=\"{x:.2}\" y=\"{:.1}\" text-anchor=\"{anchor}\">{label}</text>\
-                 <text class=\"axis\" x=\"{x:.2}\" y=\"{:.1}\" text-anchor=\"{anchor}\">{label}</text>",
+                "<line class=\"{line}\" x1=\"{x:.2}\" x2=\"{x:.2}\" y1=\"{top}\" \
+                 y2=\"{bottom:.1}\"/><text class=\"axis\" x=\"{x:.2}\" y=\"{:.1}\" \
+                 text-anchor=\"{anchor}\">{label}</text><text class=\"axis\" x=\"{x:.2}\" \
+                 y=\"{:.1}\" text-anchor=\"{anchor}\">{label}</text>",
                 top - 7.0,
                 bottom + 15.0
             );
@@ -227,6 +235,7 @@ impl Drawing {
         if entries.is_empty() {
             return;
         }
+
         let top = self.lane(name);
         let places = label_positions(&entries, &self.scale);
         let rows = places
@@ -235,12 +244,14 @@ impl Drawing {
             .map(|place| place.row + 1)
             .max()
             .unwrap_or(1);
+
         // Unlabelled marks get their own strip at the lower edge.
         let edge = if places.iter().any(Option::is_none) {
             ROW / 2.0
         } else {
             0.0
         };
+
         let bottom = top + ROW * rows as f64 + edge;
         for (entry, place) in entries.iter().zip(&places) {
             let x = self.scale.x(entry.at_ms);
@@ -251,10 +262,12 @@ impl Drawing {
             let radius = if place.is_some() { 3.0 } else { 2.0 };
             let _ = writeln!(
                 self.body,
-                "<g class=\"{class}\"><line x1=\"{x:.2}\" x2=\"{x:.2}\" y1=\"{y:.1}\" y2=\"{bottom:.1}\"/>\
-                 <circle cx=\"{x:.2}\" cy=\"{y:.1}\" r=\"{radius}\"/><title>{}</title></g>",
+                "<g class=\"{class}\"><line x1=\"{x:.2}\" x2=\"{x:.2}\" y1=\"{y:.1}\" \
+                 y2=\"{bottom:.1}\"/><circle cx=\"{x:.2}\" cy=\"{y:.1}\" \
+                 r=\"{radius}\"/><title>{}</title></g>",
                 EscapedText(&title)
             );
+
             if let Some(place) = place {
                 let _ = writeln!(
                     self.body,
@@ -266,6 +279,7 @@ impl Drawing {
                 );
             }
         }
+
         self.close(rows);
         self.y += edge;
     }
@@ -281,15 +295,18 @@ impl Drawing {
         if known.is_empty() {
             return;
         }
+
         let top = self.lane("phases of the move");
         for (row, name) in known.iter().enumerate() {
             let y = top + ROW * row as f64;
             self.row_name(y, name);
+
             let spans = run.spans.phases.iter().filter(|span| span.phase == **name);
             for span in spans.take(DRAWN_MAX) {
                 let Some(place) = self.scale.span(span.from_ms, span.to_ms) else {
                     continue;
                 };
+
                 let took = duration(span.to_ms.saturating_sub(span.from_ms).unsigned_abs());
                 self.bar(
                     y,
@@ -297,6 +314,7 @@ impl Drawing {
                     &format!("phase {name}"),
                     &format!("{name}: {took}"),
                 );
+
                 if run
                     .spans
                     .phases
@@ -316,6 +334,7 @@ impl Drawing {
         if run.spans.gaps.is_empty() {
             return;
         }
+
         let top = self.lane("longest gap of");
         for (row, gap) in run.spans.gaps.iter().take(8).enumerate() {
             let y = top + ROW * row as f64;
@@ -350,6 +369,7 @@ impl Drawing {
         if rows.is_empty() {
             return;
         }
+
         let top = self.lane(name);
         for (row, (node, answered)) in rows.iter().take(64).enumerate() {
             let y = top + ROW * row as f64;
@@ -380,11 +400,13 @@ struct LabelPosition {
     text: String,
 }
 
-/// Returns a position for each label, or `None` if it does not fit. Each mark has a line to the bottom of the
-/// lane. A label therefore takes the highest row below which all rows are free, so that no line crosses text.
+/// Returns a position for each label, or `None` if it does not fit. Each mark has a line to the
+/// bottom of the lane. A label therefore takes the highest row below which all rows are free, so
+/// that no line crosses text.
 fn label_positions(entries: &[&TimelineEntry], scale: &Scale) -> Vec<Option<LabelPosition>> {
     // The x position up to which each row is occupied.
     let mut taken = [f64::MIN; LABEL_ROWS];
+
     let mut place = |entry: &&TimelineEntry| {
         let x = scale.x(entry.at_ms);
         let text = shortened(&entry.what);
@@ -400,6 +422,7 @@ fn label_positions(entries: &[&TimelineEntry], scale: &Scale) -> Vec<Option<Labe
             .rposition(|until| begin <= *until)
             .map_or(0, |last| last + 1);
         *taken.get_mut(row)? = end;
+
         let (x, anchor) = if fits_right {
             (x + 7.0, "start")
         } else {

@@ -26,10 +26,8 @@ impl Scale {
     /// Returns the x position of a time, clamped to the range.
     pub(super) fn x(&self, at_ms: i64) -> f64 {
         let at = at_ms.clamp(self.from_ms, self.to_ms);
-        let (since, length) = (
-            at.saturating_sub(self.from_ms),
-            self.to_ms.saturating_sub(self.from_ms),
-        );
+        let since = at.saturating_sub(self.from_ms);
+        let length = self.to_ms.saturating_sub(self.from_ms);
         self.left + (self.right - self.left) * since as f64 / length as f64
     }
 

@@ -72,6 +72,7 @@ fn logs_are_stored_with_the_report() {
         name: "node-gra-1".to_owned(),
         end: b"said\n".to_vec(),
     });
+
     let kept = Archive::at(folder.path()).keep(&failed, None).unwrap();
     let run = failed.runs[0].run;
     assert_eq!(
@@ -88,9 +89,11 @@ fn stored_reports_are_found_and_leftovers_removed() {
         archive.find(None),
         Err(ArchiveError::Empty { .. })
     ));
+
     let first = archive
         .keep(&report("owner-killed", BEGAN), Some("version = 1\n"))
         .unwrap();
+
     // An entry whose writer was killed.
     let unfinished = archive.root().join(".new-1-2");
     fs::create_dir(&unfinished).unwrap();
@@ -103,9 +106,11 @@ fn stored_reports_are_found_and_leftovers_removed() {
         "20261128T104421Z-owner-killed-2"
     );
     assert!(!unfinished.exists());
+
     for file in [JSON, JUNIT, PAGE, SCENARIO] {
         assert!(fs::metadata(first.join(file)).unwrap().len() > 0, "{file}");
     }
+
     let (id, found) = archive.find(None).unwrap();
     assert_eq!(
         (id.as_str(), found.scenario.as_str()),
@@ -116,6 +121,7 @@ fn stored_reports_are_found_and_leftovers_removed() {
         report("owner-killed", BEGAN).runs[0].spans
     );
     assert!(archive.find(Some("20261128T104421Z-owner-killed")).is_ok());
+
     for unknown in ["x", "../b/20261128T104421Z-owner-killed", ""] {
         assert!(
             matches!(
@@ -165,7 +171,8 @@ fn unreadable_reports_are_named_and_the_rest_is_read() {
         .collect();
     let wanted = [
         "20260101T000000Z-damaged/report.json: not a drill report: ",
-        "20260102T000000Z-newer/report.json: a report of version 2, and this program reads version 1",
+        "20260102T000000Z-newer/report.json: a report of version 2, and this program reads \
+         version 1",
         "20260103T000000Z-empty/report.json: No such file",
     ];
     assert_eq!(problems.len(), wanted.len(), "{problems:?}");
@@ -189,6 +196,7 @@ fn a_claim_is_exclusive_visible_and_can_be_aborted() {
     let folder = tempfile::tempdir().unwrap();
     let archive = Archive::at(folder.path());
     assert_eq!(archive.running(), None);
+
     let claim = archive.claim("owner-killed").unwrap();
     let refused = archive.claim("site-loss").unwrap_err().to_string();
     let wanted = format!(
@@ -196,13 +204,16 @@ fn a_claim_is_exclusive_visible_and_can_be_aborted() {
         std::process::id()
     );
     assert!(refused.starts_with(&wanted), "{refused}");
+
     let running = archive.running().unwrap();
     assert!(!claim.abort_is_wanted());
     archive.ask_to_abort(&running).unwrap();
     archive.ask_to_abort(&running).unwrap();
     assert!(claim.abort_is_wanted());
+
     drop(claim);
     assert_eq!(archive.running(), None);
+
     // An abort request for another drill does not affect this one.
     archive
         .ask_to_abort(&ActiveLocalDrill {
@@ -210,6 +221,7 @@ fn a_claim_is_exclusive_visible_and_can_be_aborted() {
             scenario: String::new(),
         })
         .unwrap();
+
     let claim = archive.claim("site-loss").unwrap();
     assert!(!claim.abort_is_wanted());
     let files = fs::read_dir(folder.path()).unwrap().count();
@@ -323,6 +335,7 @@ fn hostile() -> DrillReport {
     report.limits[0].name = bad.into();
     report.counts[0].name = bad.into();
     report.audit.evidence = vec![bad.into()];
+
     let run: &mut RunReport = &mut report.runs[0];
     run.owner_before = Some(bad.into());
     run.owner_after = None;
@@ -361,11 +374,13 @@ fn the_page_is_self_contained_and_drawn_to_scale() {
     ] {
         assert!(!html.contains(elsewhere), "{elsewhere}");
     }
+
     // The close-up and the whole run.
     assert_eq!(
         (count(&html, "<svg "), count(&html, "class=\"gap-band\"")),
         (2, 2)
     );
+
     let number = |text: &str, key: &str| -> f64 {
         let (_, rest) = text.split_once(&format!("{key}=\"")).unwrap();
         rest.split_once('"').unwrap().0.parse().unwrap()
@@ -373,10 +388,12 @@ fn the_page_is_self_contained_and_drawn_to_scale() {
     let (_, close) = html.split_once("class=\"gap-band\"").unwrap();
     let (_, whole) = close.split_once("class=\"gap-band\"").unwrap();
     let (_, detect) = close.split_once("class=\"phase detect\"").unwrap();
+
     // 61 ms of gap, 12 ms of detection, in the same picture.
     let ratio = number(close, "width") / number(detect, "width");
     assert!((ratio - 61.0 / 12.0).abs() < 0.05, "{ratio}");
     assert!(number(whole, "width") < number(close, "width") / 3.0);
+
     for word in [
         "pass",
         "kill -9: node gra-1",
@@ -405,6 +422,7 @@ fn extreme_numbers_still_yield_a_page() {
     run.tunnels.lost = usize::MAX;
     run.requests.ok = u64::MAX;
     run.requests.failed = u64::MAX;
+
     let html = page(&report);
     assert!(!html.contains("NaN") && !html.contains("inf"), "{html}");
     let old: DrillReport = {
@@ -419,6 +437,7 @@ fn extreme_numbers_still_yield_a_page() {
         page(&old).contains("<svg "),
         "one from before there were spans"
     );
+
     report.runs.clear();
     report.verdict = DrillVerdict::Aborted;
     assert!(page(&report).contains("aborted before its first step"));

@@ -1,4 +1,5 @@
-//! The reporting rule: if clients fail for 30 s, the status is not green, and an alarm about that has been sent.
+//! The reporting rule: if clients fail for 30 s, the status is not green, and an alarm about that
+//! has been sent.
 
 use crate::measure::hosts::Period;
 use std::collections::BTreeSet;
@@ -11,8 +12,8 @@ const ABOUT_CLIENTS: [&str; 3] = ["not-served", "drift", "requests-fail"];
 /// Time beyond the limit in which a cluster with a quorum must give one sample.
 const SAMPLE_LIMIT: Duration = Duration::from_secs(4);
 
-/// The information that an operator had at one moment. There is no sample without a quorum: the status is then
-/// an error, and no leader can send an alarm.
+/// The information that an operator had at one moment. There is no sample without a quorum: the
+/// status is then an error, and no leader can send an alarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OperatorView {
     /// Time of the sample.
@@ -26,7 +27,8 @@ pub struct OperatorView {
 }
 
 impl OperatorView {
-    /// Creates a sample from the names of the raised alarms, and of those that a notification has reported.
+    /// Creates a sample from the names of the raised alarms, and of those that a notification has
+    /// reported.
     pub fn new(
         at: Instant,
         is_green: bool,
@@ -97,6 +99,7 @@ pub fn unreported(
                 at: view.at,
             })
         });
+
     let unsampled = failing.iter().filter(|period| {
         period.lasts() > REPORT_LIMIT + SAMPLE_LIMIT
             && !views
@@ -146,6 +149,7 @@ mod tests {
                 .unwrap()
                 .ends_with("the status was green")
         );
+
         assert!(
             judged(41, false, "drift", "")
                 .unwrap()

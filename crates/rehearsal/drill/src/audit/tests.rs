@@ -29,6 +29,7 @@ fn owner_changed(epoch: u64) -> DrillEvent {
         ip: "public".parse().unwrap(),
         owner,
     };
+
     DrillEvent {
         revision: Revision(epoch),
         at: WallTime(0),
@@ -49,6 +50,7 @@ fn a_clean_run_is_clean() {
         Token::new(1, 2),
         Token::new(2, 1),
     ];
+
     let found = audit(
         &recording,
         &[owner_changed(1), owner_changed(2)],
@@ -67,6 +69,7 @@ fn stale_writes_and_shrinking_tokens_are_found() {
         answers: vec![answer(start, "gra-1", 1)],
         ..Recording::default()
     };
+
     let writes = [Token::new(1, 2), Token::new(1, 1), Token::new(1, 2)];
     let found = audit(
         &recording,
@@ -91,6 +94,7 @@ fn a_broken_fence_is_found() {
         answer(later(300), "sbg-1", 2),
         answer(later(340), "gra-1", 1),
     ];
+
     let found = audit(
         &Recording {
             answers,
@@ -143,6 +147,7 @@ fn audits_of_several_runs_add_up() {
         epochs_monotonic: false,
         ..Audit::clean()
     });
+
     assert_eq!(
         (
             total.split_rooms,
@@ -159,6 +164,7 @@ fn overlaps_blocked_frames_and_unproven_probes_fail_the_audit() {
         longest: Duration::from_micros(300),
         total: Duration::from_micros(300),
     };
+
     let good = HostProbeAnalysis::default();
     let seen = |answering: HostProbeAnalysis| {
         let mut found = Audit::clean();
@@ -173,6 +179,7 @@ fn overlaps_blocked_frames_and_unproven_probes_fail_the_audit() {
         }),
         (Some(1), Some(0), 1)
     );
+
     assert_eq!(
         seen(HostProbeAnalysis {
             dark_frames: 2,
@@ -187,6 +194,7 @@ fn overlaps_blocked_frames_and_unproven_probes_fail_the_audit() {
         }),
         (Some(1), Some(0), 1)
     );
+
     let mut total = Audit::clean();
     total.merge(Audit {
         two_hosts_ms: Some(2),

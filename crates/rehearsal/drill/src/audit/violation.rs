@@ -6,7 +6,8 @@ use twinsite_model::NodeName;
 /// A period in which no client was served although a node could have served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LivenessViolation {
-    /// Start of the period: the last response, or the time from which all required parts were healthy.
+    /// Start of the period: the last response, or the time from which all required parts were
+    /// healthy.
     pub since: Instant,
     /// Length of the period.
     pub lasted: Duration,

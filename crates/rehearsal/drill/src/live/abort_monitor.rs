@@ -1,4 +1,5 @@
-//! The conditions that abort a running drill: a limit, an operator, its deadline and an unhealthy cluster.
+//! The conditions that abort a running drill: a limit, an operator, its deadline and an unhealthy
+//! cluster.
 
 use super::cluster::LiveStatus;
 use crate::cluster_api::{ClusterApiError, DrillEvent};
@@ -12,7 +13,8 @@ use twinsite_model::{
 pub(super) struct Abort {
     /// One human-readable line.
     pub(super) why: String,
-    /// Whether the return phase may move the address. False after a real failover or when another drill runs.
+    /// Whether the return phase may move the address. False after a real failover or when another
+    /// drill runs.
     pub(super) may_move: bool,
 }
 
@@ -32,7 +34,8 @@ pub(super) struct AbortMonitor {
     /// The runner's identity towards the cluster.
     me: Vec<String>,
     ip: FloatingIpName,
-    /// How long a problem is tolerated: long enough for an election, and for the new leader to get reports from all nodes.
+    /// How long a problem is tolerated: long enough for an election, and for the new leader to get
+    /// reports from all nodes.
     grace_period: Duration,
     heard: Vec<NodeName>,
     healthy: Vec<UpstreamName>,
@@ -87,6 +90,7 @@ impl AbortMonitor {
                 may_move: false,
             })
         };
+
         match &item.event {
             Event::OperationBegan {
                 ip, kind, reason, ..
@@ -98,6 +102,7 @@ impl AbortMonitor {
                         reason.as_str()
                     ));
                 }
+
                 self.began += 1;
                 if self.began > self.requested {
                     return real("someone else is moving the address".to_owned());
@@ -128,10 +133,12 @@ impl AbortMonitor {
             self.bad = None;
             return Ok(());
         };
+
         let since = self.bad.get_or_insert((now, problem.clone())).0;
         if now.saturating_duration_since(since) < self.grace_period {
             return Ok(());
         }
+
         Err(Abort::because(format!(
             "the cluster is unhealthy: {problem}"
         )))
@@ -150,6 +157,7 @@ impl AbortMonitor {
             }
             None => return Err(Abort::because("the drill was ended without its runner")),
         }
+
         if let Some((by, reason)) = &status.stop {
             let reason = if reason.is_empty() {
                 String::new()
@@ -158,6 +166,7 @@ impl AbortMonitor {
             };
             return Err(Abort::because(format!("{by} requested a stop{reason}")));
         }
+
         match status.paused_by.as_ref().filter(|by| !self.me.contains(by)) {
             Some(by) => Err(Abort::because(format!("{by} paused automatic moves"))),
             None => Ok(()),
@@ -176,6 +185,7 @@ impl AbortMonitor {
         {
             return Some(format!("{node} is not heard"));
         }
+
         let verdict = |name| cluster.verdicts.get(name).copied().unwrap_or_default();
         let sick = self
             .healthy

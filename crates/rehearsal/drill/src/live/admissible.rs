@@ -6,8 +6,9 @@ use crate::scenario::{
 };
 use std::ops::Range;
 
-/// Returns an error with file, position and key for each part of a scenario that a live cluster does not
-/// allow. An empty result means that the scenario can run. `text` is the scenario's source.
+/// Returns an error with file, position and key for each part of a scenario that a live cluster
+/// does not allow. An empty result means that the scenario can run. `text` is the scenario's
+/// source.
 pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioError> {
     let mut findings = Findings {
         file,
@@ -22,6 +23,7 @@ pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioEr
             "a drill may not break the Redis of a live cluster; run it in a lab",
         );
     }
+
     if guards.network == NetworkRequirement::Lab {
         findings.add(
             None,
@@ -29,13 +31,16 @@ pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioEr
             "the scenario needs a lab network; run it in a lab",
         );
     }
+
     if matches!(
         guards.leader,
         LeaderRequirement::Owner | LeaderRequirement::AtOwnerSite
     ) {
-        let problem = "on a live cluster the leader may not be at the owner's site, where a failure costs most; use any or away-from-owner-site";
+        let problem = "on a live cluster the leader may not be at the owner's site, where a failure costs \
+             most; use any or away-from-owner-site";
         findings.add(None, "guards.leader", problem);
     }
+
     if scenario.way_back.by == ReturnMethod::Rebuild {
         findings.add(
             None,
@@ -43,6 +48,7 @@ pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioEr
             "a drill may not rebuild a live cluster; run it in a lab",
         );
     }
+
     if scenario.expect.forced_recoveries > 0 {
         findings.add(
             None,
@@ -50,6 +56,7 @@ pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioEr
             "a drill may not force the recovery of a live cluster",
         );
     }
+
     for (number, step) in scenario.steps.iter().enumerate() {
         findings.check_step(
             &step.span(),
@@ -57,6 +64,7 @@ pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioEr
             step.get_ref(),
         );
     }
+
     findings.errors
 }
 
@@ -90,13 +98,15 @@ impl Findings<'_> {
 
 /// Checks whether an action is allowed. The error holds its key and the reason.
 fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
-    const PROCESS: &str = "a drill may not touch a live cluster's processes; run it in a lab, or with `twinsite demo`";
+    const PROCESS: &str = "a drill may not touch a live cluster's processes; run it in a lab, or with `twinsite \
+         demo`";
     const NETWORK: &str =
         "a drill may not touch a live cluster's network; run it in a lab, or with `twinsite demo`";
     const HOST: &str = "a drill may not touch a live cluster's hosts; run it in a lab";
     const PROVIDER: &str =
         "a drill may not inject faults at a live cluster's provider; run it in a lab";
     const SPECIFICATION: &str = "a drill may not change the specification of a live cluster";
+
     match action {
         Action::Switchover(MoveDestination { refused: false, .. })
         | Action::Pause(_)
@@ -129,11 +139,13 @@ fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
         },
         Action::Switchover(_) => Err((
             "switchover.refused",
-            "if the move were accepted, it would affect real users; check it safely with `twinsite switchover --plan`",
+            "if the move were accepted, it would affect real users; check it safely with \
+             `twinsite switchover --plan`",
         )),
         Action::Failover(_) => Err((
             "failover",
-            "a failover drains no connections, so users would notice it; use switchover, or run it in a lab",
+            "a failover drains no connections, so users would notice it; use switchover, or run \
+             it in a lab",
         )),
         Action::Kill(_) => Err(("kill", PROCESS)),
         Action::Freeze(_) => Err(("freeze", PROCESS)),
@@ -171,8 +183,8 @@ fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
     }
 }
 
-/// Returns the scenario's limits that are not measured on a live cluster, where the drill has no participants
-/// or keep-alive connections.
+/// Returns the scenario's limits that are not measured on a live cluster, where the drill has no
+/// participants or keep-alive connections.
 pub fn not_measured(limits: &Limits) -> Vec<&'static str> {
     [
         ("keep_alive_gap", limits.keep_alive_gap.is_some()),

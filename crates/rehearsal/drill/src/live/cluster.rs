@@ -47,7 +47,8 @@ pub struct RuleEvaluation {
     pub detail: String,
 }
 
-/// The live cluster. As with [`ClusterApi`], calls follow the leader, and the implementation gives them a timeout.
+/// The live cluster. As with [`ClusterApi`], calls follow the leader, and the implementation gives
+/// them a timeout.
 pub trait LiveCluster: ClusterApi {
     /// Reads the status that a drill needs, linearizably. Fails while there is no quorum.
     fn live_status(&self) -> BoxFuture<'_, Result<LiveStatus, ClusterApiError>>;

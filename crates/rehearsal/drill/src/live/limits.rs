@@ -19,7 +19,8 @@ pub(super) const BEFORE: Duration = Duration::from_secs(1);
 /// How long the floating address may take to answer before the first step.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// Describes the first exceeded limit, if any. A limit on the median of runs applies here to the single run.
+/// Describes the first exceeded limit, if any. A limit on the median of runs applies here to the
+/// single run.
 pub(super) fn exceeded(
     limits: &Limits,
     timing: &Timing,
@@ -31,11 +32,13 @@ pub(super) fn exceeded(
         .map(|limit| limit.in_timing(timing))
         && seen.gap > limit
     {
-        let (gap, limit) = (seen.gap.as_millis(), limit.as_millis());
+        let gap = seen.gap.as_millis();
+        let limit = limit.as_millis();
         return Some(format!(
             "no request was answered for {gap} ms, and limits.http_gap is {limit} ms"
         ));
     }
+
     let counts = [
         ("failed_requests", limits.failed_requests, seen.given_up),
         ("refused_attempts", limits.refused_attempts, seen.refused),
@@ -83,7 +86,8 @@ fn step_at_most(step: &ScenarioStep, timing: &Timing) -> Duration {
         .saturating_add(action.max(STEP_MIN))
 }
 
-/// Returns the maximum duration of a drill, including the return phase. The cluster allows at most two hours.
+/// Returns the maximum duration of a drill, including the return phase. The cluster allows at most
+/// two hours.
 pub fn lasts_at_most(scenario: &Scenario, timing: &Timing) -> HumanDuration {
     let back = scenario
         .way_back
@@ -117,6 +121,7 @@ mod tests {
             None,
             "refused attempts have no limit there"
         );
+
         let late = ClientObservations {
             gap: 151 * MS,
             ..seen.clone()
@@ -126,6 +131,7 @@ mod tests {
                 .unwrap()
                 .contains("limits.http_gap is 150 ms")
         );
+
         let lost = ClientObservations {
             given_up: 1,
             ..seen.clone()
@@ -135,6 +141,7 @@ mod tests {
                 .unwrap()
                 .contains("limits.failed_requests is 0")
         );
+
         let broken = ClientObservations { broken: 1, ..seen };
         assert!(
             exceeded(&scenario.limits, &timing, &broken)
@@ -148,6 +155,7 @@ mod tests {
         let timing = Timing::of(Profile::Lan);
         let lasts =
             |name: &str| lasts_at_most(&builtin(name).unwrap().scenario().unwrap(), &timing).0;
+
         // Three moves and waits of a minute in all, settling, and a way back.
         let there_and_back = lasts("switchover-and-back");
         assert!(

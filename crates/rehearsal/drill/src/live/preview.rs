@@ -25,7 +25,8 @@ pub enum PreviewError {
     Cluster(String),
     /// The drill could last too long.
     #[error(
-        "the drill could last {0}, and at most {limit} are allowed: use fewer repetitions or shorter waits",
+        "the drill could last {0}, and at most {limit} are allowed: use fewer repetitions or \
+         shorter waits",
         limit = HumanDuration(DRILL_LENGTH_MAX)
     )]
     TooLong(HumanDuration),
@@ -91,7 +92,8 @@ impl Preview {
     }
 }
 
-/// Queries the cluster and returns a preview of the drill. Read-only. The scenario must be admissible.
+/// Queries the cluster and returns a preview of the drill. Read-only. The scenario must be
+/// admissible.
 pub async fn prepare(
     scenario: &Scenario,
     spec: &ClusterSpec,
@@ -103,6 +105,7 @@ pub async fn prepare(
     if lasts_at_most.0 > DRILL_LENGTH_MAX {
         return Err(PreviewError::TooLong(lasts_at_most));
     }
+
     let status = live.live_status().await?;
     let places = LiveRoles::new(spec, ip, &status.cluster).map_err(PreviewError::Cluster)?;
     let steps = planned(scenario, &places)?;
@@ -122,12 +125,15 @@ pub async fn prepare(
     };
     let moves = steps.iter().filter_map(|step| step.moves_to.as_ref());
     let count = u32::try_from(moves.clone().count()).unwrap_or(u32::MAX);
-    // Plan a move to each target site. A move back to the current site cannot be planned before the address has left it.
+
+    // Plan a move to each target site. A move back to the current site cannot be planned before the
+    // address has left it.
     let mut planned_sites: Vec<&SiteName> = Vec::new();
     for site in moves.filter(|site| **site != places.owner_site) {
         if planned_sites.contains(&site) {
             continue;
         }
+
         planned_sites.push(site);
         let plan = live.plan(site).await?;
         preview.predicted_outage = preview
@@ -139,6 +145,7 @@ pub async fn prepare(
         preview.tunnels = plan.tunnels.or(preview.tunnels);
         guards.push(about_move(site, &plan));
     }
+
     if !planned_sites.is_empty() {
         guards.push(way_back(&places, &status));
     }
@@ -158,6 +165,7 @@ fn planned(scenario: &Scenario, places: &LiveRoles) -> Result<Vec<PreviewStep>, 
         };
         add(&mut steps, step, places).map_err(problem)?;
     }
+
     let at_end = steps.iter().rev().find_map(|step| step.moves_to.as_ref());
     if at_end.is_some_and(|site| *site != places.owner_site) {
         steps.push(PreviewStep {
@@ -165,6 +173,7 @@ fn planned(scenario: &Scenario, places: &LiveRoles) -> Result<Vec<PreviewStep>, 
             moves_to: Some(places.owner_site.clone()),
         });
     }
+
     Ok(steps)
 }
 
@@ -200,6 +209,7 @@ fn add(
         // `admissible` has already rejected this.
         _ => return Err("this action cannot be done on a live cluster".to_owned()),
     };
+
     steps.push(PreviewStep { what, moves_to });
     Ok(())
 }
@@ -224,6 +234,7 @@ fn about_cluster(
         );
         guards.push(guard("profile", wanted == spec.profile, detail));
     }
+
     let leader = status.cluster.leader.as_ref();
     let leader_site = leader.and_then(|leader| places.site_of(leader));
     let (holds, placement) = match scenario.guards.leader {
@@ -240,6 +251,7 @@ fn about_cluster(
         }
         _ => (leader.is_some(), ""),
     };
+
     let name = leader.map_or("nobody", |leader| leader.as_str());
     let remedy = if holds {
         ""
@@ -251,6 +263,7 @@ fn about_cluster(
         holds,
         format!("{name} leads; required: a leader{placement}{remedy}"),
     ));
+
     let moving = if status.cluster.moving {
         "a move is in progress"
     } else {
@@ -261,6 +274,7 @@ fn about_cluster(
         !status.cluster.moving,
         moving.to_owned(),
     ));
+
     let unheard: Vec<_> = places
         .nodes()
         .filter(|node| !status.cluster.heard.contains(*node))
@@ -289,6 +303,7 @@ fn about_move(site: &SiteName, plan: &PlannedMove) -> Guard {
         }
         (None, None) => "no node at that site can take the address".to_owned(),
     };
+
     let holds = plan.refusal.is_none() && plan.target.is_some();
     Guard {
         name: format!("switchover-to-{site}"),

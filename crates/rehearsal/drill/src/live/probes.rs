@@ -1,8 +1,9 @@
-//! The clients of a live drill: new connections to the floating address, from the node that runs the drill.
+//! The clients of a live drill: new connections to the floating address, from the node that runs
+//! the drill.
 //!
-//! They request the nodes' identity page, so they never reach a meeting server or leave a session behind.
-//! Each connection also counts as a patient client's request: a failed attempt is retried for as long as such
-//! a client waits.
+//! They request the nodes' identity page, so they never reach a meeting server or leave a session
+//! behind. Each connection also counts as a patient client's request: a failed attempt is retried
+//! for as long as such a client waits.
 
 use super::cluster::{ClientObservations, Probes};
 use crate::http_client::{Failure, get_once};
@@ -22,7 +23,8 @@ const EVERY: Duration = Duration::from_millis(20);
 const ATTEMPT_MAX: Duration = Duration::from_millis(500);
 /// Delay before a patient client retries.
 const AGAIN: Duration = Duration::from_millis(20);
-/// Maximum number of concurrent requests. Further requests are skipped, which shows as a gap if no response arrives.
+/// Maximum number of concurrent requests. Further requests are skipped, which shows as a gap if no
+/// response arrives.
 const AT_ONCE: usize = 128;
 
 /// Clients that run until dropped.
@@ -55,8 +57,10 @@ impl HttpProbes {
             recorder: Recorder::default(),
             tracker,
         });
+
         let stop = CancellationToken::new();
-        let (asking, stopped) = (probe_loop(Arc::clone(&shared)), stop.clone());
+        let asking = probe_loop(Arc::clone(&shared));
+        let stopped = stop.clone();
         tokio::spawn(async move { stopped.run_until_cancelled(asking).await });
         Self {
             shared,
@@ -108,6 +112,7 @@ impl LiveProbeState {
         let Err(mut failure) = first else {
             return self.recorder.request_ok(false);
         };
+
         while Instant::now() < deadline {
             sleep(AGAIN).await;
             match self.attempt().await {
@@ -226,9 +231,11 @@ mod tests {
         }
         assert_eq!(tracker.seen(start + 340 * MS).gap, 300 * MS);
         assert_eq!(tracker.seen(start + 800 * MS).gap, 470 * MS);
+
         // A late, out-of-order response does not change the gap.
         tracker.answered(start + 325 * MS, None);
         assert_eq!(tracker.seen(start + 340 * MS).gap, 300 * MS);
+
         tracker.begin(start + 1_000 * MS);
         assert_eq!(
             tracker.seen(start + 1_005 * MS),
@@ -247,6 +254,7 @@ mod tests {
         }
         tracker.attempt_failed(Failure::Unanswered);
         tracker.gave_up();
+
         let seen = tracker.seen(Instant::now());
         assert_eq!(
             (
@@ -267,6 +275,7 @@ mod tests {
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let probes = HttpProbes::start(socket.local_addr().unwrap());
         probes.begin();
+
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {
             let seen = probes.seen();

@@ -45,6 +45,7 @@ impl ReportInput<'_> {
             .filter(|item| is_about(&item.event, self.ip))
             .cloned()
             .collect();
+
         let observed = Period {
             from: fault,
             to: now(),
@@ -56,9 +57,11 @@ impl ReportInput<'_> {
             observed.to,
         );
         let mut spans = spans::of_clients(&self.recording, observed, |at| since(fault, at));
+
         // A live drill has no keep-alive or WebSocket clients.
         spans.gaps.retain(|gap| gap.clients == "new connections");
         spans.phases = phases::spans(&journal, fault_wall);
+
         let run = RunReport {
             run: 1,
             gap_ms: GapMs {
@@ -84,10 +87,12 @@ impl ReportInput<'_> {
             aborted: self.aborted,
             spans,
         };
+
         let audit = audit(&self.recording, &journal, &[], &[], self.fault.0);
         let is_clean = audit.broken().is_empty();
         let on = measured_on(self.spec, self.limits);
         let mut report = judge_on(self.scenario, &on, self.began, vec![run], audit);
+
         // As in a local drill, only the audit decides the verdict of an aborted drill.
         if self.aborted && is_clean {
             report.verdict = DrillVerdict::Aborted;
@@ -110,6 +115,7 @@ impl ReportInput<'_> {
             .actions
             .iter()
             .map(|(at, what)| entry(since(fault, *at), "drill", what.clone()));
+
         let events = self
             .journal
             .iter()
@@ -122,6 +128,7 @@ impl ReportInput<'_> {
                     phases::describe_event(&item.event, name)?,
                 ))
             });
+
         let answered = phases::owner_response_lines(&self.recording.answers, fault);
         let answered = answered
             .into_iter()
@@ -181,17 +188,19 @@ pub(super) fn not_begun(
     }
 }
 
-/// Returns the report as the cluster stores it: compact JSON within the size limit. To make it fit, lines in
-/// the middle of the timeline are replaced by a note.
+/// Returns the report as the cluster stores it: compact JSON within the size limit. To make it fit,
+/// lines in the middle of the timeline are replaced by a note.
 pub fn summary(report: &DrillReport) -> String {
     let mut report = report.clone();
     let mut left_out = 0_u64;
+
     loop {
         // Serialising a report cannot fail.
         let json = serde_json::to_string(&report).unwrap_or_default();
         if json.len() <= SUMMARY_BYTES_MAX {
             return json;
         }
+
         let longest = report
             .runs
             .iter_mut()
@@ -200,18 +209,22 @@ pub fn summary(report: &DrillReport) -> String {
         let Some(timeline) = longest.filter(|timeline| timeline.len() > 2) else {
             return shortened_summary(report);
         };
+
         let middle = timeline.len() / 2;
         let half = (timeline.len() / 4).max(1);
         let removed: Vec<_> = timeline.drain(middle - half..middle).collect();
+
         // Do not count an earlier omission note as a line.
         let lines = removed
             .iter()
             .filter(|entry| entry.source != LEFT_OUT)
             .count() as u64;
+
         // Only the note was left in the middle, so the timeline is not the cause of the size.
         if lines == 0 {
             return shortened_summary(report);
         }
+
         left_out += lines;
         timeline.retain(|entry| entry.source != LEFT_OUT);
         let at_ms = removed.first().map_or(0, |entry| entry.at_ms);
@@ -230,7 +243,8 @@ pub fn summary(report: &DrillReport) -> String {
 /// Source of the timeline note about omitted lines.
 const LEFT_OUT: &str = "report";
 
-/// Shortens the findings and drops the timeline. Returns an empty string if the report is still too long.
+/// Shortens the findings and drops the timeline. Returns an empty string if the report is still too
+/// long.
 fn shortened_summary(mut report: DrillReport) -> String {
     let lines = 8;
     report.broken.truncate(lines);
@@ -239,11 +253,13 @@ fn shortened_summary(mut report: DrillReport) -> String {
         run.broken.truncate(lines);
         run.timeline.clear();
     }
+
     let evidence = report.audit.evidence.iter_mut();
     let broken = report.runs.iter_mut().flat_map(|run| &mut run.broken);
     for line in report.broken.iter_mut().chain(evidence).chain(broken) {
         *line = line.chars().take(200).collect();
     }
+
     let json = serde_json::to_string(&report).unwrap_or_default();
     if json.len() <= SUMMARY_BYTES_MAX {
         json

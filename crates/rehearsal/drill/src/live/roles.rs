@@ -5,7 +5,8 @@ use crate::scenario::{NodeTarget, SiteTarget};
 use twinsite_model::spec::{FloatingIpSpec, NodeKind};
 use twinsite_model::{ClusterSpec, NodeName, SiteName};
 
-/// The cluster's sites and nodes. The owner's site and the other site are fixed before the first step.
+/// The cluster's sites and nodes. The owner's site and the other site are fixed before the first
+/// step.
 #[derive(Debug, Clone)]
 pub(super) struct LiveRoles {
     spec: ClusterSpec,
@@ -30,6 +31,7 @@ impl LiveRoles {
             .owner_sites(ip)
             .into_iter()
             .find(|site| **site != owner_site);
+
         let other_site = other
             .cloned()
             .ok_or_else(|| format!("only site {owner_site} may own the address"))?;

@@ -22,8 +22,8 @@ use twinsite_model::{
 
 /// Interval between checks of the abort conditions.
 const POLL: Duration = Duration::from_millis(50);
-/// Interval between status requests, except directly after an action. It is longer because the response grows
-/// with the state.
+/// Interval between status requests, except directly after an action. It is longer because the
+/// response grows with the state.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Timeout of one status request.
 const LOOK_MAX: Duration = Duration::from_secs(2);
@@ -78,8 +78,8 @@ pub struct LiveDrillResult {
     pub report: DrillReport,
 }
 
-/// Runs an admissible scenario whose guards hold. The return phase always runs. Failures appear in the
-/// report, not as errors.
+/// Runs an admissible scenario whose guards hold. The return phase always runs. Failures appear in
+/// the report, not as errors.
 pub fn run<'a>(
     scenario: &'a Scenario,
     drill_context: &'a DrillContext,
@@ -156,6 +156,7 @@ impl<'a> Run<'a> {
             &timing,
             &before,
         );
+
         let now = now();
         Ok(Self {
             scenario,
@@ -193,6 +194,7 @@ impl<'a> Run<'a> {
                 "the floating address does not answer requests from this node",
             ));
         }
+
         self.fault = (now(), wall_now());
         self.probes.begin();
         self.phase = Phase::Steps;
@@ -201,6 +203,7 @@ impl<'a> Run<'a> {
         }
         self.phase = Phase::Settling;
         self.set_activity("waiting for the cluster to settle");
+
         let settle = self.scenario.observe.settle.in_timing(&self.timing);
         if !self
             .wait(settle, |run| run.answering() && !run.newest.cluster.moving)
@@ -210,6 +213,7 @@ impl<'a> Run<'a> {
                 "the cluster did not settle within {settle:?} after the last step"
             ));
         }
+
         self.pass(self.scenario.observe.hold.0).await?;
         let ip = &self.drill_context.ip.name;
         let moves = verdict::moves(
@@ -225,6 +229,7 @@ impl<'a> Run<'a> {
             &self.places.other_site,
             moves,
         );
+
         self.broken.extend(
             checks
                 .iter()
@@ -245,6 +250,7 @@ impl<'a> Run<'a> {
             self.broken.insert(0, format!("aborted: {}", abort.why));
         }
         self.phase = Phase::WayBack;
+
         let return_timeout = self.scenario.way_back.within.in_timing(&self.timing);
         let why = aborted.as_ref().map(|abort| abort.why.as_str());
         let back = self
@@ -253,6 +259,7 @@ impl<'a> Run<'a> {
         if let Err(problem) = back {
             self.broken.push(format!("the return failed: {problem}"));
         }
+
         self.take_changes().ok();
         let measured = ReportInput {
             scenario: self.scenario,
@@ -269,6 +276,7 @@ impl<'a> Run<'a> {
             aborted: aborted.is_some(),
             owners: (owner_in_words(&self.before), after),
         };
+
         let report = measured.report();
         let outcome = match (aborted, report.passed()) {
             (Some(_), _) => DrillOutcome::Aborted,
@@ -298,6 +306,7 @@ impl<'a> Run<'a> {
         {
             return;
         }
+
         self.reported_at = Some(now());
         (self.on_progress)(LiveDrillProgress {
             phase: self.phase,
@@ -346,16 +355,19 @@ impl<'a> Run<'a> {
             None
         };
         self.take_changes()?;
+
         let now = now();
         if let Some(look) = look {
             self.looked = Some(now);
             self.abort_monitor.on_status(now, &look)?;
-            // After a failure the last status is stale, so the next check fetches it again immediately.
+            // After a failure the last status is stale, so the next check fetches it again
+            // immediately.
             match look {
                 Ok(status) => self.newest = status,
                 Err(_) => self.looked = None,
             }
         }
+
         if self.phase > Phase::Before
             && let Some(why) = exceeded(&self.limits, &self.timing, &self.probes.seen())
         {
@@ -387,8 +399,8 @@ impl<'a> Run<'a> {
     /// Refreshes the status during the return phase, which cannot be aborted.
     pub(super) async fn refresh_status(&mut self) -> Result<(), String> {
         self.report_progress();
-        // An event here is either the drill's own or a real one. The cluster's safety rules protect a real
-        // move from the drill.
+        // An event here is either the drill's own or a real one. The cluster's safety rules protect
+        // a real move from the drill.
         self.take_changes().ok();
         self.newest = fetch_status(self.live)
             .await

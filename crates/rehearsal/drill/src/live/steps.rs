@@ -58,7 +58,8 @@ impl Run<'_> {
             Action::Pause(duration) => {
                 self.record_action(format!("pause for {duration}"));
                 let live = self.live;
-                // Set this before the call, so that the return phase lifts the pause even if the response is lost.
+                // Set this before the call, so that the return phase lifts the pause even if the
+                // response is lost.
                 self.paused = true;
                 self.call_with_retry(|| live.pause(duration.0)).await
             }
@@ -98,6 +99,7 @@ impl Run<'_> {
             }
             self.pass(ASK_AGAIN).await?;
         }
+
         self.record_action(format!("switchover to {site}"));
         self.abort_monitor.requests_move();
         let done = self.call_with_retry(|| live.switchover(site)).await?;
@@ -115,6 +117,7 @@ impl Run<'_> {
             .owner
             .as_ref()
             .map(|(owner, _)| owner.clone());
+
         let leader = self.newest.cluster.leader.clone();
         let voters = self.places.voters(to, owner.as_ref());
         let Some(next) = voters
@@ -126,12 +129,14 @@ impl Run<'_> {
             ));
             return Ok(Ok(()));
         };
+
         self.record_action(format!("leadership to {next}"));
         let live = self.live;
         let done = self.call_with_retry(|| live.lead(&next)).await?;
         if done.is_err() {
             return Ok(done);
         }
+
         let leads = self
             .wait(LEAD_MAX, |run| {
                 run.newest.cluster.leader.as_ref() == Some(&next)
@@ -167,6 +172,7 @@ impl Run<'_> {
                 .and_then(|identity| self.places.site_of(&identity.node))
                 == Some(site)
         };
+
         let cluster = &self.newest.cluster;
         match condition {
             Condition::Answering => answered.is_some(),
@@ -207,8 +213,8 @@ impl Run<'_> {
         }
     }
 
-    /// Sends a request and retries it while the leader changes, as an operator would. Checks the abort
-    /// conditions meanwhile.
+    /// Sends a request and retries it while the leader changes, as an operator would. Checks the
+    /// abort conditions meanwhile.
     async fn call_with_retry<'b>(
         &mut self,
         ask: impl Fn() -> BoxFuture<'b, Result<(), ClusterApiError>>,
@@ -225,8 +231,8 @@ impl Run<'_> {
         }
     }
 
-    /// Lifts the drill's pause and moves the address back. The pause comes first, because it would block the
-    /// repair of a real failure. `why` is the reason for the abort, if any.
+    /// Lifts the drill's pause and moves the address back. The pause comes first, because it would
+    /// block the repair of a real failure. `why` is the reason for the abort, if any.
     pub(super) async fn way_back(
         &mut self,
         why: Option<&str>,
@@ -264,8 +270,10 @@ impl Run<'_> {
     }
 
     async fn return_address(&mut self, why: Option<&str>, deadline: Instant) -> Result<(), String> {
-        let (mut called_off, mut attempts) = (why.is_none(), 0);
+        let mut called_off = why.is_none();
+        let mut attempts = 0;
         let mut last = String::new();
+
         let home = self.places.owner_site.clone();
         loop {
             match self.refresh_status().await {
@@ -300,9 +308,11 @@ impl Run<'_> {
                     Err(error) => last = error.to_string(),
                 },
             }
+
             if now() >= deadline || attempts > RETURNS_MAX {
                 return Err(format!(
-                    "the address is not back at {home} ({last}); `twinsite switchover --to {home}` moves it"
+                    "the address is not back at {home} ({last}); `twinsite switchover --to \
+                     {home}` moves it"
                 ));
             }
             sleep(BACK_POLL).await;

@@ -1,4 +1,5 @@
-//! Tests on a fake live cluster: the conditions that abort a drill, and that the return phase always runs.
+//! Tests on a fake live cluster: the conditions that abort a drill, and that the return phase
+//! always runs.
 
 mod fake;
 
@@ -15,8 +16,18 @@ use twinsite_model::{
 /// A scenario with these steps.
 fn scenario(steps: &str) -> Scenario {
     let text = format!(
-        "version = 1\nname = \"a-test\"\ndescription = \"a test\"\n{steps}\n[observe]\nsettle = \"5s\"\nhold = \"50ms\"\n\
-         [limits]\nhttp_gap = \"1s\"\nfailed_requests = 0\n[return]\nwithin = \"5s\"\n"
+        "version = 1\n\
+         name = \"a-test\"\n\
+         description = \"a test\"\n\
+         {steps}\n\
+         [observe]\n\
+         settle = \"5s\"\n\
+         hold = \"50ms\"\n\
+         [limits]\n\
+         http_gap = \"1s\"\n\
+         failed_requests = 0\n\
+         [return]\n\
+         within = \"5s\"\n"
     );
     Scenario::parse("a-test.toml", &text).unwrap_or_else(|errors| panic!("{errors:?}"))
 }
@@ -57,6 +68,7 @@ async fn a_scenario_that_moves_there_and_back_passes() {
         (fake.owner().as_str(), report.origin),
         ("gra-1", Origin::Live)
     );
+
     assert_eq!(report.limits[0].name, "http_gap");
     assert!(
         report.runs[0]
@@ -72,7 +84,9 @@ async fn a_scenario_that_moves_there_and_back_passes() {
 async fn moves_of_another_address_do_not_count() {
     let fake = FakeLiveCluster::new();
     fake.after("switchover sbg", |fake| {
-        let (node, incarnation, token) = (NodeId(1), Incarnation(1), Token::new(1, 7));
+        let node = NodeId(1);
+        let incarnation = Incarnation(1);
+        let token = Token::new(1, 7);
         let owner = Owner {
             node,
             incarnation,
@@ -85,6 +99,7 @@ async fn moves_of_another_address_do_not_count() {
             owner,
         });
     });
+
     let done = drill(
         &fake,
         &scenario(&format!("{THERE}[expect]\nmoves_max = 1\n")),
@@ -110,6 +125,7 @@ async fn an_address_that_was_moved_away_is_moved_back() {
         spec,
         ip,
     };
+
     let there = scenario(THERE);
     let done = run(&there, &drill_context, &fake, &fake, &mut |progress| {
         phases.push(progress.phase)
@@ -123,6 +139,7 @@ async fn an_address_that_was_moved_away_is_moved_back() {
     );
     assert_eq!(switchovers(&fake), ["switchover sbg", "switchover gra"]);
     assert_eq!(fake.owner(), "gra-1");
+
     phases.dedup();
     assert_eq!(
         phases,
@@ -138,6 +155,7 @@ async fn a_limit_that_breaks_ends_the_drill_and_the_address_goes_back() {
     });
     fake.world().move_takes = Duration::from_millis(20);
     fake.world().forward_only = true;
+
     let forever = format!(
         "{THERE}[[step]]\ndo.wait = {{ until = \"owner-at-owner-site\", within = \"30s\" }}\n"
     );
@@ -180,6 +198,7 @@ async fn an_operator_aborts_a_drill() {
     fake.after("switchover sbg", |fake| {
         fake.world().status.stop = Some(("operator bob".to_owned(), "a big meeting".to_owned()));
     });
+
     let LiveDrillResult { outcome, report } = drill(&fake, &scenario(THERE)).await;
     assert_eq!(outcome, DrillOutcome::Aborted);
     assert!(
@@ -195,10 +214,14 @@ async fn an_operator_aborts_a_drill() {
 #[tokio::test(start_paused = true)]
 async fn a_real_failover_ends_the_drill_which_leaves_the_address_alone() {
     let fake = FakeLiveCluster::new();
-    let steps = "[[step]]\ndo.pause = \"1m\"\n[[step]]\ndo.wait = { until = \"owner-at-other-site\", within = \"30s\" }\n";
+    let steps = "[[step]]\n\
+         do.pause = \"1m\"\n\
+         [[step]]\n\
+         do.wait = { until = \"owner-at-other-site\", within = \"30s\" }\n";
     fake.after("pause", |fake| {
         fake.move_to(OperationKind::Failover, "sbg-2")
     });
+
     let LiveDrillResult { outcome, report } = drill(&fake, &scenario(steps)).await;
     assert_eq!(outcome, DrillOutcome::Aborted);
     assert!(
@@ -268,6 +291,7 @@ async fn an_unhealthy_cluster_aborts_the_drill_after_a_delay() {
                 ),
             }
         });
+
         // A brief problem does not abort the drill.
         let began = tokio::time::Instant::now();
         let done = drill(&fake, &scenario(waiting)).await;
@@ -322,6 +346,7 @@ async fn a_forbidden_move_is_not_started() {
         .unwrap();
     let failing: Vec<_> = preview.failing().map(|guard| guard.name.as_str()).collect();
     assert_eq!(failing, ["switchover-to-sbg"]);
+
     // If a rule starts to forbid the move during the drill, the step fails.
     let done = drill(&fake, &scenario(THERE)).await;
     assert_eq!(done.outcome, DrillOutcome::Failed);
@@ -336,8 +361,15 @@ async fn a_forbidden_move_is_not_started() {
 #[tokio::test(start_paused = true)]
 async fn leadership_goes_to_the_requested_target() {
     let fake = FakeLiveCluster::new();
-    let steps = "[[step]]\ndo.lead = { to = \"other-site\" }\n[[step]]\ndo.lead = { to = \"other-site\" }\n\
-                 [[step]]\ndo.lead = { to = \"witness\" }\n[[step]]\ndo.lead = { to = \"witness\" }\n";
+    let steps = "[[step]]\n\
+         do.lead = { to = \"other-site\" }\n\
+         [[step]]\n\
+         do.lead = { to = \"other-site\" }\n\
+         [[step]]\n\
+         do.lead = { to = \"witness\" }\n\
+         [[step]]\n\
+         do.lead = { to = \"witness\" }\n";
+
     let done = drill(&fake, &scenario(steps)).await;
     assert_eq!(
         done.outcome,
@@ -345,6 +377,7 @@ async fn leadership_goes_to_the_requested_target() {
         "{:?}",
         done.report.broken
     );
+
     let led: Vec<_> = fake
         .requests()
         .into_iter()
@@ -422,6 +455,7 @@ fn only_scenarios_without_faults_are_admissible() {
         let breaks = builtin.text.contains("do.kill") || builtin.text.contains("do.cut");
         assert!(!breaks || !findings.is_empty(), "{}", builtin.name);
     }
+
     for name in ["switchover-and-back", "switchover", "leader-handover"] {
         assert!(admitted.contains(&name), "{name} is not among {admitted:?}");
     }
@@ -440,6 +474,7 @@ fn inadmissible_steps_are_reported_with_their_position() {
         .position(|line| line.contains("[[step]]"))
         .unwrap()
         + 1;
+
     let first = findings
         .iter()
         .find(|finding| finding.contains("step 1.do.kill"))
@@ -449,8 +484,16 @@ fn inadmissible_steps_are_reported_with_their_position() {
         "{first}"
     );
     assert!(first.contains("lab"), "{first}");
-    let nested = "version = 1\nname = \"x\"\ndescription = \"x\"\n[[step]]\n[step.do.repeat]\ntimes = 2\nevery = \"1s\"\n\
-                  steps = [{ do.failover = { to = \"other-site\" } }]\n";
+
+    let nested = "version = 1\n\
+         name = \"x\"\n\
+         description = \"x\"\n\
+         [[step]]\n\
+         [step.do.repeat]\n\
+         times = 2\n\
+         every = \"1s\"\n\
+         steps = [{ do.failover = { to = \"other-site\" } }]\n";
+
     let scenario = Scenario::parse("x.toml", nested).unwrap();
     let finding = admissible("x.toml", nested, &scenario)
         .remove(0)

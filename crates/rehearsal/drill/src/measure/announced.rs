@@ -17,8 +17,8 @@ pub struct SettledPeriod {
     pub expected: BTreeMap<UpstreamName, IpAddr>,
 }
 
-/// Returns the longest total time in which one instance announced a wrong address, with a description. A
-/// wrong sample counts until the next sample, and for at least 1 ms.
+/// Returns the longest total time in which one instance announced a wrong address, with a
+/// description. A wrong sample counts until the next sample, and for at least 1 ms.
 pub fn mismatch(
     samples: &[AnnouncedSample],
     settled: &[SettledPeriod],
@@ -30,6 +30,7 @@ pub fn mismatch(
             .or_default()
             .push(sample);
     }
+
     let mut worst = (Duration::ZERO, None);
     for (instance, samples) in by_instance {
         let mut total = Duration::ZERO;
@@ -44,6 +45,7 @@ pub fn mismatch(
             else {
                 continue;
             };
+
             let until = samples
                 .get(index + 1)
                 .map_or(window.to, |next| next.at.min(window.to));
@@ -55,10 +57,12 @@ pub fn mismatch(
                 None => format!("{instance} announced no address, expected {expected}"),
             });
         }
+
         if total > worst.0 {
             worst = (total, evidence);
         }
     }
+
     worst
 }
 
@@ -81,6 +85,7 @@ mod tests {
             instance: name.clone(),
             address: Some(address),
         };
+
         let settled = |from: u32, to: u32| SettledPeriod {
             from: start + from * MS,
             to: start + to * MS,
@@ -96,6 +101,7 @@ mod tests {
             mismatch(&samples, &[settled(0, 100), settled(250, 400)]).0,
             Duration::ZERO
         );
+
         let (total, evidence) = mismatch(&samples, &[settled(0, 400)]);
         assert_eq!(total, 200 * MS);
         assert_eq!(

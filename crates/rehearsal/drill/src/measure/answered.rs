@@ -11,8 +11,8 @@ const TOGETHER: Duration = Duration::from_millis(100);
 /// Maximum number of periods kept per node.
 const PERIODS_MAX: usize = 10_000;
 
-/// Returns the periods of consecutive responses of each node, up to `until`. Responses under a replaced token are
-/// left out: they belong to kept connections, whose packets the owner sends.
+/// Returns the periods of consecutive responses of each node, up to `until`. Responses under a
+/// replaced token are left out: they belong to kept connections, whose packets the owner sends.
 pub fn by_node(answers: &[ResponseRecord], until: Instant) -> BTreeMap<NodeName, Vec<Period>> {
     let mut moments: BTreeMap<&NodeName, Vec<Instant>> = BTreeMap::new();
     let mut newest = None;
@@ -30,6 +30,7 @@ pub fn by_node(answers: &[ResponseRecord], until: Instant) -> BTreeMap<NodeName,
                 .push(answer.received);
         }
     }
+
     moments
         .into_iter()
         .map(|(node, moments)| (node.clone(), periods(moments)))
@@ -72,6 +73,7 @@ mod tests {
             }),
             floating,
         };
+
         let answers = [
             answer("gra-1", 90, true),
             answer("gra-1", 10, true),
@@ -84,6 +86,7 @@ mod tests {
                 ..answer("gra-1", 195, true)
             },
         ];
+
         let found = by_node(&answers, at(500));
         let period = |from, to| Period {
             from: at(from),

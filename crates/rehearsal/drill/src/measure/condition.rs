@@ -5,11 +5,11 @@
 pub enum NodeCondition {
     /// The node can serve the address.
     Well,
-    /// The node votes but cannot serve the address. Clients do not reach its port, it reaches no upstream,
-    /// or its interface or certificate is wrong.
+    /// The node votes but cannot serve the address. Clients do not reach its port, it reaches no
+    /// upstream, or its interface or certificate is wrong.
     Unfit,
-    /// The node runs but does not meet the timings, because it has just started, its disk is full, or its
-    /// large messages are lost.
+    /// The node runs but does not meet the timings, because it has just started, its disk is full,
+    /// or its large messages are lost.
     Impaired,
     /// The node shut down cleanly and released its address.
     Released,

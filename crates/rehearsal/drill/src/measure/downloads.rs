@@ -3,7 +3,8 @@
 use super::hosts::Period;
 use std::time::Instant;
 
-/// Number of complete downloads in a row that end a period of failure. Single ones also succeed under heavy loss.
+/// Number of complete downloads in a row that end a period of failure. Single ones also succeed
+/// under heavy loss.
 const COMPLETE_IN_A_ROW: usize = 5;
 
 /// The outcome of one download.
@@ -15,7 +16,8 @@ pub struct Download {
     pub is_complete: bool,
 }
 
-/// Returns the periods from a failed download to the next series of complete ones, or to the last download.
+/// Returns the periods from a failed download to the next series of complete ones, or to the last
+/// download.
 pub fn failing_periods(downloads: &[Download]) -> Vec<Period> {
     let mut downloads = downloads.to_vec();
     downloads.sort_by_key(|download| download.began);
@@ -48,6 +50,7 @@ mod tests {
             is_complete: outcome != 'x',
         };
         let mut downloads: Vec<_> = outcomes.chars().zip(0..).map(download).collect();
+
         // Downloads are recorded when they end, and so in any order.
         downloads.reverse();
         let second = |at: Instant| at.duration_since(start).as_secs();

@@ -1,4 +1,5 @@
-//! Detects two owners that respond for the floating address simultaneously, which must never happen.
+//! Detects two owners that respond for the floating address simultaneously, which must never
+//! happen.
 
 use super::{Evidence, Kind, ResponseRecord};
 use std::collections::BTreeMap;
@@ -26,14 +27,17 @@ struct TokenPeriod {
     last: Instant,
 }
 
-/// Finds responses of an owner after a newer owner had responded, and two nodes that respond under one token.
+/// Finds responses of an owner after a newer owner had responded, and two nodes that respond under
+/// one token.
 ///
-/// A response is certainly stale if its request was sent after a newer token had been seen. A response to an
-/// earlier request may have been delayed in this process. It is stale only if it arrived more than `slack`
-/// after the newer token. `slack` must exceed this process's worst scheduling delay.
+/// A response is certainly stale if its request was sent after a newer token had been seen. A
+/// response to an earlier request may have been delayed in this process. It is stale only if it
+/// arrived more than `slack` after the newer token. `slack` must exceed this process's worst
+/// scheduling delay.
 ///
-/// After a planned move, the former owner may keep its connections, and the new owner relays their packets. `is_kept`
-/// selects the tokens that ended so. They must accept no further connection, but may still respond on their own.
+/// After a planned move, the former owner may keep its connections, and the new owner relays their
+/// packets. `is_kept` selects the tokens that ended so. They must accept no further connection, but
+/// may still respond on their own.
 pub fn find(
     answers: &[ResponseRecord],
     slack: Duration,
@@ -41,8 +45,10 @@ pub fn find(
 ) -> OwnerOverlap {
     let mut in_order: Vec<_> = answers.iter().filter(|answer| answer.floating).collect();
     in_order.sort_by_key(|answer| answer.received);
+
     let mut tenures: BTreeMap<Token, TokenPeriod> = BTreeMap::new();
     let mut dual = OwnerOverlap::default();
+
     for answer in in_order {
         let Some(identity) = &answer.identity else {
             continue;
@@ -50,6 +56,7 @@ pub fn find(
         let Some(token) = identity.token else {
             continue;
         };
+
         dual.traced += 1;
         let newer = tenures.range((Bound::Excluded(token), Bound::Unbounded));
         if let Some((newer, since)) = newer
@@ -63,6 +70,7 @@ pub fn find(
             } else {
                 is_asked_late || late > slack
             };
+
             if is_stale {
                 let what = kind_word(answer.kind);
                 let prefix = if is_asked_late { "asked and " } else { "" };
@@ -74,6 +82,7 @@ pub fn find(
                 });
             }
         }
+
         match tenures.get_mut(&token) {
             None => {
                 let leader_term = TokenPeriod {
@@ -177,6 +186,7 @@ mod tests {
             )
             .overlap
         };
+
         for (kind, sent) in [
             (Kind::Tunnel, 800),
             (Kind::KeepAlive, 800),
@@ -253,8 +263,8 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// Consecutive owners with an outage of at least 1 ms between them show no overlap, for any read
-        /// delay within the slack. A later response of an earlier owner is always detected.
+        /// Consecutive owners with an outage of at least 1 ms between them show no overlap, for any
+        /// read delay within the slack. A later response of an earlier owner is always detected.
         #[test]
         fn consecutive_owners_pass_and_any_stale_response_is_detected(
             tenures in proptest::collection::vec((1_u32..200, 1_u32..100), 2..6),

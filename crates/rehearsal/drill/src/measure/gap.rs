@@ -4,9 +4,9 @@ use super::hosts::Period;
 use super::{Kind, ResponseRecord, Tunnel};
 use std::time::{Duration, Instant};
 
-/// Returns the longest period without a response that touches the window. `moments` are the times of all
-/// responses, in any order. A gap may start at the last response before the window, and ends at the window's
-/// end at the latest.
+/// Returns the longest period without a response that touches the window. `moments` are the times
+/// of all responses, in any order. A gap may start at the last response before the window, and ends
+/// at the window's end at the latest.
 pub fn longest(moments: impl IntoIterator<Item = Instant>, from: Instant, to: Instant) -> Period {
     let mut moments: Vec<_> = moments.into_iter().filter(|moment| *moment <= to).collect();
     moments.sort_unstable();
@@ -21,6 +21,7 @@ pub fn longest(moments: impl IntoIterator<Item = Instant>, from: Instant, to: In
         from: before,
         to: before,
     };
+
     for moment in moments.drain(..).skip(first_inside).chain([to]) {
         if moment.duration_since(last) > longest.lasts() {
             longest = Period {
@@ -71,12 +72,14 @@ pub fn tunnels(tunnels: &[Tunnel], from: Instant, to: Instant) -> Tunnels {
         let Some(lost) = tunnel.lost.filter(|lost| (from..=to).contains(lost)) else {
             continue;
         };
+
         found.lost += 1;
         let successors = tunnels.iter().filter(|other| {
             other.participant == tunnel.participant
                 && other.opened > tunnel.opened
                 && other.opened <= to
         });
+
         // For the participant the outage starts at the last message, not when the loss is detected.
         let silent_since = tunnel.last.min(lost).max(from);
         let back = successors.map(|other| other.opened).min();
@@ -106,6 +109,7 @@ mod tests {
                 to: at(380)
             }
         );
+
         // An earlier gap does not belong to this fault.
         let moments = [10, 200, 202, 230, 240].map(at);
         assert_eq!(longest(moments, at(203), at(241)).lasts(), 28 * MS);
@@ -123,6 +127,7 @@ mod tests {
             }
         );
         assert_eq!(longest([], at(100), at(500)).lasts(), 400 * MS);
+
         // Responses after the window are ignored.
         assert_eq!(
             longest([at(10), at(900)], at(11), at(500)).lasts(),
@@ -142,6 +147,7 @@ mod tests {
             last: at(last),
             lost: lost.map(at),
         };
+
         let seen = [
             tunnel(0, 0, 100, Some(150)),
             tunnel(0, 400, 900, None),

@@ -1,8 +1,8 @@
 //! Tracks which hosts of a lab held the floating address, according to their kernels.
 //!
-//! Two hosts may have the address on their interfaces if one of them blocks it. This happens with a frozen
-//! owner, whose kernel blocks the address long before it removes it. Two hosts must never both *answer* (the
-//! invariant "No double answer" in `docs/explanation/safety.md`).
+//! Two hosts may have the address on their interfaces if one of them blocks it. This happens with a
+//! frozen owner, whose kernel blocks the address long before it removes it. Two hosts must never
+//! both *answer* (the invariant "No double answer" in `docs/explanation/safety.md`).
 
 use super::Evidence;
 use super::recorder::OwnerPeriod;
@@ -41,7 +41,8 @@ impl HolderPeriod {
     }
 }
 
-/// Returns the total time in which two hosts answered simultaneously, with evidence that names them.
+/// Returns the total time in which two hosts answered simultaneously, with evidence that names
+/// them.
 pub fn doubly_answered(periods: &[HolderPeriod]) -> (Duration, Vec<Evidence>) {
     let doubled: Vec<_> = periods
         .iter()
@@ -53,6 +54,7 @@ pub fn doubly_answered(periods: &[HolderPeriod]) -> (Duration, Vec<Evidence>) {
             .duration_since(period.from)
             .max(Duration::from_millis(1))
     };
+
     let lines = doubled.iter().map(|period| {
         let names: Vec<_> = period.answering().map(NodeName::as_str).collect();
         let names = names.join(" and ");
@@ -65,6 +67,7 @@ pub fn doubly_answered(periods: &[HolderPeriod]) -> (Duration, Vec<Evidence>) {
             line,
         }
     });
+
     (
         doubled.iter().map(|period| lasted(period)).sum(),
         lines.collect(),
@@ -111,16 +114,17 @@ pub struct HostAddressState {
 }
 
 impl HostAddressState {
-    /// Whether the host answers for the address in any way. ARP alone is enough to take other hosts' traffic.
-    /// A present but blocked address is silent, so several hosts may be in that state.
+    /// Whether the host answers for the address in any way. ARP alone is enough to take other
+    /// hosts' traffic. A present but blocked address is silent, so several hosts may be in that
+    /// state.
     pub fn answers(self) -> bool {
         self.present && self.gate != FirewallState::Blocked
     }
 }
 
-/// Queries every kernel once. If several hosts answer, queries the earlier ones again, because the address
-/// may have moved between two queries. A host that still answers then also answered when the last one was
-/// queried.
+/// Queries every kernel once. If several hosts answer, queries the earlier ones again, because the
+/// address may have moved between two queries. A host that still answers then also answered when
+/// the last one was queried.
 pub fn query_holders<K, E>(
     hosts: &mut [(NodeName, K)],
     mut ask: impl FnMut(&mut K) -> Result<HostAddressState, E>,
@@ -172,10 +176,8 @@ mod tests {
 
     #[test]
     fn an_address_that_moves_between_queries_is_on_one_host() {
-        let (unblocked, blocked) = (
-            holding(true, FirewallState::Unblocked),
-            holding(true, FirewallState::Blocked),
-        );
+        let unblocked = holding(true, FirewallState::Unblocked);
+        let blocked = holding(true, FirewallState::Blocked);
         let absent = holding(false, FirewallState::Blocked);
         let moved = seen(vec![
             host("gra-1", &[unblocked, absent]),
@@ -185,11 +187,13 @@ mod tests {
             moved,
             BTreeMap::from([("sbg-1".parse().unwrap(), unblocked)])
         );
+
         let twice = seen(vec![
             host("gra-1", &[unblocked, unblocked]),
             host("sbg-1", &[unblocked]),
         ]);
         assert_eq!(twice.len(), 2);
+
         let frozen = seen(vec![
             host("gra-1", &[blocked]),
             host("gra-2", &[absent]),
@@ -209,6 +213,7 @@ mod tests {
                 .map(|(name, gate)| (name.parse().unwrap(), holding(true, *gate)))
                 .collect(),
         };
+
         let legal = [
             period(&[]),
             period(&[
@@ -217,6 +222,7 @@ mod tests {
             ]),
         ];
         assert_eq!(doubly_answered(&legal), (Duration::ZERO, Vec::new()));
+
         let (lasted, lines) = doubly_answered(&[period(&[
             ("gra-1", FirewallState::Missing),
             ("sbg-1", FirewallState::Unblocked),

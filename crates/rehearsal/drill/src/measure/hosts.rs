@@ -1,31 +1,33 @@
 //! Determines from continuous probes which hosts answer for an address.
 //!
-//! Each host gets a sequence of probes, regardless of the owner. A probe is a packet to the address in a
-//! frame for that host alone. Two times are known per probe: just before it was sent, and just after its
-//! reply was read. They prove when two hosts answered *simultaneously*, without assumptions about the speed
-//! of the network, the hosts or this process:
+//! Each host gets a sequence of probes, regardless of the owner. A probe is a packet to the address
+//! in a frame for that host alone. Two times are known per probe: just before it was sent, and just
+//! after its reply was read. They prove when two hosts answered *simultaneously*, without
+//! assumptions about the speed of the network, the hosts or this process:
 //!
-//! 1. A probe sent at `s` whose reply is read at `r` proves that the host was unblocked at some time from `s`
-//!    to `r`. It does not prove that for any particular time.
+//! 1. A probe sent at `s` whose reply is read at `r` proves that the host was unblocked at some
+//!    time from `s` to `r`. It does not prove that for any particular time.
 //! 2. A host that answered two consecutive probes was unblocked between them, if they are at most
-//!    [`CONTINUOUS`] apart. Blocking and unblocking it *with another host unblocked in between* takes two
-//!    moves of the address. Each move needs quorum commits, and these do not fit into that time.
-//! 3. A series of replies therefore proves that the host was unblocked from the reading of the first reply to
-//!    the sending of the last answered probe.
-//! 4. Two hosts were unblocked simultaneously for as long as two such periods overlap. They also were at some
-//!    instant if one host's probe was sent and answered within such a period of the other.
+//!    [`CONTINUOUS`] apart. Blocking and unblocking it *with another host unblocked in between*
+//!    takes two moves of the address. Each move needs quorum commits, and these do not fit into
+//!    that time.
+//! 3. A series of replies therefore proves that the host was unblocked from the reading of the
+//!    first reply to the sending of the last answered probe.
+//! 4. Two hosts were unblocked simultaneously for as long as two such periods overlap. They also
+//!    were at some instant if one host's probe was sent and answered within such a period of the
+//!    other.
 //!
-//! In a correct handover, the last answered probe to the old host was sent before that host was blocked. The
-//! first reply of the new host was read after that host was unblocked. The periods therefore never overlap,
-//! regardless of delays. A reported overlap is proven. At each end it underestimates the real one by at most
-//! one probe interval plus one reply time.
+//! In a correct handover, the last answered probe to the old host was sent before that host was
+//! blocked. The first reply of the new host was read after that host was unblocked. The periods
+//! therefore never overlap, regardless of delays. A reported overlap is proven. At each end it
+//! underestimates the real one by at most one probe interval plus one reply time.
 //!
-//! A period in which *no* host answered cannot be proven this way, because a probe or its reply may have been
-//! lost. It is counted as observed.
+//! A period in which *no* host answered cannot be proven this way, because a probe or its reply may
+//! have been lost. It is counted as observed.
 //!
-//! A blocked host must not send frames with the address either. A captured frame left its host at an unknown
-//! earlier time. It counts as a violation only if the host had answered no probe for longer than any delay
-//! here, and did not answer the next ones.
+//! A blocked host must not send frames with the address either. A captured frame left its host at
+//! an unknown earlier time. It counts as a violation only if the host had answered no probe for
+//! longer than any delay here, and did not answer the next ones.
 
 use super::Evidence;
 use std::collections::BTreeMap;
@@ -33,8 +35,8 @@ use std::fmt;
 use std::time::{Duration, Instant};
 use twinsite_model::NodeName;
 
-/// A host that answered two consecutive probes was unblocked throughout if each reply came at most this long
-/// after the other probe was sent.
+/// A host that answered two consecutive probes was unblocked throughout if each reply came at most
+/// this long after the other probe was sent.
 pub const CONTINUOUS: Duration = Duration::from_millis(25);
 /// The length counted for an overlap of unknown length, so that it never shows as zero.
 const OVERLAP_MIN: Duration = Duration::from_millis(1);
@@ -93,7 +95,8 @@ struct Span {
 struct ReplyTimes {
     first: Instant,
     last: Instant,
-    /// Send and reply time of the probe with the shortest round trip. It bounds most tightly when the host was unblocked.
+    /// Send and reply time of the probe with the shortest round trip. It bounds most tightly when
+    /// the host was unblocked.
     tightest: (Instant, Instant),
 }
 
@@ -141,6 +144,7 @@ impl HostProbeLog {
     pub fn probe(&mut self, probe: Probe) {
         self.probes += 1;
         self.answers += u64::from(probe.answered.is_some());
+
         match (self.spans.last_mut(), probe.answered) {
             (
                 Some(Span {
@@ -200,7 +204,8 @@ impl HostProbeLog {
         }
     }
 
-    /// Returns the periods without replies: from the first unanswered probe to the next answered one, if there is one.
+    /// Returns the periods without replies: from the first unanswered probe to the next answered
+    /// one, if there is one.
     fn silent_periods(&self) -> impl Iterator<Item = (Instant, Instant)> {
         let next = self.spans.iter().skip(1).map(Some).chain([None]);
         let dark = self
@@ -211,7 +216,8 @@ impl HostProbeLog {
         dark.map(|(span, next)| (span.sent.0, next.map_or(span.sent.1, |next| next.sent.0)))
     }
 
-    /// Returns the periods with replies, for display. Merges periods that only a lost probe separates.
+    /// Returns the periods with replies, for display. Merges periods that only a lost probe
+    /// separates.
     fn periods(&self) -> Vec<Period> {
         let mut periods: Vec<Period> = Vec::new();
         let mut dark = Duration::MAX;
@@ -313,6 +319,7 @@ pub fn find(probing: &ProbeRecording, window: Period) -> HostProbeAnalysis {
             .duration_since(first)
             .div_f64(probing.rounds.saturating_sub(1).max(1) as f64);
     }
+
     let mut together = Vec::new();
     for (number, one) in probing.hosts.iter().enumerate() {
         for other in &probing.hosts[number + 1..] {
@@ -330,15 +337,18 @@ pub fn find(probing: &ProbeRecording, window: Period) -> HostProbeAnalysis {
             }
             together.extend(at_once);
         }
+
         let (times, first) = frames_while_blocked(one, FRAME_LATE + probing.apart);
         found.dark_frames += times;
         found.evidence.extend(first);
     }
+
     found.two_hosts = share(joined(together), OVERLAP_MIN);
     found.nobody = share(
         periods_without_replies(&probing.hosts, window),
         Duration::ZERO,
     );
+
     let answers: u64 = probing.hosts.iter().map(|host| host.answers).sum();
     found.unproven = answers == 0 || probing.hosts.iter().any(|host| host.overflow);
     found.hosts = probing
@@ -354,10 +364,12 @@ pub fn find(probing: &ProbeRecording, window: Period) -> HostProbeAnalysis {
     found
 }
 
-/// Returns the periods in which two hosts were both unblocked. An overlap of unknown length has length zero.
+/// Returns the periods in which two hosts were both unblocked. An overlap of unknown length has
+/// length zero.
 fn overlaps(one: &[Span], other: &[Span]) -> Vec<(Instant, Instant)> {
     let mut found = Vec::new();
-    let (mut left, mut right) = (one.iter().peekable(), other.iter().peekable());
+    let mut left = one.iter().peekable();
+    let mut right = other.iter().peekable();
     while let (Some(a), Some(b)) = (left.peek(), right.peek()) {
         found.extend(overlap(a, b));
         if a.sent.1 <= b.sent.1 {
@@ -419,6 +431,7 @@ fn periods_without_replies(hosts: &[HostProbeLog], window: Period) -> Vec<(Insta
             .map(clip)
             .filter(|(from, to)| from < to)
             .peekable();
+
         let mut before = all.into_iter().peekable();
         while let (Some(a), Some(b)) = (before.peek(), dark.peek()) {
             let both = (a.0.max(b.0), a.1.min(b.1));
@@ -436,15 +449,19 @@ fn periods_without_replies(hosts: &[HostProbeLog], window: Period) -> Vec<(Insta
     all
 }
 
-/// Counts the blocked periods in which a host sent frames with the address, and describes the first one.
+/// Counts the blocked periods in which a host sent frames with the address, and describes the first
+/// one.
 fn frames_while_blocked(log: &HostProbeLog, late: Duration) -> (u64, Option<Evidence>) {
     let mut evidence = None;
     let mut times = 0;
+
     for span in log.spans.iter().filter(|span| span.replies.is_none()) {
-        // A burst that includes later frames may have a pause at the span's end, so leave that part out.
+        // A burst that includes later frames may have a pause at the span's end, so leave that part
+        // out.
         let Some(to) = span.sent.1.checked_sub(TOGETHER) else {
             continue;
         };
+
         let from = span.sent.0 + late;
         let seen = log.frames.iter().find_map(|(frame, all)| {
             // Bursts are sorted, so only the first one that ends at or after `from` can match.
@@ -452,6 +469,7 @@ fn frames_while_blocked(log: &HostProbeLog, late: Duration) -> (u64, Option<Evid
             (next.first <= to && from < to).then(|| (*frame, next.first.max(from)))
         });
         let Some((frame, at)) = seen else { continue };
+
         times += 1;
         evidence.get_or_insert_with(|| {
             let dark = at.duration_since(span.sent.0);

@@ -41,7 +41,8 @@ impl ClientRequestCounts {
             .sum()
     }
 
-    /// Returns the attempts that connected but got no good response, by reason. A reason may appear twice.
+    /// Returns the attempts that connected but got no good response, by reason. A reason may appear
+    /// twice.
     pub fn broken(&self) -> impl Iterator<Item = (Failure, u64)> {
         self.attempts()
             .filter(|(failure, _)| !is_connect_failure(*failure))
@@ -275,7 +276,8 @@ impl Recorder {
         newest.map(|answer| answer.received)
     }
 
-    /// Returns the time and identity of the last response through the floating address that names its node.
+    /// Returns the time and identity of the last response through the floating address that names
+    /// its node.
     pub fn last_identity(&self) -> Option<(Instant, super::ResponderIdentity)> {
         let recording = self.lock();
         let mut newest = recording

@@ -40,13 +40,15 @@ impl RoomVisit {
     }
 }
 
-/// Finds every room that was on two instances for longer than `slack`, once each, with its longest overlap. A
-/// tunnel counts from its welcome to its last message, so an undetected dead tunnel does not count.
+/// Finds every room that was on two instances for longer than `slack`, once each, with its longest
+/// overlap. A tunnel counts from its welcome to its last message, so an undetected dead tunnel does
+/// not count.
 pub fn splits(tunnels: &[Tunnel], slack: Duration) -> Vec<SplitRoom> {
     let mut rooms: BTreeMap<usize, Vec<&Tunnel>> = BTreeMap::new();
     for tunnel in tunnels {
         rooms.entry(tunnel.room).or_default().push(tunnel);
     }
+
     let mut found = Vec::new();
     for (room, tunnels) in rooms {
         let pairs = tunnels
@@ -65,6 +67,7 @@ pub fn splits(tunnels: &[Tunnel], slack: Duration) -> Vec<SplitRoom> {
             });
         }
     }
+
     found
 }
 
@@ -107,12 +110,14 @@ mod tests {
         ];
         let found = splits(&seen, 20 * MS);
         assert_eq!(found.len(), 1);
+
         let times = found[0]
             .places
             .clone()
             .map(|place| (place.from - start, place.to - start));
         assert_eq!(found[0].overlap, 200 * MS);
         assert_eq!(times, [(Duration::ZERO, 900 * MS), (700 * MS, 1_000 * MS)]);
+
         // The order of the records does not matter.
         let reversed: Vec<_> = seen.into_iter().rev().collect();
         assert_eq!(splits(&reversed, 20 * MS)[0].overlap, 200 * MS);

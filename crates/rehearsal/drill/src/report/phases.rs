@@ -1,4 +1,5 @@
-//! Derives phase durations and timeline lines from the cluster's journal and the clients' responses.
+//! Derives phase durations and timeline lines from the cluster's journal and the clients'
+//! responses.
 
 use super::PhasesMs;
 use super::spans::PhaseSpan;
@@ -9,12 +10,13 @@ use std::time::Instant;
 use twinsite_api::describe;
 use twinsite_model::{Event, NodeId, OperationId, Step, WallTime, event};
 
-/// Returns the phases of every move after the fault. The first move also has the phase `detect`, from the
-/// fault to the decision.
+/// Returns the phases of every move after the fault. The first move also has the phase `detect`,
+/// from the fault to the decision.
 pub fn spans(journal: &[DrillEvent], fault: WallTime) -> Vec<PhaseSpan> {
     let since = |at: WallTime| at.0.cast_signed().saturating_sub(fault.0.cast_signed());
     let mut spans = Vec::new();
     let mut moves = Vec::new();
+
     let mut begun: BTreeMap<(OperationId, Step), WallTime> = BTreeMap::new();
     for item in journal {
         match &item.event {
@@ -96,7 +98,8 @@ pub fn of(spans: &[PhaseSpan]) -> PhasesMs {
     }
 }
 
-/// Describes an event in one line, without the name of the drill's only address. Returns `None` for events that are irrelevant to a drill.
+/// Describes an event in one line, without the name of the drill's only address. Returns `None` for
+/// events that are irrelevant to a drill.
 pub fn describe_event(event: &Event, name: impl Fn(NodeId) -> String) -> Option<String> {
     Some(match event {
         Event::OperationBegan {
@@ -178,6 +181,7 @@ pub fn owner_response_lines(answers: &[ResponseRecord], fault: Instant) -> Vec<(
         let span = spans.entry(identity).or_insert((received, received));
         *span = (span.0.min(received), span.1.max(received));
     }
+
     let newest = spans.values().map(|(_, last)| *last).max();
     let mut lines = Vec::new();
     for (identity, (first, last)) in spans {
@@ -191,6 +195,7 @@ pub fn owner_response_lines(answers: &[ResponseRecord], fault: Instant) -> Vec<(
             lines.push((last, format!("last answer from {}{token}", identity.node)));
         }
     }
+
     lines
 }
 
@@ -263,6 +268,7 @@ mod tests {
         ));
         journal.push(began(3_000, 9));
         journal.extend(step(9, Step::Drain, 3_000, 3_200));
+
         // A step that never ends has no span.
         journal.push(step(9, Step::Fence, 3_200, 0)[0].clone());
         let spans = spans(&journal, WallTime(1_000));
@@ -272,6 +278,7 @@ mod tests {
             from_ms,
             to_ms,
         };
+
         let expected = [
             span(1, "detect", 0, 40),
             span(1, "fence", 40, 100),
@@ -280,6 +287,7 @@ mod tests {
             span(2, "drain", 2_000, 2_200),
         ];
         assert_eq!(spans, expected);
+
         let numbers = PhasesMs {
             detect: Some(40),
             fence: Some(60),

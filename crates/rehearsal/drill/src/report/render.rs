@@ -1,4 +1,5 @@
-//! The report as text. Colours are terminal codes, which `anstream` strips if the output is not a terminal.
+//! The report as text. Colours are terminal codes, which `anstream` strips if the output is not a
+//! terminal.
 
 use super::{DrillReport, DrillVerdict, RunReport};
 use anstyle::{AnsiColor, Style};
@@ -11,7 +12,8 @@ const DIM: Style = Style::new().dimmed();
 const STRONG: Style = Style::new().bold();
 
 impl DrillReport {
-    /// Writes the report as text. Pass an `anstream` stream, so that colours are stripped if the output is not a terminal.
+    /// Writes the report as text. Pass an `anstream` stream, so that colours are stripped if the
+    /// output is not a terminal.
     pub fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
         let runs = self.runs.len();
         let times = if runs == 1 {
@@ -27,6 +29,7 @@ impl DrillReport {
             self.profile,
             self.store
         )?;
+
         writeln!(out)?;
         if let [run] = self.runs.as_slice() {
             write_timeline(run, out)?;
@@ -35,6 +38,7 @@ impl DrillReport {
                 writeln!(out, "  run {:>3}  {}", run.run, summary(run))?;
             }
         }
+
         writeln!(out)?;
         if let Some(run) = self.runs.last() {
             write_phases(run, out)?;
@@ -43,10 +47,12 @@ impl DrillReport {
             } else if let Some(gap) = run.gap_ms.http {
                 writeln!(
                     out,
-                    "  no answer from the address: {gap} ms, measured by probes from the node that wrote this report"
+                    "  no answer from the address: {gap} ms, measured by probes from the node \
+                     that wrote this report"
                 )?;
             }
         }
+
         for limit in &self.limits {
             let median = limit
                 .median_ms
@@ -62,22 +68,30 @@ impl DrillReport {
                 limit.name, limit.limit_ms
             )?;
         }
+
         let audit = &self.audit;
         let line = self.is_audited().then(|| {
             format!(
-            "audit: dual answers {} ms, stale writes {}, tokens {}, split rooms {}, wrong announcements {} ms",
-            audit.dual_answer_ms,
-            audit.stale_epoch_writes,
-            if audit.epochs_monotonic { "only grew" } else { "SHRANK" },
-            audit.split_rooms,
-            audit.announced_mismatch_ms,
+                "audit: dual answers {} ms, stale writes {}, tokens {}, split rooms {}, wrong \
+                 announcements {} ms",
+                audit.dual_answer_ms,
+                audit.stale_epoch_writes,
+                if audit.epochs_monotonic {
+                    "only grew"
+                } else {
+                    "SHRANK"
+                },
+                audit.split_rooms,
+                audit.announced_mismatch_ms
             )
         });
         writeln!(out, "  {}", line.as_deref().unwrap_or("evidence:"))?;
+
         for line in audit.evidence.iter().take(20) {
             writeln!(out, "    {DIM}{line}{DIM:#}")?;
         }
         writeln!(out)?;
+
         let style = match self.verdict {
             DrillVerdict::Pass => GOOD,
             DrillVerdict::Fail => BAD,
@@ -93,6 +107,7 @@ impl DrillReport {
             }
             _ => writeln!(out)?,
         }
+
         self.broken
             .iter()
             .try_for_each(|line| writeln!(out, "  {BAD}{line}{BAD:#}"))
@@ -126,6 +141,7 @@ fn write_phases(run: &RunReport, out: &mut dyn Write) -> io::Result<()> {
         ("announce", phases.announce),
         ("verify", phases.verify),
     ];
+
     let known: Vec<_> = named
         .iter()
         .filter_map(|(name, ms)| Some(format!("{name} {} ms", (*ms)?)))
@@ -143,19 +159,22 @@ fn write_numbers(run: &RunReport, out: &mut dyn Write) -> io::Result<()> {
     if let Some(hosts) = &run.answering {
         writeln!(
             out,
-            "  hosts: two responding {} ms, none responding {} ms; each probed every {:.1} ms, at most {} ms apart",
+            "  hosts: two responding {} ms, none responding {} ms; each probed every {:.1} ms, \
+             at most {} ms apart",
             hosts.two_hosts_ms,
             hosts.nobody_ms,
             hosts.probed_every_us as f64 / 1_000.0,
-            hosts.probes_apart_max_ms,
+            hosts.probes_apart_max_ms
         )?;
     }
+
     if let Some(stalled) = run.machine_stalled_ms.filter(|ms| *ms > 0) {
         writeln!(
             out,
             "  machine: stalled for up to {stalled} ms per half second"
         )?;
     }
+
     for (reason, count) in &run.requests.failures {
         writeln!(out, "    {count} requests: {reason}")?;
     }
@@ -174,7 +193,8 @@ fn summary(run: &RunReport) -> String {
         + &people(run.participants_lost, "cannot come back");
     let ms = |gap: Option<u64>| gap.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms"));
     format!(
-        "gap http {}, websocket {}; requests {} ok, {} retried, {} failed; attempts {} refused, {} broken; tunnels {} lost, {} back, longest {} ms{logins}",
+        "gap http {}, websocket {}; requests {} ok, {} retried, {} failed; attempts {} refused, \
+         {} broken; tunnels {} lost, {} back, longest {} ms{logins}",
         ms(run.gap_ms.http),
         ms(run.gap_ms.websocket),
         run.requests.ok,
@@ -184,6 +204,6 @@ fn summary(run: &RunReport) -> String {
         run.attempts.broken,
         run.tunnels.lost,
         run.tunnels.back,
-        run.tunnels.longest_ms,
+        run.tunnels.longest_ms
     )
 }

@@ -1,4 +1,5 @@
-//! Time spans in milliseconds since the first step. The chart needs them in addition to the timeline.
+//! Time spans in milliseconds since the first step. The chart needs them in addition to the
+//! timeline.
 
 use crate::measure::answered;
 use crate::measure::hosts::Period;
@@ -67,6 +68,7 @@ pub fn of_clients(seen: &Recording, observed: Period, since: impl Fn(Instant) ->
         ),
         ("WebSocket", gap::websocket(&seen.answers, from, to)),
     ];
+
     let gap = |(clients, gap): (&'static str, Option<Period>)| {
         let Period { from, to } = gap?;
         Some(GapSpan {
@@ -75,6 +77,7 @@ pub fn of_clients(seen: &Recording, observed: Period, since: impl Fn(Instant) ->
             to_ms: since(to),
         })
     };
+
     let node = |(node, periods): (twinsite_model::NodeName, Vec<Period>)| NodeSpans {
         node: node.to_string(),
         answered: periods
@@ -82,6 +85,7 @@ pub fn of_clients(seen: &Recording, observed: Period, since: impl Fn(Instant) ->
             .map(|period| (since(period.from), since(period.to)))
             .collect(),
     };
+
     Spans {
         observed_ms: since(to),
         phases: Vec::new(),
@@ -110,6 +114,7 @@ mod tests {
                 fault + away
             }
         };
+
         let answer = |node: &str, ms| ResponseRecord {
             kind: Kind::NewConnection,
             sent: None,
@@ -120,6 +125,7 @@ mod tests {
             }),
             floating: true,
         };
+
         let answers = vec![
             answer("gra-1", -20),
             answer("gra-1", 5),
@@ -130,6 +136,7 @@ mod tests {
             answers,
             ..Recording::default()
         };
+
         let since = |moment: Instant| match moment.checked_duration_since(fault) {
             Some(after) => i64::try_from(after.as_millis()).unwrap(),
             None => -i64::try_from(fault.duration_since(moment).as_millis()).unwrap(),
@@ -142,6 +149,7 @@ mod tests {
             },
             since,
         );
+
         let node = |node: &str, from, to| NodeSpans {
             node: node.to_owned(),
             answered: vec![(from, to)],

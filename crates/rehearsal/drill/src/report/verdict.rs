@@ -27,7 +27,8 @@ pub fn expectations<'a>(
     other_site: &SiteName,
     moves: u32,
 ) -> Vec<Check> {
-    let (old, new) = (before.owner.as_ref(), after.owner.as_ref());
+    let old = before.owner.as_ref();
+    let new = after.owner.as_ref();
     let site = new.and_then(|(node, _)| site_of(node));
     let right = match expect.owner {
         OwnerExpectation::Any => new.is_some(),
@@ -40,12 +41,14 @@ pub fn expectations<'a>(
             new.is_some_and(|(_, token)| old.is_none_or(|(_, old)| token > old))
         }
     };
+
     let word = |owner: Option<&(NodeName, twinsite_model::Token)>| {
         owner.map_or_else(
             || "nobody".to_owned(),
             |(node, token)| format!("{node} ({token})"),
         )
     };
+
     let as_expected = if right {
         "as expected"
     } else {
@@ -61,6 +64,7 @@ pub fn expectations<'a>(
         holds: right,
         line: owner,
     }];
+
     if let Some(max) = expect.moves_max {
         let line = format!("the owner changed {moves} times, at most {max} expected");
         checks.push(Check {
@@ -69,6 +73,7 @@ pub fn expectations<'a>(
             line,
         });
     }
+
     let forced = after.generation.0.saturating_sub(before.generation.0);
     checks.push(Check {
         name: "forced_recoveries".into(),
@@ -107,6 +112,7 @@ pub fn judge_on(
         let takes_time = [audit::ANNOUNCED, audit::SERVED].contains(&&*check.name);
         broken.note(takes_time && runs.iter().any(is_disturbed), check.line);
     }
+
     for run in &runs {
         let lines = run
             .broken
@@ -116,6 +122,7 @@ pub fn judge_on(
             broken.note(is_disturbed(run), line);
         }
     }
+
     // The median is meaningless if it may come from a disturbed run.
     let median_means_nothing =
         runs.iter().filter(|run| is_disturbed(run)).count() * 2 >= runs.len().max(1);
@@ -131,6 +138,7 @@ pub fn judge_on(
             }
         })
         .collect();
+
     // The medians of an aborted drill are shown but not enforced.
     for limit in limits.iter().filter(|_| !on.aborted) {
         match limit.median_ms {
@@ -148,6 +156,7 @@ pub fn judge_on(
             ),
         }
     }
+
     DrillReport {
         version: REPORT_VERSION,
         origin: on.origin,
@@ -201,6 +210,7 @@ impl FailureList {
 fn counts(limits: &Limits, runs: &[RunReport]) -> Vec<CountReport> {
     let lost = |run: &RunReport| u64::try_from(run.tunnels.lost).unwrap_or(u64::MAX);
     let highest = |count: fn(&RunReport) -> u64| runs.iter().map(count).max();
+
     [
         (
             "failed_requests",
@@ -256,6 +266,7 @@ fn too_many(limits: &Limits, run: &RunReport) -> Vec<String> {
         "attempts got no valid response ({})",
         by.collect::<Vec<_>>().join(", ")
     );
+
     let counts = [
         (
             limits.failed_requests,
@@ -280,6 +291,7 @@ fn too_many(limits: &Limits, run: &RunReport) -> Vec<String> {
             "participants cannot come back",
         ),
     ];
+
     let above = counts
         .into_iter()
         .filter_map(|(max, count, what)| Some((max.filter(|max| count > *max)?, count, what)));
@@ -321,10 +333,16 @@ mod tests {
         assert_eq!(median(vec![]), None);
     }
 
-    /// Returns the verdict for runs with these gaps and machine stalls, in milliseconds. The gap limit is 500.
+    /// Returns the verdict for runs with these gaps and machine stalls, in milliseconds. The gap
+    /// limit is 500.
     fn judged(runs: &[(u64, u64)], broken: &[&str], audit: Audit) -> DrillVerdict {
-        let text = "version = 1\nname = \"x\"\ndescription = \"X.\"\n[[step]]\ndo.kill = { nodes = \"owner\" }\n\
-                    [limits]\nhttp_gap = \"500ms\"\n";
+        let text = "version = 1\n\
+             name = \"x\"\n\
+             description = \"X.\"\n\
+             [[step]]\n\
+             do.kill = { nodes = \"owner\" }\n\
+             [limits]\n\
+             http_gap = \"500ms\"\n";
         let scenario = Scenario::parse("x.toml", text).unwrap();
         let on = MeasurementContext {
             origin: Origin::Loopback,
@@ -333,6 +351,7 @@ mod tests {
             limits: scenario.limits_on(NetworkMode::Loopback),
             aborted: false,
         };
+
         let run = |(gap, stalled): &(u64, u64)| RunReport {
             gap_ms: crate::report::GapMs {
                 http: Some(*gap),
@@ -342,6 +361,7 @@ mod tests {
             machine_stalled_ms: Some(*stalled),
             ..RunReport::default()
         };
+
         judge_on(
             &scenario,
             &on,
@@ -362,6 +382,7 @@ mod tests {
             judged(&[(501, 55)], &[], Audit::clean()),
             DrillVerdict::Disturbed
         );
+
         assert_eq!(
             judged(&[(500, 100)], &[], Audit::clean()),
             DrillVerdict::Pass,
@@ -375,12 +396,14 @@ mod tests {
             judged(&[(400, 0), (400, 100)], &["not healed"], Audit::clean()),
             DrillVerdict::Fail
         );
+
         let slow = [(501, 100), (501, 0), (501, 0)];
         assert_eq!(
             judged(&slow, &[], Audit::clean()),
             DrillVerdict::Fail,
             "the median is of a machine that ran"
         );
+
         let wrong = Audit {
             announced_mismatch_ms: 300,
             ..Audit::clean()

@@ -20,7 +20,8 @@ const PAUSE_MAX: Duration = Duration::from_hours(1);
 
 /// How often a step may be repeated.
 const TIMES_MAX: u32 = 1_000;
-/// Allowed size of a node's own file system. The database starts at a few MiB, and the file system is in memory.
+/// Allowed size of a node's own file system. The database starts at a few MiB, and the file system
+/// is in memory.
 const DISK_MIB: std::ops::RangeInclusive<u32> = 8..=256;
 
 /// One error in a scenario.
@@ -65,6 +66,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Scenario, Vec<ScenarioErro
             diagnostic,
         }]
     })?;
+
     let mut findings = Findings {
         file,
         text,
@@ -123,10 +125,12 @@ impl Findings<'_> {
         let version = *scenario.version.get_ref();
         if version != FORMAT_VERSION {
             let problem = format!(
-                "{version}: this program reads version {FORMAT_VERSION}; use a newer program, or write the older format"
+                "{version}: this program reads version {FORMAT_VERSION}; use a newer program, \
+                 or write the older format"
             );
             self.add(Some(scenario.version.span()), "version", problem);
         }
+
         let name = scenario.name.get_ref();
         let well_formed = !name.is_empty()
             && name.len() <= 64
@@ -153,6 +157,7 @@ impl Findings<'_> {
                 self.add(self.find(key), key, format!("{value}: use 1 to 8"));
             }
         }
+
         let load = &scenario.load;
         for (key, value, max) in [
             ("http_clients", load.http_clients, 500),
@@ -163,11 +168,14 @@ impl Findings<'_> {
                 self.add(self.find(key), key, format!("{value}: use at most {max}"));
             }
         }
+
         if load.logins && !scenario.topology.managed_redis {
             let problem = "sessions need a Redis; set topology.managed_redis = true";
             self.add(self.find("logins"), "logins", problem);
         }
-        let (limits, in_lab) = (&scenario.limits, &scenario.limits_in_lab);
+
+        let limits = &scenario.limits;
+        let in_lab = &scenario.limits_in_lab;
         for (key, limit) in [
             ("logins_lost", limits.logins_lost.or(in_lab.logins_lost)),
             (
@@ -183,6 +191,7 @@ impl Findings<'_> {
                 );
             }
         }
+
         if load.participants > 0 && load.rooms == 0 {
             self.add(
                 self.find("rooms"),
@@ -190,6 +199,7 @@ impl Findings<'_> {
                 "0: participants need at least one room",
             );
         }
+
         for (key, value, min) in [
             ("http_pause", load.http_pause.0, 1),
             ("connect_every", load.connect_every.0, 1),
@@ -201,12 +211,14 @@ impl Findings<'_> {
                 self.add(self.find(key), key, format!("use {min}ms to 1h"));
             }
         }
+
         if scenario.topology.family == Family::Ipv6
             && scenario.guards.network != NetworkRequirement::Lab
         {
             let problem = "loopback addresses are IPv4 only; set guards.network = \"lab\"";
             self.add(self.find("family"), "family", problem);
         }
+
         if scenario.topology.provider.is_some() {
             let problem = match (scenario.guards.network, scenario.topology.family) {
                 (NetworkRequirement::Any, _) => {
@@ -217,6 +229,7 @@ impl Findings<'_> {
                 }
                 _ => None,
             };
+
             if let Some(problem) = problem {
                 self.add(
                     self.find("[topology.provider]")
@@ -226,10 +239,12 @@ impl Findings<'_> {
                 );
             }
         }
+
         if let Some(mib) = scenario.topology.disk_mib {
             let problem = if scenario.guards.network != NetworkRequirement::Lab {
                 Some(
-                    "nodes have file systems of their own in a lab only; set guards.network = \"lab\""
+                    "nodes have file systems of their own in a lab only; set guards.network = \
+                     \"lab\""
                         .to_owned(),
                 )
             } else if !DISK_MIB.contains(&mib) {
@@ -245,7 +260,9 @@ impl Findings<'_> {
                 self.add(self.find("disk_mib"), "disk_mib", problem);
             }
         }
-        let (limits, in_lab) = (&scenario.limits, &scenario.limits_in_lab);
+
+        let limits = &scenario.limits;
+        let in_lab = &scenario.limits_in_lab;
         let websocket = [
             (
                 "websocket_gap",
@@ -256,6 +273,7 @@ impl Findings<'_> {
                 limits.tunnels_back.is_some() || in_lab.tunnels_back.is_some(),
             ),
         ];
+
         for (key, limited) in websocket {
             if limited && load.participants == 0 {
                 self.add(
@@ -293,11 +311,13 @@ impl Findings<'_> {
         if longest(&step.after) > PAUSE_MAX {
             problem(".after", "use at most 1h");
         }
+
         match &step.action {
             Action::Redis(_) if scenario.guards.store != StoreRequirement::OwnRedis => {
                 problem(
                     ".do.redis",
-                    "this step needs a dedicated Redis for the drill; set guards.store = \"own-redis\"",
+                    "this step needs a dedicated Redis for the drill; set guards.store = \
+                     \"own-redis\"",
                 );
             }
             Action::Cut(cut) if cut.from == cut.to => {
@@ -359,7 +379,8 @@ impl Findings<'_> {
                 );
             }
             Action::Provider(_) | Action::HealProvider if scenario.topology.provider.is_none() => {
-                let problem_of_plan = "no provider routes the address; set topology.provider, as in { api = \"ovh\" }";
+                let problem_of_plan = "no provider routes the address; set topology.provider, as in { api = \
+                     \"ovh\" }";
                 problem(".do.provider", problem_of_plan);
             }
             Action::Wait(wait)
@@ -374,7 +395,8 @@ impl Findings<'_> {
                 problem(
                     ".do.lead.to",
                     &format!(
-                        "`{}` does not select a leader; write owner, owner-site, standby, other-site, witness or a name",
+                        "`{}` does not select a leader; write owner, owner-site, standby, \
+                         other-site, witness or a name",
                         leadership.to
                     ),
                 );
@@ -404,6 +426,7 @@ impl Findings<'_> {
             let problem = format!("{}: use 1 to {TIMES_MAX}", repeat.times);
             self.add(Some(span.clone()), &format!("{key}.times"), problem);
         }
+
         if longest(&repeat.every) > PAUSE_MAX {
             self.add(
                 Some(span.clone()),
@@ -411,6 +434,7 @@ impl Findings<'_> {
                 "use at most 1h",
             );
         }
+
         if repeat.steps.is_empty() {
             self.add(
                 Some(span.clone()),
@@ -418,6 +442,7 @@ impl Findings<'_> {
                 "missing; write at least one",
             );
         }
+
         for (number, step) in repeat.steps.iter().enumerate() {
             let key = format!("{key}.steps {}", number + 1);
             if let Action::Repeat(_) = step.action {
@@ -455,9 +480,11 @@ impl Findings<'_> {
                 "selects no process; write nodes, guardians or instances",
             );
         }
+
         if nodes.contains(&&NodeTarget::Victims) && !hit.nodes {
             self.add(Some(span.clone()), &key, "no earlier step has hit a node");
         }
+
         if instances == Some(&InstanceTarget::Victims) && !hit.instances {
             self.add(
                 Some(span.clone()),
@@ -465,6 +492,7 @@ impl Findings<'_> {
                 "no earlier step has hit an instance",
             );
         }
+
         if !matches!(
             action,
             Action::Thaw(_) | Action::Start(_) | Action::FreeDisk(_) | Action::OpenPort(_)

@@ -6,7 +6,8 @@ use std::str::FromStr;
 use std::time::Duration;
 use twinsite_model::Timing;
 
-/// A sum of durations and named timings, each with an optional factor: `"election_max + 2*lease + 400ms"`.
+/// A sum of durations and named timings, each with an optional factor:
+/// `"election_max + 2*lease + 400ms"`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limit {
     terms: Vec<Term>,
@@ -51,8 +52,9 @@ const TERMS_MAX: usize = 8;
 /// A text is not a valid limit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is not a valid limit: write durations and timings with `+` between them, as in \"lease + 200ms\" or \
-     \"2*renew\" (timings: heartbeat, election_min, election_max, renew, lease, slack, wait)"
+    "`{0}` is not a valid limit: write durations and timings with `+` between them, as in \
+     \"lease + 200ms\" or \"2*renew\" (timings: heartbeat, election_min, election_max, renew, \
+     lease, slack, wait)"
 )]
 pub struct LimitError(String);
 
@@ -129,6 +131,7 @@ impl fmt::Display for Limit {
             if term.times != 1 {
                 write!(f, "{}*", term.times)?;
             }
+
             match term.what {
                 Operand::Fixed(duration) => humantime::format_duration(duration).fmt(f)?,
                 Operand::Named(name) => {
@@ -166,6 +169,7 @@ mod tests {
             limit.in_timing(&Timing::of(Profile::Wan)),
             ms(800 + 3_000 + 400)
         );
+
         assert_eq!(limit.to_string(), "election_max + lease + 400ms");
         assert_eq!(
             "2*renew"

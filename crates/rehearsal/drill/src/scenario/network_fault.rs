@@ -28,7 +28,8 @@ pub enum NetworkFault {
     DeadUplink,
     /// The host has no default route.
     NoDefaultRoute,
-    /// The router drops the host's packets, but answers its ARP requests and neighbour solicitations.
+    /// The router drops the host's packets, but answers its ARP requests and neighbour
+    /// solicitations.
     GatewayDrops,
     /// The public path silently drops large packets.
     PublicBlackHole,

@@ -12,7 +12,8 @@ use twinsite_provider_faults::time_scale::TimeScale;
 pub struct ProviderPlan {
     /// The provider API to simulate.
     pub api: Api,
-    /// Speed of the provider's clock relative to real time. At 20, moves of 20 to 90 s take 1 to 4.5 s.
+    /// Speed of the provider's clock relative to real time. At 20, moves of 20 to 90 s take 1 to
+    /// 4.5 s.
     #[serde(default)]
     pub time_scale: TimeScale,
     /// Faults that are always active.

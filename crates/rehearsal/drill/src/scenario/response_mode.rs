@@ -16,7 +16,8 @@ pub enum ResponseMode {
     Errors,
     /// Status 200, with a body that reports an error.
     Wrong,
-    /// Status 200, without the body's last byte. The meeting service does this while its Redis hangs.
+    /// Status 200, without the body's last byte. The meeting service does this while its Redis
+    /// hangs.
     Truncated,
 }
 

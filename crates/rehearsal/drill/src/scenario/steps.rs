@@ -47,8 +47,8 @@ pub enum Action {
     Redis(RedisAction),
     /// Set how meeting instances respond from now on.
     Upstream(Upstream),
-    /// Inject a fault at the provider of the floating address, in the syntax of `twinsite simulate-provider
-    /// fault add`. Needs `topology.provider`.
+    /// Inject a fault at the provider of the floating address, in the syntax of
+    /// `twinsite simulate-provider fault add`. Needs `topology.provider`.
     Provider(ProviderFaultSpec),
     /// Clear the provider faults that the drill has injected.
     HealProvider,
@@ -56,16 +56,18 @@ pub enum Action {
     CutHost(Hosts),
     /// Break one part of the network of these nodes' hosts, until `heal-links`. Lab only.
     NetworkFault(NetworkFaultStep),
-    /// Freeze these nodes and their guardians, while the hosts' kernels keep running. Lab only, because on
-    /// loopback addresses no kernel would end the hold.
+    /// Freeze these nodes and their guardians, while the hosts' kernels keep running. Lab only,
+    /// because on loopback addresses no kernel would end the hold.
     FreezeHost(Hosts),
     /// Remove all packet filter rules on these nodes' hosts. Lab only.
     FlushFirewall(Hosts),
-    /// Drop client traffic to the floating address's port in the packet filter of these nodes' hosts. Lab only.
+    /// Drop client traffic to the floating address's port in the packet filter of these nodes'
+    /// hosts. Lab only.
     ClosePort(Hosts),
     /// Allow client traffic to that port again.
     OpenPort(Hosts),
-    /// Replace the client-facing certificate on these nodes' hosts with an expired one. Lab only. Needs `topology.https`.
+    /// Replace the client-facing certificate on these nodes' hosts with an expired one. Lab only.
+    /// Needs `topology.https`.
     EndCertificate(Hosts),
     /// Fill these nodes' data disks. Needs `topology.disk_mib`.
     FillDisk(Hosts),
@@ -93,7 +95,8 @@ pub enum Action {
     Lead(Leadership),
     /// Change the agreed specification, as an operator does. The return phase restores it.
     Apply(SpecChange),
-    /// Apply the specification that was in force before the last `apply`, as `twinsite spec rollback` does.
+    /// Apply the specification that was in force before the last `apply`, as
+    /// `twinsite spec rollback` does.
     Rollback,
     /// The offline recovery on one survivor, after everything else was stopped.
     Recover(RecoveryStep),
@@ -202,7 +205,8 @@ pub struct ShapingStep {
 pub struct MoveDestination {
     /// The site; the best node there is chosen.
     pub to: SiteTarget,
-    /// Expect the cluster to refuse the move because of a safety rule, or because no node there can serve.
+    /// Expect the cluster to refuse the move because of a safety rule, or because no node there can
+    /// serve.
     #[serde(default)]
     pub refused: bool,
 }
@@ -211,7 +215,8 @@ pub struct MoveDestination {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Leadership {
-    /// The candidates. One that is not already the leader is chosen. If there is none, the step has no effect.
+    /// The candidates. One that is not already the leader is chosen. If there is none, the step has
+    /// no effect.
     pub to: NodeTarget,
 }
 
@@ -228,7 +233,8 @@ pub struct SpecChange {
 }
 
 impl SpecChange {
-    /// Whether no node can serve the floating IP after the change, because it is removed or no host has its interface.
+    /// Whether no node can serve the floating IP after the change, because it is removed or no host
+    /// has its interface.
     pub fn leaves_no_candidate(&self) -> bool {
         self.withdraw || self.interface.is_some()
     }
@@ -246,6 +252,7 @@ impl SpecChange {
                 .iter_mut()
                 .for_each(|site| site.announce = AnnounceMode::Site);
         }
+
         for ip in &mut spec.floating_ips {
             ip.interface = self.interface.clone().or(ip.interface.take());
         }
@@ -291,7 +298,8 @@ impl PolicyChange {
 pub struct RepeatStep {
     /// Number of iterations, 1 to 1,000.
     pub times: u32,
-    /// Interval between the starts of iterations. If the steps take longer, the next iteration starts immediately.
+    /// Interval between the starts of iterations. If the steps take longer, the next iteration
+    /// starts immediately.
     pub every: Limit,
     /// The steps of each iteration.
     pub steps: Vec<ScenarioStep>,
@@ -301,7 +309,8 @@ pub struct RepeatStep {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecoveryStep {
-    /// The candidates. The first one that may own the floating address is stopped, recovered and started.
+    /// The candidates. The first one that may own the floating address is stopped, recovered and
+    /// started.
     pub on: NodeTarget,
     /// Whether the operator attests that the lost nodes are powered off, which skips the wait.
     #[serde(default)]
@@ -334,7 +343,8 @@ pub enum Condition {
     Silent,
     /// No instance that was hit still has the verdict healthy.
     VictimsUnhealthy,
-    /// No node that was hit is running. After a start, this means that each of them refused to continue.
+    /// No node that was hit is running. After a start, this means that each of them refused to
+    /// continue.
     VictimsEnded,
     /// Every upstream has the verdict healthy, every node is reachable, and no move is in progress.
     Healthy,
@@ -344,7 +354,8 @@ pub enum Condition {
     ParticipantsBack,
     /// No move is under way.
     MovesEnded,
-    /// The managed Redis may be used, and a replica follows the primary. Needs `topology.managed_redis`.
+    /// The managed Redis may be used, and a replica follows the primary. Needs
+    /// `topology.managed_redis`.
     RedisPaired,
     /// The managed Redis may be used, and its primary is at the other site.
     RedisAtOtherSite,

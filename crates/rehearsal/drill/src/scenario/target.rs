@@ -1,6 +1,6 @@
-//! The targets of a step, by name or by role. Owner and leader are resolved when the step runs; without a
-//! quorum, the last known ones apply. `owner-site` and `other-site` are fixed before the first step, so that
-//! their meaning does not change during a drill.
+//! The targets of a step, by name or by role. Owner and leader are resolved when the step runs;
+//! without a quorum, the last known ones apply. `owner-site` and `other-site` are fixed before the
+//! first step, so that their meaning does not change during a drill.
 
 use serde::Deserialize;
 use std::fmt;

@@ -37,6 +37,7 @@ fn a_leadership_transfer_needs_a_specific_target() {
         let text = with(&format!("[[step]]\ndo.lead = {{ to = \"{target}\" }}"));
         assert!(Scenario::parse("x.toml", &text).is_ok(), "{target}");
     }
+
     for target in ["all", "leader", "victims"] {
         let errors = errors(&with(&format!(
             "[[step]]\ndo.lead = {{ to = \"{target}\" }}"
@@ -75,6 +76,7 @@ fn every_scenario_file_is_built_in() {
         .map(|path| path.file_stem().unwrap().to_string_lossy().into_owned())
         .collect();
     files.sort();
+
     let mut names: Vec<_> = builtins().iter().map(|builtin| builtin.name).collect();
     names.sort_unstable();
     assert_eq!(files, names);
@@ -107,6 +109,7 @@ fn errors_name_file_line_key_and_remedy() {
         ),
         "{unknown:?}"
     );
+
     let duration = errors(&with("[load]\nhttp_pause = 3"));
     assert!(duration[0].starts_with("x.toml:10:14: "), "{duration:?}");
     let limit = errors(&with("[limits]\nhttp_gap = \"leese + 1ms\""));
@@ -116,16 +119,19 @@ fn errors_name_file_line_key_and_remedy() {
         ),
         "{limit:?}"
     );
+
     let target = errors(&MINIMAL.replace("\"owner\"", "\"Owner!\""));
     assert!(
         target[0].contains("x.toml:7:") && target[0].contains("neither a name nor one of owner,"),
         "{target:?}"
     );
+
     let version = errors(&MINIMAL.replace("version = 1", "version = 7"));
     assert!(
         version[0].starts_with("x.toml:2:11: version: 7: this program reads version 1"),
         "{version:?}"
     );
+
     let rooms = errors(&with("[load]\nrooms = 0"));
     assert_eq!(
         rooms,
@@ -140,6 +146,7 @@ fn contradictions_between_steps_are_found() {
         victims,
         ["x.toml:6:1: step 1.do: no earlier step has hit a node"]
     );
+
     let nobody = errors(&MINIMAL.replace("nodes = \"owner\"", ""));
     assert!(nobody[0].contains("selects no process"), "{nobody:?}");
     let redis = errors(&with("[[step]]\ndo.redis = \"flush\""));
@@ -147,29 +154,35 @@ fn contradictions_between_steps_are_found() {
         redis[0].contains("guards.store = \"own-redis\""),
         "{redis:?}"
     );
+
     let cut = errors(&with("[[step]]\ndo.cut = { from = \"gra\", to = \"gra\" }"));
     assert!(
         cut[0].contains("step 2.do.cut: from and to are the same site"),
         "{cut:?}"
     );
+
     let lossy = "do.shape = { from = \"gra\", to = \"sbg\", loss_percent = 20 }";
     let loss = errors(&with(&format!("[[step]]\n{lossy}")));
     assert!(
         loss[0].contains("step 2.do.shape.loss_percent: packets are lost only in a lab"),
         "{loss:?}"
     );
+
     let more_than_all = errors(&with(&format!("[[step]]\n{}", lossy.replace("20", "101"))));
     assert!(
         more_than_all[0].contains("101 is more than 100 percent"),
         "{more_than_all:?}"
     );
+
     let host = errors(&with("[[step]]\ndo.cut-host = { nodes = \"owner\" }"));
     assert_eq!(
         host,
         [
-            "x.toml:9:1: step 2.do: nodes have hosts of their own in a lab only; set guards.network = \"lab\""
+            "x.toml:9:1: step 2.do: nodes have hosts of their own in a lab only; set \
+             guards.network = \"lab\""
         ]
     );
+
     let fault = "[[step]]\ndo.network-fault = { nodes = \"all\", kind = \"no-upstreams\" }";
     assert_eq!(errors(&with(fault)), host);
     let shared = errors(&with(&format!(
@@ -179,6 +192,7 @@ fn contradictions_between_steps_are_found() {
         shared[0].contains("step 2.do.network-fault.kind: the upstreams run on"),
         "{shared:?}"
     );
+
     let alarm = errors(&with(
         "[[step]]\ndo.wait = { until = \"alarm-sent\", within = \"1s\" }",
     ));
@@ -186,15 +200,18 @@ fn contradictions_between_steps_are_found() {
         alarm[0].contains("step 2.do.wait.until: only a lab receives"),
         "{alarm:?}"
     );
+
     let disk = errors(&with("[[step]]\ndo.fill-disk = { nodes = \"owner\" }"));
     assert!(
         disk[0].contains("step 2.do: nodes share this machine's disk; set topology.disk_mib"),
         "{disk:?}"
     );
+
     let small = errors(&with(
         "[topology]\ndisk_mib = 1\n[guards]\nnetwork = \"lab\"",
     ));
     assert_eq!(small, ["x.toml:10:1: disk_mib: 1: use 8 to 256"]);
+
     let nothing = errors(&with("[[step]]\ndo.apply = { policy = {} }"));
     assert!(
         nothing[0].contains("step 2.do.apply: the change is empty"),
@@ -219,6 +236,7 @@ fn repeated_steps_are_checked_like_any_step() {
     let Some(Action::Repeat(repeated)) = scenario.steps().nth(1).map(|step| &step.action) else {
         panic!()
     };
+
     assert_eq!((repeated.times, repeated.steps.len()), (3, 2));
     let cases = [
         ("", "step 2.do.repeat.steps: missing"),
@@ -235,6 +253,7 @@ fn repeated_steps_are_checked_like_any_step() {
             "step 2.do.repeat.steps 1: a repeat step cannot be nested",
         ),
     ];
+
     for (steps, problem) in cases {
         let found = errors(&repeat(steps));
         assert!(
@@ -242,6 +261,7 @@ fn repeated_steps_are_checked_like_any_step() {
             "{steps}: {found:?}"
         );
     }
+
     let often = errors(&repeat("{ do = \"resume\" }").replace("times = 3", "times = 1001"));
     assert!(
         often[0].contains("step 2.do.repeat.times: 1001: use 1 to 1000"),

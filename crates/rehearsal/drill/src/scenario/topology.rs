@@ -14,8 +14,8 @@ pub enum Family {
     Ipv6,
 }
 
-/// The size and features of a cluster. The default is two sites with two proxies and three meeting instances
-/// each, plus a witness.
+/// The size and features of a cluster. The default is two sites with two proxies and three meeting
+/// instances each, plus a witness.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClusterShape {
     /// Proxy nodes at each of the two sites, 1 to 8.
@@ -32,9 +32,11 @@ pub struct ClusterShape {
     pub family: Family,
     /// Whether the nodes also serve TLS on separate ports, with a certificate for `localhost`.
     pub https: bool,
-    /// Lab only: a provider that routes the floating address. With `None`, the holder adds the address to its interface.
+    /// Lab only: a provider that routes the floating address. With `None`, the holder adds the
+    /// address to its interface.
     pub provider: Option<ProviderPlan>,
-    /// Whether the cluster manages a Redis at each site for meeting servers, with an endpoint on every proxy's host.
+    /// Whether the cluster manages a Redis at each site for meeting servers, with an endpoint on
+    /// every proxy's host.
     pub managed_redis: bool,
     /// Whether the own address of the second site's first node is a second entrance.
     pub second_entrance: bool,

@@ -59,8 +59,9 @@ impl StepExecutor for Run<'_> {
 }
 
 impl<'a> Run<'a> {
-    /// Sends a request and retries it, as an operator would, while the leader changes or another operation
-    /// comes first. Supervision continues meanwhile, because the response may depend on a restarted process.
+    /// Sends a request and retries it, as an operator would, while the leader changes or another
+    /// operation comes first. Supervision continues meanwhile, because the response may depend on a
+    /// restarted process.
     pub(super) async fn call_with_retry<'b, T>(
         &mut self,
         what: impl Fn(&'b dyn ClusterApi) -> BoxFuture<'b, Result<T, ClusterApiError>>,
@@ -152,13 +153,15 @@ impl<'a> Run<'a> {
             Action::FillDisk(hosts) => self.fill_disks(hosts).await?,
             Action::FreeDisk(hosts) => self.free_disks(hosts).await?,
             Action::Cut(cut) => {
-                let (from, to) = (self.roles.site(&cut.from), self.roles.site(&cut.to));
+                let from = self.roles.site(&cut.from);
+                let to = self.roles.site(&cut.to);
                 self.record_action(format!("cut: {from} -> {to}"));
                 self.cut(&from, &to)?;
             }
             Action::Isolate(site) => self.isolate(site)?,
             Action::Shape(shaping) => {
-                let (from, to) = (self.roles.site(&shaping.from), self.roles.site(&shaping.to));
+                let from = self.roles.site(&shaping.from);
+                let to = self.roles.site(&shaping.to);
                 let shape = LinkShape {
                     cut: self.backend.link(&from, &to).cut,
                     delay: shaping.delay.0,
@@ -244,7 +247,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Transfers the leadership to a voter among `to` that is not the leader. Has no effect if there is none.
+    /// Transfers the leadership to a voter among `to` that is not the leader. Has no effect if
+    /// there is none.
     async fn lead(&mut self, to: &NodeTarget) -> Result<(), StepError> {
         let leader = self.status().await.and_then(|status| status.leader);
         let others = self.roles.nodes(to);
@@ -258,6 +262,7 @@ impl<'a> Run<'a> {
             self.record_action(format!("{to} already leads"));
             return Ok(());
         };
+
         self.record_action(format!("leadership to {next}"));
         self.call_with_retry(|api| api.lead(&next)).await?;
         let deadline = Instant::now() + ASK_TIMEOUT;
@@ -275,6 +280,7 @@ impl<'a> Run<'a> {
             }
             sleep(ASK_AGAIN).await;
         }
+
         Ok(())
     }
 
@@ -335,8 +341,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Recovers from a permanent loss of quorum as an operator would. Stops the remaining nodes and makes one
-    /// survivor the cluster.
+    /// Recovers from a permanent loss of quorum as an operator would. Stops the remaining nodes and
+    /// makes one survivor the cluster.
     async fn recover(&mut self, recover: &RecoveryStep) -> Result<(), StepError> {
         let candidates = self.roles.nodes(&recover.on);
         let may_own = |name: &&NodeName| {
@@ -344,6 +350,7 @@ impl<'a> Run<'a> {
                 .node(name)
                 .is_some_and(|node| node.kind.may_own())
         };
+
         let survivor = candidates.iter().find(may_own).cloned();
         let survivor = survivor.ok_or_else(|| {
             StepError(format!(
@@ -354,6 +361,7 @@ impl<'a> Run<'a> {
         for node in candidates {
             self.backend.terminate(&ProcessName::Node(node)).await?;
         }
+
         let voters = self
             .layout
             .nodes
@@ -363,6 +371,7 @@ impl<'a> Run<'a> {
             .map(|node| node.name.clone())
             .filter(|name| *name != survivor)
             .collect();
+
         self.record_action(format!("forced recovery on {survivor}"));
         self.backend
             .recover(&survivor, &lost, recover.attest_power_off)
@@ -372,7 +381,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Restarts followers first, then the leader, and the owner last, so that each role changes only once.
+    /// Restarts followers first, then the leader, and the owner last, so that each role changes
+    /// only once.
     async fn restart_rolling(&mut self) -> Result<(), StepError> {
         let status = self.api.status().await?;
         let owner = status.owner.map(|(owner, _)| owner);
@@ -388,6 +398,7 @@ impl<'a> Run<'a> {
                 Some(node) == status.leader.as_ref(),
             )
         });
+
         for node in nodes {
             let processes = [
                 ProcessName::Node(node.clone()),
@@ -401,6 +412,7 @@ impl<'a> Run<'a> {
             for process in processes.iter().rev() {
                 self.backend.start(process)?;
             }
+
             if !self.wait(Condition::Healthy, RESTART_TIMEOUT).await {
                 return Err(StepError(format!(
                     "not healthy within {RESTART_TIMEOUT:?} after the restart of {node}"

@@ -43,8 +43,8 @@ pub trait DrillBackend: Send {
     /// Returns the PIDs of the running processes.
     fn pids(&self) -> PidTable;
 
-    /// Returns the host kernels that may hold the floating address. Empty outside a lab, where there is only
-    /// this machine's.
+    /// Returns the host kernels that may hold the floating address. Empty outside a lab, where
+    /// there is only this machine's.
     fn kernels(&self) -> Result<Vec<(NodeName, HostKernel)>, BackendError> {
         Ok(Vec::new())
     }
@@ -169,11 +169,12 @@ pub trait DrillBackend: Send {
     /// Replaces the cluster with a new one.
     fn rebuild(&mut self) -> BoxFuture<'_, Result<(), BackendError>>;
 
-    /// Restarts processes that exited on their own, as a supervisor does, and returns them. Processes stopped
-    /// on purpose stay down.
+    /// Restarts processes that exited on their own, as a supervisor does, and returns them.
+    /// Processes stopped on purpose stay down.
     fn tend(&mut self) -> Result<Vec<ExitedProcess>, BackendError>;
 
-    /// Returns the processes that have exited since the last call, although no step had stopped, killed or frozen them.
+    /// Returns the processes that have exited since the last call, although no step had stopped,
+    /// killed or frozen them.
     fn take_unordered_exits(&mut self) -> Vec<ExitedProcess>;
 
     /// Returns the last log output of the nodes and guardians.

@@ -1,4 +1,5 @@
-//! A drill's effects on the cluster, as input for the liveness rule: conditions in time order, and excuses.
+//! A drill's effects on the cluster, as input for the liveness rule: conditions in time order, and
+//! excuses.
 
 use super::DrillBackend;
 use super::liveness::{Bounds, Conditions, Excuse, LinkCondition, unserved, unserved_after_fault};
@@ -30,8 +31,8 @@ impl Circumstances {
             .find_map(|(is_so, excuse)| is_so.then_some(excuse))
     }
 
-    /// Records a step's effect. Returns whether the step restarts the allowed time, because an operator moves
-    /// the address or changes the specification.
+    /// Records a step's effect. Returns whether the step restarts the allowed time, because an
+    /// operator moves the address or changes the specification.
     fn take(&mut self, action: &Action) -> bool {
         match action {
             Action::Pause(duration) => self.paused_until = Some(Instant::now() + duration.0),
@@ -47,6 +48,7 @@ impl Circumstances {
             Action::Rollback => self.nobody_can = false,
             _ => {}
         }
+
         matches!(
             action,
             Action::Apply(_)
@@ -124,10 +126,8 @@ impl Run<'_> {
             |period| provider.map_or(Duration::ZERO, |provider| provider.delayed_in(period));
         let answers = self.recorder.recording().answers;
         let bounds = Bounds::of(&self.timing);
-        let (history, failing) = (
-            &self.circumstances.history,
-            failing_periods(&self.recorder.downloads()),
-        );
+        let history = &self.circumstances.history;
+        let failing = failing_periods(&self.recorder.downloads());
         let total = unserved(&answers, observed, history, &self.layout, &bounds, delay);
         let partial =
             unserved_after_fault(&failing, &answers, history, &self.layout, &bounds, delay);
@@ -153,6 +153,7 @@ fn conditions(backend: &mut dyn DrillBackend, round_trip_max: Duration) -> Condi
                 .map(|fault| (node.name.clone(), fault)),
         );
     }
+
     for instance in layout
         .instances
         .iter()
@@ -160,21 +161,24 @@ fn conditions(backend: &mut dyn DrillBackend, round_trip_max: Duration) -> Condi
     {
         found.instances.insert(instance.name.clone());
     }
+
     let pairs = layout
         .sites
         .iter()
         .flat_map(|from| layout.sites.iter().map(move |to| (from, to)));
     for (from, to) in pairs.filter(|(from, to)| from != to) {
-        let (there, back) = (backend.link(from, to), backend.link(to, from));
+        let there = backend.link(from, to);
+        let back = backend.link(to, from);
         if let Some(condition) = link_condition(there, back, round_trip_max) {
             found.links.insert((from.clone(), to.clone()), condition);
         }
     }
+
     found
 }
 
-/// Returns the condition of one direction, or `None` if it is healthy. A delay in one direction also delays
-/// the responses to the other.
+/// Returns the condition of one direction, or `None` if it is healthy. A delay in one direction
+/// also delays the responses to the other.
 fn link_condition(
     there: LinkShape,
     back: LinkShape,

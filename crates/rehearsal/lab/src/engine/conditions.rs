@@ -40,7 +40,8 @@ impl Run<'_> {
         }
     }
 
-    /// Restarts processes that exited on their own. A failed restart is ignored here, because the health checks detect it.
+    /// Restarts processes that exited on their own. A failed restart is ignored here, because the
+    /// health checks detect it.
     pub(super) fn tend(&mut self) {
         let exits = self.backend.take_unordered_exits();
         if !exits.is_empty() {
@@ -66,6 +67,7 @@ impl Run<'_> {
         let recent = newest
             .filter(|(at, _)| at.elapsed() < RECENT)
             .map(|(_, identity)| identity);
+
         match condition {
             Condition::Answering => recent.is_some(),
             Condition::Silent => recent.is_none(),

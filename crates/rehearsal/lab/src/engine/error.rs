@@ -11,7 +11,10 @@ pub enum EngineError {
     #[error("the drill was not started: {0}")]
     Guard(String),
     /// The cluster did not become healthy before or after a run.
-    #[error("the cluster did not become healthy within {}: {why}", humantime::format_duration(*timeout))]
+    #[error(
+        "the cluster did not become healthy within {}: {why}",
+        humantime::format_duration(*timeout)
+    )]
     NotHealthy {
         timeout: Duration,
         /// The reason why the cluster was not healthy.
@@ -31,8 +34,8 @@ pub enum EngineError {
     Io(#[from] std::io::Error),
     /// An operation timed out, but the measuring machine stalled meanwhile.
     #[error(
-        "{problem}; this machine stalled for {}, so the result is inconclusive: run the drill again when \
-         nothing else is done here",
+        "{problem}; this machine stalled for {}, so the result is inconclusive: run the drill \
+         again when nothing else is done here",
         humantime::format_duration(*stalled)
     )]
     Disturbed {

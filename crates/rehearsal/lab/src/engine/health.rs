@@ -31,9 +31,11 @@ pub(super) fn unhealthy(status: &ClusterStatus, layout: &Layout) -> Option<Strin
     if status.moving {
         return Some("the floating address is moving".to_owned());
     }
+
     if status.alarms.contains("entrance-closed") {
         return Some("the second entrance is closed".to_owned());
     }
+
     let unheard = layout
         .nodes
         .iter()
@@ -41,6 +43,7 @@ pub(super) fn unhealthy(status: &ClusterStatus, layout: &Layout) -> Option<Strin
     if let Some(node) = unheard {
         return Some(format!("{} is not heard", node.name));
     }
+
     let verdict = |name| status.verdicts.get(name).copied().unwrap_or_default();
     let bad = layout
         .instances

@@ -21,6 +21,7 @@ pub(super) fn report(found: &HostProbeAnalysis, since: impl Fn(Instant) -> i64) 
             .map(|period| (since(period.from), since(period.to)))
             .collect(),
     });
+
     HostProbeReport {
         two_hosts_ms: ceil_ms(found.two_hosts.total),
         two_hosts_longest_ms: ceil_ms(found.two_hosts.longest),
@@ -57,10 +58,8 @@ mod tests {
     #[test]
     fn overlaps_round_up_and_times_count_from_the_fault() {
         let fault = Instant::now();
-        let (before, after) = (
-            fault.checked_sub(Duration::from_millis(20)).unwrap(),
-            Duration::from_millis(30),
-        );
+        let before = fault.checked_sub(Duration::from_millis(20)).unwrap();
+        let after = Duration::from_millis(30);
         let found = HostProbeAnalysis {
             two_hosts: DurationSummary {
                 longest: Duration::from_micros(10),
@@ -77,6 +76,7 @@ mod tests {
             }],
             ..HostProbeAnalysis::default()
         };
+
         let since = |at: Instant| match at.checked_duration_since(fault) {
             Some(after) => whole_ms(after).cast_signed(),
             None => -whole_ms(fault.duration_since(at)).cast_signed(),
@@ -84,6 +84,7 @@ mod tests {
         let report = report(&found, since);
         assert_eq!((report.two_hosts_longest_ms, report.two_hosts_ms), (1, 2));
         assert_eq!(report.hosts[0].answered, [(-20, 30)]);
+
         let window = Period {
             from: fault,
             to: fault + 2 * after,

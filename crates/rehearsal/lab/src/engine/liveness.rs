@@ -1,8 +1,8 @@
-//! The liveness rule: clients are served within a stated time while a fixed majority of voters and a node
-//! that could serve the address are healthy.
+//! The liveness rule: clients are served within a stated time while a fixed majority of voters and
+//! a node that could serve the address are healthy.
 //!
-//! "Fixed" means the same majority and the same node for the whole time. A majority at each moment is not
-//! enough, because its members may change faster than any of them can act.
+//! "Fixed" means the same majority and the same node for the whole time. A majority at each moment
+//! is not enough, because its members may change faster than any of them can act.
 
 mod partial;
 
@@ -30,7 +30,8 @@ pub enum LinkCondition {
     Cut,
 }
 
-/// Reasons that excuse an outage. The list is complete: neither the breaker nor a verdict is an excuse.
+/// Reasons that excuse an outage. The list is complete: neither the breaker nor a verdict is an
+/// excuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Excuse {
     /// The policy sets `observe_only`.
@@ -67,13 +68,14 @@ pub struct Conditions {
 pub struct History(Vec<(Period, Conditions)>);
 
 impl History {
-    /// Records the current conditions. A change happened at an unknown time since the last call, so both the
-    /// old and the new conditions count for that interval.
+    /// Records the current conditions. A change happened at an unknown time since the last call, so
+    /// both the old and the new conditions count for that interval.
     pub fn note(&mut self, now: Instant, conditions: Conditions) {
         let Some((period, last)) = self.0.last_mut() else {
             self.0.push((Period { from: now, to: now }, conditions));
             return;
         };
+
         let seen = period.to;
         if now.duration_since(seen) > BLIND {
             let unknown = Conditions {
@@ -90,6 +92,7 @@ impl History {
             self.0.push((Period { from: now, to: now }, conditions));
             return;
         }
+
         period.to = now;
         if *last != conditions {
             self.0.push((
@@ -155,8 +158,8 @@ impl Bounds {
     }
 }
 
-/// Returns the worst violation of the rule in a drill. `provider` returns the delay that the address's
-/// provider caused in a period.
+/// Returns the worst violation of the rule in a drill. `provider` returns the delay that the
+/// address's provider caused in a period.
 pub fn unserved(
     answers: &[ResponseRecord],
     observed: Period,
@@ -176,6 +179,7 @@ pub fn unserved(
             let Some(found) = violation(left, takeover, owner, history, layout, bounds) else {
                 continue;
             };
+
             if worst
                 .as_ref()
                 .is_none_or(|worst| worst.excess() < found.excess())
@@ -187,7 +191,8 @@ pub fn unserved(
     worst
 }
 
-/// Checks whether the outage from `dark.from` on is too long. The allowed time depends on the nodes' conditions during it.
+/// Checks whether the outage from `dark.from` on is too long. The allowed time depends on the
+/// nodes' conditions during it.
 fn violation(
     dark: Period,
     takeover: Duration,
@@ -215,7 +220,8 @@ fn violation(
     None
 }
 
-/// Returns the extra time for a running but unreachable owner, and for nodes that are tried without success.
+/// Returns the extra time for a running but unreachable owner, and for nodes that are tried without
+/// success.
 fn more_time(
     conditions: &[&Conditions],
     owner: Option<&NodeName>,
@@ -228,6 +234,7 @@ fn more_time(
             .iter()
             .any(|now| now.nodes.get(name) == Some(&NodeCondition::Unfit))
     };
+
     let may_own = |name: &&NodeName| layout.node(name).is_some_and(|node| node.kind.may_own());
     let unfit: Vec<_> = quorum
         .iter()
@@ -243,7 +250,8 @@ fn more_time(
     detection + bounds.attempt * u32::try_from(tried).unwrap_or(u32::MAX)
 }
 
-/// Finds a majority and a serving node that were healthy and connected under all of these conditions.
+/// Finds a majority and a serving node that were healthy and connected under all of these
+/// conditions.
 fn could_serve(
     conditions: &[&Conditions],
     owner: Option<&NodeName>,
@@ -259,6 +267,7 @@ fn could_serve(
     if conditions.is_empty() || conditions.iter().any(is_excused) {
         return None;
     }
+
     let always = |node: &NodeLayout, wanted: fn(NodeCondition) -> bool| {
         conditions.iter().all(|now| {
             now.nodes
@@ -266,6 +275,7 @@ fn could_serve(
                 .is_some_and(|condition| wanted(*condition))
         })
     };
+
     let link = |now: &Conditions, from: &SiteName, to: &SiteName| {
         now.links.get(&(from.clone(), to.clone())).copied()
     };
@@ -279,6 +289,7 @@ fn could_serve(
                 .all(|now| both(now, one, other) == [None, None])
     };
     let voters = layout.nodes.iter().filter(|node| node.kind.votes()).count();
+
     // Nodes of a site share their links, so a majority consists of all healthy nodes of some sites.
     for chosen in 1..1_u32 << layout.sites.len() {
         let is_chosen = |site: &SiteName| {
@@ -293,6 +304,7 @@ fn could_serve(
             .iter()
             .filter(|node| is_chosen(&node.site) && always(node, NodeCondition::votes))
             .collect();
+
         let sites: BTreeSet<_> = members.iter().map(|node| &node.site).collect();
         if members.iter().filter(|node| node.kind.votes()).count() * 2 <= voters
             || !sites
@@ -301,6 +313,7 @@ fn could_serve(
         {
             continue;
         }
+
         // A node connected to only some of them can keep disturbing their elections.
         let disturbs = |other: &NodeLayout| {
             conditions
@@ -323,6 +336,7 @@ fn could_serve(
         {
             continue;
         }
+
         let answers = |instance: &InstanceLayout| {
             conditions
                 .iter()
@@ -344,11 +358,12 @@ fn could_serve(
             ));
         }
     }
+
     None
 }
 
-/// Returns the periods longer than `than` in which no new connection got a response, each with the node that
-/// responded last.
+/// Returns the periods longer than `than` in which no new connection got a response, each with the
+/// node that responded last.
 fn outages(
     answers: &[ResponseRecord],
     observed: Period,
@@ -361,8 +376,10 @@ fn outages(
     };
     let mut seen: Vec<_> = answers.iter().filter(is_seen).collect();
     seen.sort_by_key(|answer| answer.received);
+
     let mut found = Vec::new();
-    let (mut last, mut owner) = (observed.from, None);
+    let mut last = observed.from;
+    let mut owner = None;
     let ends = seen
         .iter()
         .map(|answer| (answer.received, answering_node(answer)))
@@ -373,6 +390,7 @@ fn outages(
         }
         (last, owner) = (at, by.or(owner));
     }
+
     found
 }
 

@@ -8,14 +8,17 @@ use twinsite_drill::measure::downloads::failing_periods;
 
 /// Interval between samples.
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
-/// Maximum age of the last recorded failure while clients still fail. A download may take its timeout to fail.
+/// Maximum age of the last recorded failure while clients still fail. A download may take its
+/// timeout to fail.
 const STILL_FAILING: Duration = REQUEST_TIMEOUT.saturating_mul(2);
 
 impl Run<'_> {
     /// Returns the information that an operator has now, or `None` without a quorum.
     pub(super) async fn operator_view(&mut self) -> Option<OperatorView> {
-        let (api, at) = (self.api, Instant::now());
+        let api = self.api;
+        let at = Instant::now();
         let status = self.await_supervised(api.status()).await.ok()?;
+
         // If no voter reaches the webhook, the cluster can only raise its alarms.
         let is_cut = |node| {
             self.backend
@@ -23,6 +26,7 @@ impl Run<'_> {
                 .iter()
                 .any(|fault| fault.cuts_uplink())
         };
+
         let mut voters = self
             .backend
             .layout()
@@ -34,6 +38,7 @@ impl Run<'_> {
         } else {
             self.backend.notified_alarms()
         };
+
         Some(OperatorView::new(
             at,
             status.is_green,
@@ -42,7 +47,8 @@ impl Run<'_> {
         ))
     }
 
-    /// Takes a sample if one is due. Samples are taken only during a long failure, so that they delay no other step.
+    /// Takes a sample if one is due. Samples are taken only during a long failure, so that they
+    /// delay no other step.
     pub(super) async fn sample_operator_view(&mut self) {
         if self
             .operator_views
@@ -51,6 +57,7 @@ impl Run<'_> {
         {
             return;
         }
+
         let last = failing_periods(&self.recorder.downloads()).pop();
         if last.is_some_and(|last| {
             last.from.elapsed() > REPORT_LIMIT && last.to.elapsed() < STILL_FAILING

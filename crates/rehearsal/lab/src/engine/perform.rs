@@ -25,7 +25,8 @@ use twinsite_model::{SiteName, WallTime};
 
 /// How long after the end of a move the last instance may take to announce the right address.
 const ANNOUNCE_GRACE: Duration = Duration::from_millis(500);
-/// How long clients continue after the return phase, so that the audit also covers the healed cluster.
+/// How long clients continue after the return phase, so that the audit also covers the healed
+/// cluster.
 const HEALED_HOLD: Duration = Duration::from_millis(1_500);
 
 fn gaps(ground: NetworkMode, seen: &Recording, from: Instant, to: Instant) -> super::GapMs {
@@ -34,8 +35,8 @@ fn gaps(ground: NetworkMode, seen: &Recording, from: Instant, to: Instant) -> su
     let keep_alive = lasts(gap::http(&seen.answers, Kind::KeepAlive, from, to));
     let http = match ground {
         NetworkMode::Loopback => connections.max(keep_alive),
-        // On a connection to a silent host, the wait depends on the client's kernel. It retransmits with
-        // exponential backoff and only then learns that another host has the address.
+        // On a connection to a silent host, the wait depends on the client's kernel. It retransmits
+        // with exponential backoff and only then learns that another host has the address.
         NetworkMode::Lab => connections,
     };
     super::GapMs {
@@ -62,6 +63,7 @@ fn timeline(
             what: what.clone(),
         });
     }
+
     let name = |id| {
         let node = layout.nodes.iter().find(|node| node.id == id);
         node.map_or_else(|| format!("node {id}"), |node| node.name.to_string())
@@ -76,6 +78,7 @@ fn timeline(
             });
         }
     }
+
     for (at, what) in phases::owner_response_lines(&seen.answers, fault) {
         entries.push(TimelineEntry {
             at_ms: since(fault, at),
@@ -117,8 +120,8 @@ impl Run<'_> {
         } else {
             self.check_outcome(after.as_ref())
         };
-        let (settled_site, silent_sites) =
-            (self.owner_site(after.as_ref()), self.sites_without_nodes());
+        let settled_site = self.owner_site(after.as_ref());
+        let silent_sites = self.sites_without_nodes();
         let seen = self.recorder.recording();
         let own_gap = self.own_gap(&seen, fault, observed_at);
 
@@ -169,8 +172,9 @@ impl Run<'_> {
 
         let mut whole = recorder.recording();
         if layout.provider.is_some() {
-            // A late provider call may route the address back to the former owner until that is repaired. The
-            // two owners are never reachable simultaneously, so only a lasting wrong route is a failure.
+            // A late provider call may route the address back to the former owner until that is
+            // repaired. The two owners are never reachable simultaneously, so only a lasting wrong
+            // route is a failure.
             let is_settled = |at: &Instant| {
                 windows
                     .iter()
@@ -260,16 +264,18 @@ impl Run<'_> {
             .await;
     }
 
-    /// Waits for correct announcements if a provider routes the address. Nodes learn the route by polling,
-    /// and instances learn it from the nodes.
+    /// Waits for correct announcements if a provider routes the address. Nodes learn the route by
+    /// polling, and instances learn it from the nodes.
     async fn wait_announced(&mut self, timeout: Duration) {
         if self.backend.provider().is_none() {
             return;
         }
+
         let deadline = Instant::now() + timeout;
         loop {
             let status = self.status().await;
-            let (site, silent) = (self.owner_site(status.as_ref()), self.sites_without_nodes());
+            let site = self.owner_site(status.as_ref());
+            let silent = self.sites_without_nodes();
             let now = Instant::now();
             let expected = self.window(now, now, site.as_ref(), &silent).expected;
             let last = self.recorder.announced_last(expected.keys());
@@ -279,6 +285,7 @@ impl Run<'_> {
             {
                 return;
             }
+
             if now >= deadline || self.is_aborted() {
                 return; // the audit reports it
             }
@@ -286,7 +293,8 @@ impl Run<'_> {
         }
     }
 
-    /// Returns the longest time in which no new connection got a response, minus the time in which the provider was busy.
+    /// Returns the longest time in which no new connection got a response, minus the time in which
+    /// the provider was busy.
     fn own_gap(&self, seen: &Recording, from: Instant, to: Instant) -> Option<u64> {
         let provider = self.backend.provider()?;
         let gap = gap::http(&seen.answers, Kind::NewConnection, from, to)?;
@@ -332,6 +340,7 @@ impl Run<'_> {
                 )
             })
             .collect();
+
         SettledPeriod {
             from,
             to: to.max(from),
@@ -339,7 +348,8 @@ impl Run<'_> {
         }
     }
 
-    /// Restores the cluster. Returns the time since which it is healthy, or `None` if it was rebuilt.
+    /// Restores the cluster. Returns the time since which it is healthy, or `None` if it was
+    /// rebuilt.
     pub(super) async fn way_back(&mut self) -> Result<Option<Instant>, EngineError> {
         self.report_progress("returning to the initial state");
         let timeout = self.scenario.way_back.within.in_timing(&self.timing);
@@ -347,11 +357,13 @@ impl Run<'_> {
             self.rebuild().await?;
             return Ok(None);
         }
+
         self.backend.mend()?;
         for process in self.backend.processes() {
             self.backend.thaw(&process)?;
             self.backend.start(&process)?;
         }
+
         let healed = match self.backend.wait_healthy(timeout).await {
             Ok(()) => self.wait_restored(timeout).await,
             Err(error) => Err(error.into()),
@@ -363,6 +375,7 @@ impl Run<'_> {
             self.rebuild().await?;
             return Ok(None);
         }
+
         if !self.wait(Condition::ParticipantsBack, timeout).await {
             self.broken
                 .push("not all participants reconnected after the return".to_owned());
@@ -392,7 +405,8 @@ impl Run<'_> {
         ended
     }
 
-    /// Builds a new cluster. Stops all observers first, because the new tokens start low and would look like a regression.
+    /// Builds a new cluster. Stops all observers first, because the new tokens start low and would
+    /// look like a regression.
     async fn rebuild(&mut self) -> Result<(), EngineError> {
         self.end_clients().await;
         if let Some(prober) = &self.prober {
@@ -411,6 +425,7 @@ impl Run<'_> {
                 .push("cannot query the cluster for its final state".to_owned());
             return Vec::new();
         };
+
         let moves = twinsite_drill::report::verdict::moves(&self.journal.items());
         let mut checks = twinsite_drill::report::verdict::expectations(
             &self.scenario.expect,
@@ -420,9 +435,11 @@ impl Run<'_> {
             &self.roles.other_site,
             moves,
         );
+
         if let Some((calls, over_limit)) = self.backend.provider().map(LabProvider::calls) {
             let line = format!(
-                "{over_limit} of {calls} provider calls so far broke a rate limit or hit a login block"
+                "{over_limit} of {calls} provider calls so far broke a rate limit or hit a \
+                 login block"
             );
             checks.push(Check {
                 name: "provider_limits".into(),
@@ -430,6 +447,7 @@ impl Run<'_> {
                 line,
             });
         }
+
         self.broken.extend(
             checks
                 .iter()

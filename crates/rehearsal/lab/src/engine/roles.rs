@@ -32,6 +32,7 @@ impl Roles {
             .serving_sites()
             .find(|site| **site != owner_site)?
             .clone();
+
         Some(Self {
             layout: layout.clone(),
             owner_site,
@@ -77,6 +78,7 @@ impl Roles {
                 .map(|node| node.name.clone())
                 .collect()
         };
+
         match target {
             NodeTarget::Owner => vec![self.owner.clone()],
             NodeTarget::Leader => self.leader.iter().cloned().collect(),
@@ -103,6 +105,7 @@ impl Roles {
                 .map(|place| place.name.clone())
                 .collect()
         };
+
         match target {
             InstanceTarget::Busiest => busiest(seen)
                 .or_else(|| {
@@ -126,7 +129,8 @@ impl Roles {
         }
     }
 
-    /// Resolves a step's processes. Guardians come first, because a running guardian would report its node's death.
+    /// Resolves a step's processes. Guardians come first, because a running guardian would report
+    /// its node's death.
     pub(super) fn processes(&self, processes: &Processes, seen: &[Tunnel]) -> Vec<ProcessName> {
         let guardians = processes
             .guardians
@@ -142,6 +146,7 @@ impl Roles {
             .iter()
             .flat_map(|target| self.nodes(target))
             .collect();
+
         let beside = |name: &&NodeName| {
             self.layout
                 .managed_servers()
@@ -152,6 +157,7 @@ impl Roles {
             .filter(beside)
             .cloned()
             .map(ProcessName::ManagedRedis);
+
         guardians
             .map(ProcessName::Guardian)
             .chain(nodes.map(ProcessName::Node))

@@ -30,7 +30,8 @@ pub(super) const QUIET_BEFORE: Duration = Duration::from_millis(300);
 /// Interval between checks for exited processes during pauses.
 pub(super) const TEND_EVERY: Duration = Duration::from_millis(100);
 
-/// Progress callback. Receives the current activity, and the clients' recorder once they have started.
+/// Progress callback. Receives the current activity, and the clients' recorder once they have
+/// started.
 pub(super) type ProgressCallback<'a> = dyn FnMut(&str, Option<&Arc<Recorder>>) + Send + 'a;
 
 pub(super) struct Run<'a> {
@@ -84,9 +85,11 @@ impl<'a> Run<'a> {
         on_progress("waiting until the cluster is healthy", None);
         let health_timeout = scenario.way_back.within.in_timing(&timing);
         backend.wait_healthy(health_timeout).await?;
+
         let healthy = wait_healthy(backend, api, health_timeout).await?;
         on_progress("checking the guards", None);
         let before = arrange_leader(scenario.guards.leader, api, &layout, healthy).await?;
+
         // Failovers of an earlier run must not count against the breaker.
         api.reset_breaker().await?;
         let roles = Roles::new(&layout, &before)
@@ -97,10 +100,12 @@ impl<'a> Run<'a> {
             None => None,
         };
         on_progress("starting the clients", None);
+
         let load = LoadGenerator::start(&scenario.load.plan(), &layout);
         if layout.ground == NetworkMode::Lab {
             load.start_downloads(&layout);
         }
+
         let recorder = Arc::clone(load.recorder());
         let prober = backend.prober()?;
         let kernels = backend.kernels()?;
@@ -114,6 +119,7 @@ impl<'a> Run<'a> {
             NetworkMode::Lab if kernels.is_empty() => None,
             NetworkMode::Lab => Some(Sampler::of_hosts(kernels, Arc::clone(&recorder))?),
         };
+
         let mut run = Self {
             scenario,
             backend,
@@ -140,6 +146,7 @@ impl<'a> Run<'a> {
             store,
             before,
         };
+
         sleep(scenario.load.warm_up.0).await;
         for condition in [Condition::Answering, Condition::ParticipantsBack] {
             if !run.wait(condition, WARM_UP_MAX).await {
@@ -150,6 +157,7 @@ impl<'a> Run<'a> {
                 return Err(EngineError::Guard(why));
             }
         }
+
         Ok(run)
     }
 
@@ -208,6 +216,7 @@ pub(super) async fn arrange_leader(
             let Some(node) = layout.node(name) else {
                 return false;
             };
+
             match place {
                 LeaderRequirement::Any => true,
                 LeaderRequirement::AwayFromOwnerSite => Some(&node.site) != owner_site,
@@ -222,6 +231,7 @@ pub(super) async fn arrange_leader(
         if status.leader.as_ref().is_some_and(&fits) {
             return Ok(status);
         }
+
         let target = layout
             .nodes
             .iter()
@@ -231,6 +241,7 @@ pub(super) async fn arrange_leader(
             Some(target) => api.lead(target).await.err().map(|error| error.to_string()),
             None => Some("there is no such node".to_owned()),
         };
+
         sleep(Duration::from_millis(100)).await;
         status = api.status().await.unwrap_or(status);
         if Instant::now() > deadline {
@@ -258,7 +269,8 @@ pub(super) struct Circumstances {
     pub(super) nobody_can: bool,
 }
 
-/// Time limit for a healthy cluster to connect all participants and return responses that identify their node.
+/// Time limit for a healthy cluster to connect all participants and return responses that identify
+/// their node.
 pub(super) const WARM_UP_MAX: Duration = Duration::from_secs(20);
 
 /// The samples of a run.

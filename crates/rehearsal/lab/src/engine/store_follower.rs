@@ -16,8 +16,8 @@ const ENTRIES_PER_READ: usize = 5_000;
 /// Maximum number of writes kept for one run.
 const WRITES_MAX: usize = 1_000_000;
 
-/// Reads every new entry of the log in order, across restarts and flushes of Redis. The script that accepts a
-/// write also appends the entry, so the log has the order of the writes.
+/// Reads every new entry of the log in order, across restarts and flushes of Redis. The script that
+/// accepts a write also appends the entry, so the log has the order of the writes.
 #[derive(Debug)]
 pub(crate) struct StoreFollower {
     writes: Arc<Mutex<Vec<Token>>>,
@@ -47,6 +47,7 @@ impl StoreFollower {
             .ids
             .first()
             .map_or_else(|| "0-0".to_owned(), |entry| entry.id.clone());
+
         let writes = Arc::new(Mutex::new(Vec::new()));
         let found = Arc::clone(&writes);
         let task = tokio::spawn(async move {
@@ -63,7 +64,8 @@ impl StoreFollower {
                         let room = WRITES_MAX.saturating_sub(writes.len());
                         writes.extend(tokens.into_iter().take(room));
                     }
-                    // Redis is unavailable, perhaps on purpose. Reconnect and continue after the last entry read.
+                    // Redis is unavailable, perhaps on purpose. Reconnect and continue after the
+                    // last entry read.
                     Ok(Err(_)) | Err(_) => connection = None,
                 }
                 sleep(READ_EVERY).await;
@@ -101,9 +103,11 @@ async fn read(
         .into_iter()
         .flat_map(|reply| reply.keys)
         .flat_map(|stream| stream.ids);
+
     let mut tokens = Vec::new();
     for entry in entries {
-        // A write without a readable token counts as having the oldest token, so that it is not missed.
+        // A write without a readable token counts as having the oldest token, so that it is not
+        // missed.
         let token = entry
             .get::<String>("token")
             .and_then(|token| token.parse().ok());
@@ -152,6 +156,7 @@ mod tests {
         let Some(_) = twinsite_test_support::require("redis-server") else {
             return;
         };
+
         let launcher = Launcher::new("unused");
         let block = LoopbackBlock::claim().unwrap();
         let layout = Layout::paired(
@@ -165,6 +170,7 @@ mod tests {
         command
             .stdout(std::process::Stdio::null())
             .kill_on_drop(true);
+
         let _redis = command.spawn().unwrap();
         let url = layout.redis_url().unwrap();
         let mut connection = redis_at(&url).await;
@@ -176,8 +182,10 @@ mod tests {
                 .unwrap();
         };
         write(&mut connection, "1.1").await;
+
         let follower = StoreFollower::start(&url, &layout.cluster).await.unwrap();
         write(&mut connection, "1.2").await;
+
         // The store pads tokens like this, so that they sort as text.
         write(&mut connection, "00000000000000000001.00000000000000000003").await;
         until_writes(&follower, &["1.2", "1.3"]).await;

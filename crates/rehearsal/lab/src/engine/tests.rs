@@ -1,6 +1,7 @@
 //! The engine on a cluster of fakes.
 //!
-//! The fakes and the clients share one thread, so a stall of the machine cannot change the order of their events.
+//! The fakes and the clients share one thread, so a stall of the machine cannot change the order of
+//! their events.
 
 mod fake;
 
@@ -161,10 +162,14 @@ async fn a_drill_that_breaks_redis_is_refused_where_there_is_none() {
 
 #[tokio::test]
 async fn expected_refusals_pass_and_repeats_run_the_given_times() {
-    let refused = "[[step]]\ndo.switchover = { to = \"other-site\", refused = true }\n\
-                   [[step]]\ndo.repeat = { times = 3, every = \"100ms\", steps = [{ do.isolate = \"owner-site\" }, { do = \"heal-links\" }] }\n";
+    let refused = "[[step]]\n\
+         do.switchover = { to = \"other-site\", refused = true }\n\
+         [[step]]\n\
+         do.repeat = { times = 3, every = \"100ms\", steps = [{ do.isolate = \"owner-site\" }, { \
+         do = \"heal-links\" }] }\n";
     let report = drill(Fence::Works, refused).await;
     assert_eq!(report.broken, Vec::<String>::new());
+
     let timeline = &report.runs[0].timeline;
     let count = |what: &str| timeline.iter().filter(|entry| entry.what == what).count();
     assert_eq!(count("refused: target-healthy: no healthy upstream"), 1);
@@ -175,11 +180,13 @@ async fn expected_refusals_pass_and_repeats_run_the_given_times() {
         ),
         (3, 3)
     );
+
     let begun: Vec<_> = timeline
         .iter()
         .filter(|entry| entry.what.starts_with("cut:"))
         .map(|entry| entry.at_ms)
         .collect();
+
     // An action may be recorded late, so only its distance from the first step has a lower bound.
     assert!(begun[1] >= 100 && begun[2] >= 200, "{begun:?}");
 }

@@ -12,7 +12,8 @@ use std::process::{Command, Stdio};
 /// Checks that a lab can be created here. The error names the missing requirement.
 pub fn require() -> Result<(), LabError> {
     require_root()?;
-    let (program, package) = ("ip", "iproute2");
+    let program = "ip";
+    let package = "iproute2";
     if Command::new(program)
         .arg("-V")
         .stdout(Stdio::null())
@@ -22,6 +23,7 @@ pub fn require() -> Result<(), LabError> {
     {
         return Err(LabError::Missing { program, package });
     }
+
     File::options()
         .read(true)
         .write(true)
@@ -39,7 +41,8 @@ pub fn require_root() -> Result<(), LabError> {
     }
 }
 
-/// Moves this thread into the named network namespace. Threads and processes that it starts inherit the namespace.
+/// Moves this thread into the named network namespace. Threads and processes that it starts inherit
+/// the namespace.
 pub fn enter(namespace: &str) -> Result<(), LabError> {
     let path = Path::new(NAMES).join(namespace);
     let entered = File::open(&path).and_then(|file| {
@@ -62,6 +65,7 @@ pub(super) fn set(namespace: &str, settings: &[(&str, &str)]) -> Result<(), LabE
             })
         })
     };
+
     // Use a separate thread, because a thread stays in the namespace that it has entered.
     std::thread::scope(|scope| scope.spawn(change).join()).unwrap_or_else(|_| {
         let source = io::Error::other("the thread in the host's namespace panicked");
@@ -74,7 +78,8 @@ pub(super) fn set(namespace: &str, settings: &[(&str, &str)]) -> Result<(), LabE
 
 /// Checks that `nft` is installed. Only some faults need it.
 pub(super) fn require_nft() -> Result<(), LabError> {
-    let (program, package) = ("nft", "nftables");
+    let program = "nft";
+    let package = "nftables";
     let status = Command::new(program)
         .arg("-v")
         .stdout(Stdio::null())
@@ -107,6 +112,7 @@ pub(super) fn feed(program: &str, arguments: &[&str], input: &str) -> Result<(),
             .join(" "),
         problem,
     };
+
     let ended = || -> io::Result<_> {
         let mut command = Command::new(program);
         command
@@ -120,6 +126,7 @@ pub(super) fn feed(program: &str, arguments: &[&str], input: &str) -> Result<(),
         }
         child.wait_with_output()
     };
+
     let output = ended().map_err(|error| failed(error.to_string()))?;
     if output.status.success() {
         Ok(())

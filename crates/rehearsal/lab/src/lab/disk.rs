@@ -1,5 +1,5 @@
-//! A node's own in-memory file system, which can be filled to test a full disk. Slow disks are not supported,
-//! because they need a device mapper or a kernel controller that not every machine has.
+//! A node's own in-memory file system, which can be filled to test a full disk. Slow disks are not
+//! supported, because they need a device mapper or a kernel controller that not every machine has.
 
 use super::commands::run;
 use super::error::LabError;
@@ -31,7 +31,8 @@ impl Disk {
         Ok(Self(at.to_owned()))
     }
 
-    /// Fills all free space. Calling it again also takes space that the node has freed since, for example from its log.
+    /// Fills all free space. Calling it again also takes space that the node has freed since, for
+    /// example from its log.
     pub(crate) fn fill(&self) -> io::Result<()> {
         let mut ballast = File::options()
             .create(true)
@@ -70,17 +71,19 @@ impl Drop for Disk {
     }
 }
 
-/// Unmounts the disks of dead labs. `gone` decides by a mount's name whether its lab's process has exited.
+/// Unmounts the disks of dead labs. `gone` decides by a mount's name whether its lab's process has
+/// exited.
 pub(super) fn unmount_leftovers(gone: impl Fn(&str) -> bool) {
     let mounts = fs::read_to_string(MOUNTS).unwrap_or_default();
     let left = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ');
-        let (name, at) = (fields.next()?, fields.next()?);
+        let name = fields.next()?;
+        let at = fields.next()?;
         gone(name).then_some(at)
     });
     for at in left {
-        // The list escapes blanks and similar characters in octal. A cluster's folder has none unless the
-        // user chose such a name.
+        // The list escapes blanks and similar characters in octal. A cluster's folder has none
+        // unless the user chose such a name.
         drop(run("umount", &["--lazy", at]));
     }
 }

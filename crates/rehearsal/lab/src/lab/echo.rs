@@ -1,5 +1,5 @@
-//! Builds the prober's ICMP echo requests (RFC 792, RFC 4443) for one interface, and classifies frames sent
-//! with the floating address.
+//! Builds the prober's ICMP echo requests (RFC 792, RFC 4443) for one interface, and classifies
+//! frames sent with the floating address.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use twinsite_drill::measure::hosts::Frame;
@@ -56,14 +56,14 @@ pub(super) struct Request {
     frame: Vec<u8>,
     /// Offset of the ICMP message.
     message: usize,
-    /// The checksum's pseudo-header. For IPv6: the addresses, the message's length and its protocol (RFC
-    /// 8200, section 8.1).
+    /// The checksum's pseudo-header. For IPv6: the addresses, the message's length and its protocol
+    /// (RFC 8200, section 8.1).
     pseudo: Vec<u8>,
 }
 
 impl Request {
-    /// Builds the template for probes from one interface to another. `mark` identifies the prober, and `host`
-    /// the target among its hosts.
+    /// Builds the template for probes from one interface to another. `mark` identifies the prober,
+    /// and `host` the target among its hosts.
     pub(super) fn new([from, to]: [Mac; 2], ends: ProbeAddresses, mark: u64, host: u16) -> Self {
         let (ethertype, ip, kind, pseudo) = match ends {
             ProbeAddresses::V4 { from, to } => {
@@ -82,6 +82,7 @@ impl Request {
                     0,
                     0,
                 ];
+
                 let addresses = [from.octets(), to.octets()].concat();
                 let sum = checksum(&[&ip[..], &addresses].concat()).to_be_bytes();
                 ip[10..].copy_from_slice(&sum);
@@ -108,6 +109,7 @@ impl Request {
                 )
             }
         };
+
         let icmp = [kind, 0, 0, 0, 0, 0, 0, 0];
         let carried = [&mark.to_be_bytes()[..], &host.to_be_bytes(), &[0; 8]].concat();
         let frame = [&to[..], &from, &ethertype, &ip, &icmp, &carried].concat();
@@ -160,7 +162,8 @@ fn icmpv6(frame: &[u8]) -> Option<usize> {
     is_ours.then_some(ETHERNET_BYTES + IPV6_BYTES)
 }
 
-/// Classifies a frame that was sent with the floating address. Returns `None` if the frame is too short.
+/// Classifies a frame that was sent with the floating address. Returns `None` if the frame is too
+/// short.
 pub(super) fn kind(frame: &[u8]) -> Option<Frame> {
     let message = icmpv6(frame).and_then(|at| frame.get(at));
     Some(if frame.get(12..14)? == ETHERTYPE_ARP {
@@ -217,7 +220,8 @@ mod tests {
         reply
     }
 
-    /// Checks the bytes against RFC 791 and RFC 792. A checksum is right if the sum that includes it is zero.
+    /// Checks the bytes against RFC 791 and RFC 792. A checksum is right if the sum that includes
+    /// it is zero.
     #[test]
     fn a_probe_is_an_echo_request_for_one_interface() {
         let mut request = Request::new(MACS, ends()[0], 7, 3);
@@ -276,12 +280,14 @@ mod tests {
         assert_eq!(kind(&arp(1)), Some(Frame::ArpRequest));
         assert_eq!(kind(&arp(2)), Some(Frame::ArpReply));
         assert_eq!(kind(&arp(1)[..21]), None);
+
         for ends in ends() {
             assert_eq!(
                 kind(Request::new(MACS, ends, 7, 3).numbered(1)),
                 Some(Frame::Packet)
             );
         }
+
         let mut advertised = Request::new(MACS, ends()[1], 7, 3).numbered(1).to_vec();
         advertised[54] = NEIGHBOUR_ADVERTISEMENT;
         assert_eq!(kind(&advertised), Some(Frame::Advertisement));

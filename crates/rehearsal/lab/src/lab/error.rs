@@ -12,14 +12,14 @@ pub(super) const TUN: &str = "/dev/net/tun";
 pub enum LabError {
     /// The process does not run as root.
     #[error(
-        "a lab creates network namespaces, which needs root: run it with sudo, or without a lab, on loopback \
-         addresses (`twinsite demo`, `twinsite drill run --no-lab`)"
+        "a lab creates network namespaces, which needs root: run it with sudo, or without a \
+         lab, on loopback addresses (`twinsite demo`, `twinsite drill run --no-lab`)"
     )]
     NotRoot,
     /// A program is missing.
     #[error(
-        "a lab needs `{program}`: install the package `{package}`, or run without a lab, on loopback addresses \
-         (`twinsite demo`, `twinsite drill run --no-lab`)"
+        "a lab needs `{program}`: install the package `{package}`, or run without a lab, on \
+         loopback addresses (`twinsite demo`, `twinsite drill run --no-lab`)"
     )]
     Missing {
         program: &'static str,
@@ -28,8 +28,8 @@ pub enum LabError {
     },
     /// TAP devices are not available.
     #[error(
-        "a lab needs TAP devices, but cannot use {TUN}: {0}; load the module `tun`, or run without a lab, on \
-         loopback addresses (`twinsite demo`, `twinsite drill run --no-lab`)"
+        "a lab needs TAP devices, but cannot use {TUN}: {0}; load the module `tun`, or run \
+         without a lab, on loopback addresses (`twinsite demo`, `twinsite drill run --no-lab`)"
     )]
     NoTaps(io::Error),
     /// A command failed.
@@ -57,7 +57,10 @@ pub enum LabError {
     #[error("the DNS server of the lab cannot start: {0}")]
     Resolver(io::Error),
     /// A host's resolver cannot be configured.
-    #[error("cannot write the resolver's settings to {}: {source}; a lab needs a writable /etc/netns", folder.display())]
+    #[error(
+        "cannot write the resolver's settings to {}: {source}; a lab needs a writable /etc/netns",
+        folder.display()
+    )]
     ResolverFiles {
         /// The host's folder.
         folder: PathBuf,

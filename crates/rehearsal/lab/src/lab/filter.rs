@@ -35,7 +35,8 @@ pub(super) fn drop_all() -> Vec<SockFilter> {
     vec![SockFilter::new(RETURN, 0, 0, 0)]
 }
 
-/// Returns a filter for incoming frames that have this address as their source or that advertise it.
+/// Returns a filter for incoming frames that have this address as their source or that advertise
+/// it.
 pub(super) fn sent_by(address: IpAddr, heard: CaptureClass) -> Vec<SockFilter> {
     match address {
         IpAddr::V4(address) => sent_by_v4(address, heard),
@@ -82,6 +83,7 @@ fn sent_by_v4(address: Ipv4Addr, heard: CaptureClass) -> Vec<SockFilter> {
 fn sent_by_v6(address: Ipv6Addr, heard: CaptureClass) -> Vec<SockFilter> {
     let bits = address.to_bits();
     let [one, two, three, four] = [96, 64, 32, 0].map(|shift| (bits >> shift) as u32);
+
     vec![
         load(LOAD_WORD, PACKET_TYPE),
         equal(PACKET_OUTGOING, 28, 0), // outgoing: jump to the end

@@ -1,8 +1,8 @@
 //! Reads the state of the floating address from each host's kernel.
 //!
-//! A file in `/proc/net` and a netlink socket stay bound to the namespace in which they were opened. A thread
-//! therefore enters each host once to open them, and afterwards one reader queries all hosts. It needs no
-//! process on the hosts, which may be dead, and never switches namespaces.
+//! A file in `/proc/net` and a netlink socket stay bound to the namespace in which they were
+//! opened. A thread therefore enters each host once to open them, and afterwards one reader queries
+//! all hosts. It needs no process on the hosts, which may be dead, and never switches namespaces.
 
 use super::commands::enter;
 use super::error::LabError;
@@ -70,7 +70,8 @@ impl HostKernel {
         let table = format!("twinsite-{ip}");
         let visit = move || -> Result<io::Result<Self>, LabError> {
             enter(&namespace)?;
-            // Use the thread's files, because those of the process show the main thread's namespace.
+            // Use the thread's files, because those of the process show the main thread's
+            // namespace.
             let open = |file: &str| File::open(format!("/proc/thread-self/net/{file}"));
             let opened = || -> io::Result<_> {
                 let (sockets, addresses) = match address.ip() {
@@ -86,6 +87,7 @@ impl HostKernel {
             };
             Ok(opened())
         };
+
         let failed = |source| LabError::Ask {
             host: host.name.clone(),
             source,
@@ -112,8 +114,8 @@ impl HostKernel {
         })
     }
 
-    /// Returns the address's state, including whether a socket listens. For that the kernel walks the socket
-    /// table of all hosts, which takes longer than the rest of the query.
+    /// Returns the address's state, including whether a socket listens. For that the kernel walks
+    /// the socket table of all hosts, which takes longer than the rest of the query.
     pub fn address_state_with_listener(&mut self) -> io::Result<HostAddressState> {
         let seen = self.address_state()?;
         Ok(HostAddressState {
@@ -140,8 +142,8 @@ impl HostKernel {
     }
 }
 
-/// Whether an address is local according to `/proc/net/fib_trie`. There, an address's line is followed by one
-/// line per route.
+/// Whether an address is local according to `/proc/net/fib_trie`. There, an address's line is
+/// followed by one line per route.
 fn is_local(routes: &str, address: Ipv4Addr) -> bool {
     let leaf = format!("|-- {address}");
     let mut lines = routes.lines().map(str::trim);
@@ -157,7 +159,8 @@ fn is_local(routes: &str, address: Ipv4Addr) -> bool {
     false
 }
 
-/// Whether an address is local according to `/proc/net/if_inet6`. There, each line starts with an address as 32 hex digits.
+/// Whether an address is local according to `/proc/net/if_inet6`. There, each line starts with an
+/// address as 32 hex digits.
 fn is_on_an_interface(addresses: &str, address: Ipv6Addr) -> bool {
     let wanted = format!("{:032x}", address.to_bits());
     addresses
@@ -182,7 +185,9 @@ impl Firewall {
         let mut socket = Socket::new(NETLINK_NETFILTER)?;
         socket.bind_auto()?;
         socket.connect(&NetlinkAddress::new(0, 0))?;
-        // The kernel handles a request synchronously, so the response is either ready or never comes.
+
+        // The kernel handles a request synchronously, so the response is either ready or never
+        // comes.
         socket.set_non_blocking(true)?;
         let elements = SetElementMessage {
             attributes: vec![
@@ -190,6 +195,7 @@ impl Firewall {
                 SetElementList::Set(UNBLOCKED_SET.to_owned()),
             ],
         };
+
         let header = NetfilterHeader::new(NetfilterProtoFamily::Inet, 0, 0);
         let question = NetfilterMessage::new(header, NfTablesMessage::GetSetElement(elements));
         let mut message = NetlinkMessage::new(
@@ -198,6 +204,7 @@ impl Firewall {
         );
         message.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
         message.finalize();
+
         let mut question = vec![0; message.buffer_len()];
         message.serialize(&mut question);
         Ok(Self { socket, question })
@@ -216,14 +223,16 @@ impl Firewall {
                 Err(error) => return Err(error),
             }
         }
+
         // The set changed during every read, and no read contained the element.
         Ok(FirewallState::Blocked)
     }
 
-    /// Reads the response. Returns `None` if the set changed during the read and the element was not seen.
-    /// Expired elements are not listed.
+    /// Reads the response. Returns `None` if the set changed during the read and the element was
+    /// not seen. Expired elements are not listed.
     fn answer(&self) -> io::Result<Option<FirewallState>> {
-        let (mut is_unblocked, mut is_whole) = (false, true);
+        let mut is_unblocked = false;
+        let mut is_whole = true;
         while let Some(datagram) = self.receive()? {
             let mut rest = &datagram[..];
             while !rest.is_empty() {
@@ -232,6 +241,7 @@ impl Firewall {
                 let length = (message.header.length as usize).next_multiple_of(ALIGNMENT);
                 rest = rest.get(length..).unwrap_or_default();
                 is_whole &= message.header.flags & NLM_F_DUMP_INTR == 0;
+
                 match message.payload {
                     NetlinkPayload::InnerMessage(inner) => is_unblocked |= has_element(inner),
                     NetlinkPayload::Done(done) if done.code < 0 => {
@@ -245,6 +255,7 @@ impl Firewall {
                 }
             }
         }
+
         Ok(match (is_unblocked, is_whole) {
             (true, _) => Some(FirewallState::Unblocked),
             (false, true) => Some(FirewallState::Blocked),

@@ -1,4 +1,5 @@
-//! Finds and removes a lab's resources by name: its namespaces, their resolver files and their processes.
+//! Finds and removes a lab's resources by name: its namespaces, their resolver files and their
+//! processes.
 
 use super::commands::run;
 use super::names::{NAMES, PREFIX};
@@ -47,8 +48,8 @@ pub fn remove(namespace: &str) {
     drop(run("ip", &["netns", "delete", namespace]));
 }
 
-/// Kills all other processes in these namespaces, including shells opened there. Returns the PIDs that remain
-/// after some seconds.
+/// Kills all other processes in these namespaces, including shells opened there. Returns the PIDs
+/// that remain after some seconds.
 pub fn kill_processes_in(namespaces: &[String]) -> BTreeSet<u32> {
     let deadline = Instant::now() + DEATH_MAX;
     loop {

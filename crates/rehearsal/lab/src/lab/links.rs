@@ -1,9 +1,9 @@
-//! The links between sites, in user space. Ethernet frames are forwarded from one site's TAP to the others,
-//! and each direction has its own delay, rate, loss and cut. This needs no kernel traffic control, so it runs
-//! in any virtual machine or container that may create TAPs.
+//! The links between sites, in user space. Ethernet frames are forwarded from one site's TAP to the
+//! others, and each direction has its own delay, rate, loss and cut. This needs no kernel traffic
+//! control, so it runs in any virtual machine or container that may create TAPs.
 //!
-//! One thread forwards all frames, in the namespace of the TAPs. A delay is never too short, and at most a
-//! millisecond too long, which is the timers' resolution.
+//! One thread forwards all frames, in the namespace of the TAPs. A delay is never too short, and at
+//! most a millisecond too long, which is the timers' resolution.
 
 use super::commands::enter;
 use super::error::LabError;
@@ -40,8 +40,8 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// Creates the TAPs in a namespace, and starts forwarding. `networks` has the names of each network's TAPs,
-    /// in the order of the sites. The networks share the links, but no frames.
+    /// Creates the TAPs in a namespace, and starts forwarding. `networks` has the names of each
+    /// network's TAPs, in the order of the sites. The networks share the links, but no frames.
     pub(super) fn start(
         namespace: &str,
         sites: &[SiteName],
@@ -60,6 +60,7 @@ impl Links {
             .iter()
             .map(|from| sites.iter().map(|to| way(from, to)).collect())
             .collect();
+
         let (stop, stopped) = oneshot::channel();
         let (ready_sender, ready_receiver) = threads::sync_channel(1);
         let ended = Arc::<OnceLock<String>>::default();
@@ -74,6 +75,7 @@ impl Links {
             }
             Err(error) => drop(ready_sender.send(Err(error))),
         };
+
         let thread = std::thread::Builder::new()
             .name("lab-links".to_owned())
             .spawn(run);
@@ -140,6 +142,7 @@ fn open(
         .build();
     let runtime = runtime.map_err(|error| LabError::Link(error.to_string()))?;
     let entered = runtime.enter();
+
     let tap = |name: &String| {
         let made = Tun::builder().name(name).tap().build();
         let made = made.map_err(|error| LabError::Link(error.to_string()))?;
@@ -148,6 +151,7 @@ fn open(
             .map(Arc::new)
             .ok_or_else(|| LabError::Link("the TAP device has no queue".to_owned()))
     };
+
     let forwarders = networks.iter().map(|names| {
         let taps = names.iter().map(tap).collect::<Result<Vec<_>, _>>()?;
         let ways = ways
@@ -194,6 +198,7 @@ impl FrameForwarder {
                     queue,
                 });
             }
+
             tasks.spawn(forward_frames(
                 place,
                 Arc::clone(&self.taps[place]),
@@ -213,6 +218,7 @@ async fn forward(
     for forwarder in &forwarders {
         forwarder.spawn(&mut tasks);
     }
+
     tokio::select! {
         _ = stopped => None,
         ended = tasks.join_next() => Some(match ended {
@@ -239,6 +245,7 @@ async fn forward_frames(
         let Some((to, by)) = addresses(frame) else {
             continue;
         };
+
         let place = {
             let mut learned = learned.lock();
             if learned.len() >= LEARNED_MAX {
@@ -248,6 +255,7 @@ async fn forward_frames(
             // Flood multicast frames and frames for unknown hosts.
             learned.get(&to).copied().filter(|_| to[0] & 1 == 0)
         };
+
         let now = Instant::now();
         for way in ways
             .iter()

@@ -76,7 +76,9 @@ pub fn on_host(host: &str, command: &tokio::process::Command) -> tokio::process:
         .args(["netns", "exec", &namespace(host)])
         .arg(command.get_program())
         .args(command.get_args());
-    // With `LOCALDOMAIN`, glibc bypasses this machine's nscd. No host of a lab reaches this machine's proxy.
+
+    // With `LOCALDOMAIN`, glibc bypasses this machine's nscd. No host of a lab reaches this
+    // machine's proxy.
     there.env("LOCALDOMAIN", DOMAIN).env("NO_PROXY", "*");
     if let Some(folder) = command.get_current_dir() {
         there.current_dir(folder);

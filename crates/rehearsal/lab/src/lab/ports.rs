@@ -1,5 +1,6 @@
-//! Cuts a host off, or breaks one part of its network. Except for a route, the faults are outside the host, at
-//! its bridge ports. The host therefore sees no error from its own kernel, and a flush of its rules is no repair.
+//! Cuts a host off, or breaks one part of its network. Except for a route, the faults are outside
+//! the host, at its bridge ports. The host therefore sees no error from its own kernel, and a flush
+//! of its rules is no repair.
 
 use super::LabNetwork;
 use super::commands::{batch, feed, require_nft};
@@ -34,7 +35,8 @@ impl HostFaults {
 }
 
 impl LabNetwork {
-    /// Drops all traffic to and from a host. The host does not notice, because its interfaces stay up.
+    /// Drops all traffic to and from a host. The host does not notice, because its interfaces stay
+    /// up.
     pub fn cut_host(&self, host: &str) -> Result<(), LabError> {
         let place = self.place(host)?;
         let mut all = self.faults();
@@ -120,8 +122,10 @@ impl LabNetwork {
     }
 
     fn set_fault(&self, place: usize, fault: NetworkFault, is_on: bool) -> Result<(), LabError> {
-        let (public, private) = (Segment::Public, Segment::Private);
+        let public = Segment::Public;
+        let private = Segment::Private;
         let large = format!("meta length > {BLACK_HOLE_MTU}");
+
         let loss = |percent: u8| format!("numgen random mod 100 < {percent}");
         let (segment, dropped) = match fault {
             NetworkFault::NoCarrier => {
@@ -178,9 +182,11 @@ impl LabNetwork {
             }
             NetworkFault::SilentResolver => (private, vec!["udp dport 53".to_owned()]),
         };
+
         let table = format!("bridge host{place}-{fault}");
         let script = if is_on {
-            // The prober measures the fence. A lost probe would look like a blocked host that still sends frames.
+            // The prober measures the fence. A lost probe would look like a blocked host that still
+            // sends frames.
             let spares_prober = fault != NetworkFault::DeadUplink;
             self.drop_rules(&table, &segment.port(place), &dropped, spares_prober)
         } else {
@@ -194,7 +200,8 @@ impl LabNetwork {
         )
     }
 
-    /// Returns the script for a table that drops the matching frames at a bridge port, in both directions.
+    /// Returns the script for a table that drops the matching frames at a bridge port, in both
+    /// directions.
     fn drop_rules(
         &self,
         table: &str,

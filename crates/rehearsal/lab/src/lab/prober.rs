@@ -1,15 +1,16 @@
 //! Probes every host of a lab continuously for the floating address, from the clients' namespace.
 //!
-//! A probe is an ICMP echo request to the address, in a frame addressed to one host's interface. It reaches
-//! that host regardless of the owner, on the path that clients' packets take. Its time to live is 1, so that
-//! no host forwards it. The reply's payload identifies the probe.
+//! A probe is an ICMP echo request to the address, in a frame addressed to one host's interface. It
+//! reaches that host regardless of the owner, on the path that clients' packets take. Its time to
+//! live is 1, so that no host forwards it. The reply's payload identifies the probe.
 //!
-//! Probes use ICMP rather than TCP SYN because they test whether the *host* is unblocked, even if its process
-//! is frozen or dead. The kernel answers an echo on its own, keeps no state and disturbs no listener. A
-//! thousand SYNs a second would leave half-open connections, each retransmitting for a minute.
+//! Probes use ICMP rather than TCP SYN because they test whether the *host* is unblocked, even if
+//! its process is frozen or dead. The kernel answers an echo on its own, keeps no state and
+//! disturbs no listener. A thousand SYNs a second would leave half-open connections, each
+//! retransmitting for a minute.
 //!
-//! On every site's bridge, the prober captures all frames that the site's hosts send with the address as
-//! their source. `measure::hosts` describes the analysis.
+//! On every site's bridge, the prober captures all frames that the site's hosts send with the
+//! address as their source. `measure::hosts` describes the analysis.
 
 use super::commands::enter;
 use super::echo::{Mac, ProbeAddresses, Request, answered, kind};
@@ -33,7 +34,8 @@ use std::time::{Duration, Instant};
 use twinsite_drill::measure::hosts::{HostProbeLog, Probe, ProbeRecording};
 use twinsite_model::NodeName;
 
-/// Interval between probes of a host. A busy machine may be slower, which [`ProbeRecording::apart`] shows.
+/// Interval between probes of a host. A busy machine may be slower, which [`ProbeRecording::apart`]
+/// shows.
 pub const PROBE_EVERY: Duration = Duration::from_millis(1);
 /// A probe whose reply takes longer counts as unanswered.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -76,20 +78,24 @@ impl Prober {
                 namespace: namespace(node.name.as_str()),
             })
             .collect();
+
         let heard = places
             .iter()
             .map(|place| (place.host.clone(), AtomicU64::default()))
             .collect();
-        let (heard, began) = (Arc::new(heard), Instant::now());
+        let heard = Arc::new(heard);
+        let began = Instant::now();
         let stop = Arc::<AtomicBool>::default();
         let network = Network {
             floating,
             ends,
             sites: layout.sites.len(),
         };
+
         let clients = namespace(CLIENTS);
         let (ready_sender, ready_receiver) = mpsc::sync_channel(1);
-        let (stopped, hears) = (Arc::clone(&stop), Arc::clone(&heard));
+        let stopped = Arc::clone(&stop);
+        let hears = Arc::clone(&heard);
         let run = move || {
             let opened = ProbeLoop::open(&network, &clients, places, hears, began);
             match opened {
@@ -103,6 +109,7 @@ impl Prober {
                 }
             }
         };
+
         let thread = thread::Builder::new()
             .name("lab-prober".to_owned())
             .spawn(run);
@@ -211,7 +218,8 @@ struct ProbeLoop {
 }
 
 impl ProbeLoop {
-    /// Opens the sockets. Call it on the probing thread, which it moves into the clients' namespace.
+    /// Opens the sockets. Call it on the probing thread, which it moves into the clients'
+    /// namespace.
     fn open(
         network: &Network,
         clients: &str,
@@ -229,6 +237,7 @@ impl ProbeLoop {
                     .map_err(failed)?,
             );
         }
+
         enter(clients)?;
         let bridge = interface(Segment::Public.bridge()).map_err(failed)?;
         let own = mac(&bridge).map_err(failed)?;
@@ -246,6 +255,7 @@ impl ProbeLoop {
         });
         let ears = ears.collect::<io::Result<Vec<_>>>().map_err(failed)?;
         let mark = fastrand::u64(..);
+
         // If this fails, probes are further apart on a busy machine, which the report shows.
         rustix::process::setpriority_process(None, NICE).ok();
         let targets = places
@@ -259,6 +269,7 @@ impl ProbeLoop {
                 pending: VecDeque::new(),
                 log: HostProbeLog::new(place.host),
             });
+
         Ok(Self {
             out,
             ears,
@@ -270,7 +281,9 @@ impl ProbeLoop {
     }
 
     fn run(mut self, every: Duration, stopped: &AtomicBool) -> io::Result<ProbeRecording> {
-        let (mut rounds, mut apart, mut between) = (0, Duration::ZERO, None::<(Instant, Instant)>);
+        let mut rounds = 0;
+        let mut apart = Duration::ZERO;
+        let mut between = None::<(Instant, Instant)>;
         let mut due = Instant::now();
         while !stopped.load(Ordering::Relaxed) {
             let now = Instant::now();
@@ -287,11 +300,13 @@ impl ProbeLoop {
             }
             self.listen(due)?;
         }
+
         let end = Instant::now() + LAST_ANSWERS;
         while Instant::now() < end {
             self.listen(end)?;
         }
         self.settle(Some(Instant::now()));
+
         let hosts = self.targets.into_iter().map(|target| target.log).collect();
         Ok(ProbeRecording {
             hosts,
@@ -353,11 +368,13 @@ impl ProbeLoop {
             Ok(_) => {}
             Err(error) => return Err(error.into()),
         }
+
         let mut frame = [0; FRAME_BYTES as usize];
         for probe_socket in 0..self.ears.len() {
             for _ in 0..READ_AT_ONCE {
                 let ProbeSocket { site, socket } = &self.ears[probe_socket];
-                let (site, read) = (*site, (&mut &*socket).read(&mut frame));
+                let site = *site;
+                let read = (&mut &*socket).read(&mut frame);
                 match read {
                     Ok(length) => self.handle_frame(site, &frame[..length]),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
@@ -366,17 +383,20 @@ impl ProbeLoop {
                 }
             }
         }
+
         Ok(())
     }
 
     fn handle_frame(&mut self, site: usize, frame: &[u8]) {
         let now = Instant::now();
         let by = frame.get(6..12);
+
         // Ignore frames from another site, because they were already captured there.
         let here = |target: &Target| target.site == site && by == Some(&target.mac[..]);
         let Some(host) = self.targets.iter().position(here) else {
             return;
         };
+
         let target = &mut self.targets[host];
         match answered(frame, self.mark) {
             Some((probed_host, number)) if usize::from(probed_host) == host => {
@@ -391,8 +411,8 @@ impl ProbeLoop {
                     Ordering::Relaxed,
                 );
             }
-            // A reply to another host's probe is impossible, because probes are not forwarded. It would count
-            // as a frame with the address too.
+            // A reply to another host's probe is impossible, because probes are not forwarded. It
+            // would count as a frame with the address too.
             _ => {
                 if let Some(kind) = kind(frame) {
                     target.log.frame(kind, now);
@@ -433,8 +453,10 @@ fn packet_socket(
     // Without a protocol, the socket receives no frames until it is bound.
     let socket = Socket::new(Domain::PACKET, Type::RAW, None)?;
     socket.attach_filter(filter)?;
+
     // A full buffer drops replies, which would make a host look blocked.
     socket.set_recv_buffer_size(RECEIVE_BYTES)?;
+
     // The library binds a copy of the descriptor and closes it.
     let copy = socket.try_clone()?.into_raw_fd();
     let config = Config {

@@ -1,6 +1,8 @@
-//! A lab's DNS server, which knows the meeting instances, and the files that direct the hosts to it.
+//! A lab's DNS server, which knows the meeting instances, and the files that direct the hosts to
+//! it.
 //!
-//! `ip netns exec` mounts the files in `/etc/netns/NAMESPACE` over those in `/etc`, for its program only.
+//! `ip netns exec` mounts the files in `/etc/netns/NAMESPACE` over those in `/etc`, for its program
+//! only.
 
 use super::commands::enter;
 use super::error::LabError;
@@ -45,11 +47,13 @@ impl Resolver {
             write_files(&folder, address)
                 .map_err(|source| LabError::ResolverFiles { folder, source })?;
         }
+
         let zone: Zone = layout
             .instances
             .iter()
             .map(|one| (Layout::host_name(one), one.address.ip()))
             .collect();
+
         let stop = Arc::<AtomicBool>::default();
         let stopped = Arc::clone(&stop);
         let (ready_sender, ready_receiver) = mpsc::sync_channel(1);
@@ -58,7 +62,8 @@ impl Resolver {
         {
             Ok(socket) => {
                 drop(ready_sender.send(Ok(())));
-                // A lookup counts towards a probe's timeout, so it must not wait for the clients of a drill.
+                // A lookup counts towards a probe's timeout, so it must not wait for the clients of
+                // a drill.
                 twinsite_scheduling::raise_thread_priority();
                 serve(&socket, &zone, &stopped);
             }
@@ -68,6 +73,7 @@ impl Resolver {
             .name("lab-resolver".to_owned())
             .spawn(run)
             .map_err(LabError::Resolver)?;
+
         ready_receiver
             .recv()
             .map_err(|error| LabError::Resolver(io::Error::other(error)))??;
@@ -87,10 +93,13 @@ fn write_files(folder: &Path, server: IpAddr) -> io::Result<()> {
         folder.join("resolv.conf"),
         format!("nameserver {server}\nsearch {DOMAIN}\n"),
     )?;
-    // Other sources, such as systemd-resolved, would send the lab's queries to this machine's resolver.
+
+    // Other sources, such as systemd-resolved, would send the lab's queries to this machine's
+    // resolver.
     let Ok(usual) = fs::read_to_string("/etc/nsswitch.conf") else {
         return Ok(());
     };
+
     let kept = usual
         .lines()
         .filter(|line| !line.trim_start().starts_with("hosts:"));
@@ -133,6 +142,7 @@ fn respond(query: &[u8], zone: &Zone) -> Option<Vec<u8>> {
     let [question] = &query.questions[..] else {
         return None;
     };
+
     let mut response = Packet::new_reply(query.id());
     response.set_flags(PacketFlag::AUTHORITATIVE_ANSWER | PacketFlag::RECURSION_AVAILABLE);
     response.questions.push(question.clone());
@@ -148,6 +158,7 @@ fn respond(query: &[u8], zone: &Zone) -> Option<Vec<u8>> {
     } else {
         *response.rcode_mut() = RCODE::NameError;
     }
+
     response.build_bytes_vec().ok()
 }
 
@@ -167,6 +178,7 @@ mod tests {
         let found = respond(QUERY, &zone()).unwrap();
         assert_eq!(found[..8], *b"\x12\x34\x84\x80\0\x01\0\x01");
         assert!(found.ends_with(&[10, 89, 1, 11]), "{found:?}");
+
         let mut for_ipv6 = QUERY.to_vec();
         for_ipv6[QUERY.len() - 3] = 28; // the type AAAA
         assert_eq!(

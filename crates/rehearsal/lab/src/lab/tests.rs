@@ -37,6 +37,7 @@ fn lab_of(family: Family) -> Option<(Arc<LabNetwork>, Layout)> {
         &size,
         StoreChoice::Embedded,
     );
+
     match LabNetwork::up(&layout) {
         Ok(lab) => return Some((lab, layout)),
         Err(LabError::Command { command, problem }) if !command.starts_with("ip netns add") => {
@@ -123,7 +124,8 @@ impl EchoClient {
 
     /// Measures one round trip. Skips replies to earlier datagrams.
     fn round_trip(&mut self) -> Option<Duration> {
-        let (sent_at, number) = (Instant::now(), self.send(100));
+        let sent_at = Instant::now();
+        let number = self.send(100);
         while let Some(answered) = self.answer() {
             if answered == number {
                 return Some(sent_at.elapsed());
@@ -137,8 +139,10 @@ impl EchoClient {
 #[ignore = "needs root and a process of its own"]
 fn links_apply_delay_rate_loss_and_cuts() {
     let Some((lab, layout)) = lab() else { return };
-    let (gra, sbg) = (&layout.sites[0], &layout.sites[1]);
-    let ((near, near_ip), (far, far_ip)) = (place(&layout, gra), place(&layout, sbg));
+    let gra = &layout.sites[0];
+    let sbg = &layout.sites[1];
+    let (near, near_ip) = place(&layout, gra);
+    let (far, far_ip) = place(&layout, sbg);
     let address = echo(&far, far_ip);
     let public = echo(&far, layout.public_address(far_ip));
     let mut asker = EchoClient::new(&near, near_ip, address);
@@ -223,6 +227,7 @@ fn links_apply_delay_rate_loss_and_cuts() {
             .output()
             .unwrap();
         enter(&namespace(&far)).unwrap();
+
         let known = Command::new("ip")
             .args(["neigh", "show", &layout.gateway().ip.to_string()])
             .output()
@@ -261,10 +266,8 @@ fn output_on(host: &str, command: &[&str]) -> String {
 #[ignore = "needs root and a process of its own"]
 fn a_cut_host_is_unreachable_but_its_link_stays_up() {
     let Some((lab, layout)) = lab() else { return };
-    let ((near, near_ip), (far, far_ip)) = (
-        place(&layout, &layout.sites[0]),
-        place(&layout, &layout.sites[1]),
-    );
+    let (near, near_ip) = place(&layout, &layout.sites[0]);
+    let (far, far_ip) = place(&layout, &layout.sites[1]);
     let address = echo(&far, far_ip);
     let public = echo(&far, layout.public_address(far_ip));
     let mut askers = [
@@ -274,6 +277,7 @@ fn a_cut_host_is_unreachable_but_its_link_stays_up() {
     askers.iter_mut().for_each(EchoClient::comes_through);
     lab.cut_host(&far).unwrap();
     assert_eq!(askers.each_mut().map(EchoClient::round_trip), [None, None]);
+
     let link = output_on(&far, &["ip", "-oneline", "link", "show", INTERFACE]);
     assert!(link.contains("LOWER_UP"), "its cable is as it was: {link}");
     lab.heal_hosts().unwrap();
@@ -329,7 +333,8 @@ fn a_disk_is_filled_freed_and_unmounted() {
 
 /// Adds the floating address to a host, or removes it.
 fn set_address(layout: &Layout, verb: &str, host: &str) {
-    let (address, namespace) = (host_prefix(layout.floating.ip()), namespace(host));
+    let address = host_prefix(layout.floating.ip());
+    let namespace = namespace(host);
     let mut arguments = vec![
         "-netns", &namespace, "address", verb, &address, "dev", INTERFACE,
     ];
@@ -373,7 +378,8 @@ fn found(prober: Prober) -> HostProbeAnalysis {
     found
 }
 
-/// The prober detects two answering hosts and measures the overlap. It does not report a clean handover as an overlap.
+/// The prober detects two answering hosts and measures the overlap. It does not report a clean
+/// handover as an overlap.
 #[test]
 #[ignore = "needs root and a process of its own"]
 fn the_prober_distinguishes_an_overlap_from_a_handover() {
@@ -423,7 +429,8 @@ fn two_hosts_are_found(lab: &LabNetwork, layout: &Layout) {
     );
 }
 
-/// Probes a host that ignores echo requests but still sends frames with the address, which would attract the traffic.
+/// Probes a host that ignores echo requests but still sends frames with the address, which would
+/// attract the traffic.
 fn probe_leaking_host(family: Family, answers_nobody: &'static str) -> Option<HostProbeAnalysis> {
     let (lab, layout) = lab_of(family)?;
     let ignore_echoes = move || {
@@ -432,9 +439,11 @@ fn probe_leaking_host(family: Family, answers_nobody: &'static str) -> Option<Ho
     };
     std::thread::spawn(ignore_echoes).join().unwrap();
     set_address(&layout, "add", "gra-2");
+
     let prober = lab.prober(&layout).unwrap();
     set_address(&layout, "add", "gra-1");
     answer(&prober, &["gra-1"]);
+
     // No host has that address, so the sender first tries to resolve it.
     let nobody = SocketAddr::new(layout.site_address(&layout.sites[1]), PORT);
     let mut asker = EchoClient::new("gra-2", layout.floating.ip(), nobody);
@@ -450,6 +459,7 @@ fn ipv4_frames_of_a_blocked_host_are_detected() {
     let Some(found) = probe_leaking_host(Family::Ipv4, ignore) else {
         return;
     };
+
     assert_eq!(
         (found.dark_frames, found.two_hosts),
         (1, DurationSummary::default()),
@@ -470,6 +480,7 @@ fn ipv6_frames_of_a_blocked_host_are_detected() {
     let Some(found) = probe_leaking_host(Family::Ipv6, ignore) else {
         return;
     };
+
     assert_eq!(
         (found.dark_frames, found.two_hosts),
         (1, DurationSummary::default()),

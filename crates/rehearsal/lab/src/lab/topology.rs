@@ -11,7 +11,8 @@ use twinsite_model::SiteName;
 
 /// The hardware address of the router. It is locally administered.
 pub(super) const GATEWAY_HARDWARE: &str = "02:88:00:00:00:01";
-/// Makes an interface send single packets, as on a wire. A filter would otherwise see up to 64 KiB as one packet.
+/// Makes an interface send single packets, as on a wire. A filter would otherwise see up to 64 KiB
+/// as one packet.
 const SINGLE_PACKETS: &str = "gso_max_segs 1";
 
 /// One of the two networks that span the sites. Its devices are in the clients' namespace.
@@ -37,7 +38,8 @@ impl Segment {
         self.device("site", site)
     }
 
-    /// Returns the name of a host's bridge port. It uses the host's index, because interface names are short.
+    /// Returns the name of a host's bridge port. It uses the host's index, because interface names
+    /// are short.
     pub(super) fn port(self, host: usize) -> String {
         self.device("port", host)
     }
@@ -49,7 +51,8 @@ impl Segment {
         }
     }
 
-    /// Returns the number of sites in this network. The last site's public side is behind the router.
+    /// Returns the number of sites in this network. The last site's public side is behind the
+    /// router.
     fn sites(self, layout: &Layout) -> usize {
         layout
             .sites
@@ -70,8 +73,9 @@ pub(super) fn create(layout: &Layout) -> Result<Links, LabError> {
             .flat_map(|segment| bridges(segment, layout)),
     );
     commands.extend(router(layout));
-    // The bridges come first, so that a port's index differs from that of its host's interface. With equal
-    // indices, the kernel delays a change of the carrier by up to a second.
+
+    // The bridges come first, so that a port's index differs from that of its host's interface.
+    // With equal indices, the kernel delays a change of the carrier by up to a second.
     batch(&clients, &std::mem::take(&mut commands))?;
     for (number, (host, site, address)) in members(layout).enumerate() {
         run("ip", &["netns", "add", &namespace(host)])?;
@@ -89,6 +93,7 @@ pub(super) fn create(layout: &Layout) -> Result<Links, LabError> {
             )
         }));
     }
+
     batch(&clients, &commands)?;
     if layout.family == Family::Ipv6 {
         feed(
@@ -97,6 +102,7 @@ pub(super) fn create(layout: &Layout) -> Result<Links, LabError> {
             &ipv6_source_filter(layout).join("\n"),
         )?;
     }
+
     let tap = |segment: Segment, site| segment.device("wan", site);
     let taps = Segment::ALL.map(|segment| {
         (0..segment.sites(layout))
@@ -112,7 +118,8 @@ pub(super) fn create(layout: &Layout) -> Result<Links, LabError> {
     Ok(links)
 }
 
-/// Returns the kernel settings of the clients' namespace. Interfaces that are created later inherit them.
+/// Returns the kernel settings of the clients' namespace. Interfaces that are created later inherit
+/// them.
 fn router_settings(family: Family) -> &'static [(&'static str, &'static str)] {
     match family {
         Family::Ipv4 => &[
@@ -129,7 +136,8 @@ fn router_settings(family: Family) -> &'static [(&'static str, &'static str)] {
         ],
         Family::Ipv6 => &[
             ("/proc/sys/net/ipv6/conf/all/forwarding", "1"),
-            // The router resolves neighbours from its link-local address, which must be usable immediately.
+            // The router resolves neighbours from its link-local address, which must be usable
+            // immediately.
             ("/proc/sys/net/ipv6/conf/default/accept_dad", "0"),
             // Without this, only an interface's own addresses can be a connection's source.
             ("/proc/sys/net/ipv6/ip_nonlocal_bind", "1"),
@@ -137,17 +145,21 @@ fn router_settings(family: Family) -> &'static [(&'static str, &'static str)] {
     }
 }
 
-/// Returns the commands that create a network's bridges, and connect the sites to the clients' namespace.
+/// Returns the commands that create a network's bridges, and connect the sites to the clients'
+/// namespace.
 fn bridges(segment: Segment, layout: &Layout) -> Vec<String> {
     let mut commands = vec![bridge_called(segment.bridge())];
     for site in 0..layout.sites.len() {
         commands.push(bridge_called(&segment.site_bridge(site)));
     }
+
     for site in 0..segment.sites(layout) {
         let bridge = segment.site_bridge(site);
-        let (near, far) = (segment.device("in", site), segment.device("out", site));
+        let near = segment.device("in", site);
+        let far = segment.device("out", site);
         commands.extend([
-            // The bridge is in the clients' namespace and would otherwise answer ARP for their addresses.
+            // The bridge is in the clients' namespace and would otherwise answer ARP for their
+            // addresses.
             format!("link set {bridge} arp off up"),
             format!("link add {near} type veth peer name {far}"),
             format!("link set {near} {SINGLE_PACKETS}"),
@@ -155,6 +167,7 @@ fn bridges(segment: Segment, layout: &Layout) -> Vec<String> {
         commands.extend(isolated(&near, segment.bridge()));
         commands.extend(isolated(&far, &bridge));
     }
+
     commands
 }
 
@@ -172,7 +185,8 @@ fn gateways(layout: &Layout) -> impl Iterator<Item = (String, InterfaceAddress)>
 
 /// Returns the commands that give the router, the clients and the operator their addresses.
 fn router(layout: &Layout) -> Vec<String> {
-    let (public, private) = (Segment::Public.bridge(), Segment::Private.bridge());
+    let public = Segment::Public.bridge();
+    let private = Segment::Private.bridge();
     let mut commands = Vec::new();
     for (bridge, gateway) in gateways(layout) {
         commands.push(format!(
@@ -180,6 +194,7 @@ fn router(layout: &Layout) -> Vec<String> {
         ));
         commands.push(add_address(gateway, &bridge));
     }
+
     let outside = layout.outside();
     commands.extend([
         // A bridge without a fixed hardware address changes it with its ports.
@@ -207,7 +222,8 @@ fn router(layout: &Layout) -> Vec<String> {
     commands
 }
 
-/// Returns the rules that do for IPv6 what `rp_filter` does for IPv4. They must precede the local routes of the clients.
+/// Returns the rules that do for IPv6 what `rp_filter` does for IPv4. They must precede the local
+/// routes of the clients.
 fn ipv6_source_filter(layout: &Layout) -> Vec<String> {
     let mut rules = vec![
         "rule add pref 100 lookup local".to_owned(),
@@ -230,6 +246,7 @@ fn interfaces(layout: &Layout, number: usize, site: &SiteName, private: IpAddr) 
         ip: layout.public_address(private),
         ..gateway
     };
+
     let mut commands = vec!["link set lo up".to_owned()];
     for (segment, interface, address) in [
         (Segment::Public, INTERFACE, public),
@@ -239,23 +256,28 @@ fn interfaces(layout: &Layout, number: usize, site: &SiteName, private: IpAddr) 
             layout.in_private_network(private),
         ),
     ] {
-        let (port, clients) = (segment.port(number), namespace(CLIENTS));
+        let port = segment.port(number);
+        let clients = namespace(CLIENTS);
         commands.extend([
             format!("link add {interface} type veth peer name {port} netns {clients}"),
             format!("link set {interface} {SINGLE_PACKETS} up"),
             add_address(address, interface),
         ]);
     }
+
     commands.push(default_route("add", gateway.ip));
     let known =
         |ip| format!("neigh add {ip} lladdr {GATEWAY_HARDWARE} dev {INTERFACE} nud permanent");
     if !layout.is_remote(site) {
         commands.push(known(layout.prober_address()));
     }
+
     if layout.family == Family::Ipv6 {
-        // A new owner can respond immediately, because it knows its router, as a busy production host would.
+        // A new owner can respond immediately, because it knows its router, as a busy production
+        // host would.
         commands.push(known(gateway.ip));
     }
+
     commands
 }
 
@@ -286,8 +308,8 @@ fn bridge_called(name: &str) -> String {
     format!("link add {name} type bridge forward_delay 0 mcast_snooping 0")
 }
 
-/// Returns the commands that attach an isolated port to a bridge. The port is isolated before it comes up,
-/// and reaches only ports that are not isolated.
+/// Returns the commands that attach an isolated port to a bridge. The port is isolated before it
+/// comes up, and reaches only ports that are not isolated.
 fn isolated(port: &str, bridge: &str) -> [String; 3] {
     [
         format!("link set {port} master {bridge}"),

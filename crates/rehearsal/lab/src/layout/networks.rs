@@ -1,4 +1,5 @@
-//! The networks of a lab, and their addresses. `S` is a site's number, and `H` a host's number there.
+//! The networks of a lab, and their addresses. `S` is a site's number, and `H` a host's number
+//! there.
 //!
 //! | network | IPv4 | IPv6 | members |
 //! |---|---|---|---|
@@ -7,7 +8,8 @@
 //! | clients | `10.88.128.0/18` | `fd88:0:0:1::/64` | the clients, and a provider's API |
 //! | private | `10.89.S.H/16` | `fd89::S:H/64` | all hosts: peers, API, metrics, upstreams, Redis and the resolver |
 //!
-//! A router connects the first three. On loopback addresses, a host's public and private address are the same.
+//! A router connects the first three. On loopback addresses, a host's public and private address
+//! are the same.
 
 use super::{FLOATING_NETWORK, InstanceLayout, Layout};
 use std::fmt;
@@ -47,7 +49,8 @@ impl fmt::Display for InterfaceAddress {
 impl Layout {
     /// The address of client number `n`, of 16,000.
     pub fn client(&self, n: usize) -> IpAddr {
-        let (high, low) = ((n / 250 % 64) as u8, (n % 250) as u8 + 1);
+        let high = (n / 250 % 64) as u8;
+        let low = (n % 250) as u8 + 1;
         match self.ground {
             NetworkMode::Loopback => {
                 Ipv4Addr::new(127, self.block + CLIENT_BLOCK_OFFSET, high, low).into()
@@ -63,7 +66,8 @@ impl Layout {
         }
     }
 
-    /// Returns the source address for requests to private addresses. A lab's resolver listens there too.
+    /// Returns the source address for requests to private addresses. A lab's resolver listens there
+    /// too.
     pub fn operator(&self) -> IpAddr {
         match self.ground {
             NetworkMode::Loopback => self.client(15_998),
@@ -108,7 +112,8 @@ impl Layout {
         self.with_bits(self.client_address(0, 0), 18)
     }
 
-    /// Returns the address of a provider's API, of the webhook, and of clients that choose no source address.
+    /// Returns the address of a provider's API, of the webhook, and of clients that choose no
+    /// source address.
     pub(crate) fn outside(&self) -> IpAddr {
         self.client_address(63, 254)
     }
@@ -139,7 +144,8 @@ impl Layout {
         self.with_bits(ip, 16)
     }
 
-    /// Returns the source address of the prober. It is in the public network, so that a host needs no route to it.
+    /// Returns the source address of the prober. It is in the public network, so that a host needs
+    /// no route to it.
     pub(crate) fn prober_address(&self) -> IpAddr {
         self.address(FLOATING_NETWORK, 2)
     }

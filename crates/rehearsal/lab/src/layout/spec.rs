@@ -31,6 +31,7 @@ impl Layout {
             StoreChoice::Embedded => SessionStoreKind::Embedded,
             StoreChoice::OwnRedis | StoreChoice::OtherRedis(_) => SessionStoreKind::Redis,
         };
+
         ClusterSpec {
             version: twinsite_model::spec::SPEC_VERSION,
             cluster: self.cluster.clone(),
@@ -75,7 +76,8 @@ impl Layout {
                     .collect(),
                 ..RedisSpec::default()
             },
-            // The policy that `twinsite init` writes: a rehearsal with other rules would not match production.
+            // The policy that `twinsite init` writes: a rehearsal with other rules would not match
+            // production.
             policy: PolicySpec::default(),
             proxy: twinsite_model::spec::ProxySpec::default(),
             drills: twinsite_model::spec::DrillsSpec::default(),
@@ -112,6 +114,7 @@ impl Layout {
             node: None,
             on_quorum_unknown: None,
         };
+
         let second = self.second_entrance().map(|entrance| FloatingIpSpec {
             name: name("second"),
             joins: Some(first.name.clone()),

@@ -31,6 +31,7 @@ fn nodes_are_numbered_and_placed_as_agreed() {
         .iter()
         .map(|node| format!("{}={} {}", node.name, node.id, node.ip))
         .collect();
+
     let expected = [
         "gra-1=1 127.70.1.1",
         "gra-2=2 127.70.1.2",
@@ -51,6 +52,7 @@ fn every_cross_site_dial_reaches_its_own_relay() {
         let rules = DialMap(layout.dial_rules(&passage.from));
         assert_eq!(rules.resolve(passage.target), passage.via);
     }
+
     let floating = layout.floating_relayed_addresses();
     for passage in &floating {
         let rules = DialMap(layout.dial_rules(&passage.from));
@@ -59,6 +61,7 @@ fn every_cross_site_dial_reaches_its_own_relay() {
             (passage.via, layout.floating)
         );
     }
+
     let vias = passages
         .iter()
         .map(|passage| passage.via)
@@ -83,8 +86,10 @@ fn a_lab_has_the_same_numbering_and_no_relays() {
     );
     assert!(lab.sites.iter().all(|site| lab.dial_rules(site).is_empty()));
     assert_eq!(lab.floating.to_string(), "10.88.0.10:8080");
+
     let spec = lab.spec();
-    let (proxy, witness) = (&spec.nodes[3], &lab.nodes[4]);
+    let proxy = &spec.nodes[3];
+    let witness = &lab.nodes[4];
     assert_eq!(
         [proxy.peer.to_string(), proxy.http[0].to_string()],
         ["10.89.2.2:7100", "10.88.2.2:8080"]
@@ -96,6 +101,7 @@ fn a_lab_has_the_same_numbering_and_no_relays() {
         (lab.client(0).to_string(), lab.client_network().to_string()),
         ("10.88.128.1".into(), "10.88.128.0/18".into())
     );
+
     let text = toml::to_string(&lab.spec()).unwrap();
     assert_eq!(
         twinsite_model::spec::from_toml(&text).unwrap(),
@@ -123,6 +129,7 @@ fn a_lab_of_ipv6_has_no_other_address() {
         (lab.client(251).to_string(), lab.gateway().to_string()),
         ("fd88::1:0:0:1:2".into(), "fd88::1/64".into())
     );
+
     let text = toml::to_string(&lab.spec()).unwrap();
     assert_eq!(
         twinsite_model::spec::from_toml(&text).unwrap(),
@@ -130,6 +137,7 @@ fn a_lab_of_ipv6_has_no_other_address() {
         "{text}"
     );
     assert!(!text.contains("10.8") && !text.contains("127."), "{text}");
+
     let loopback = Layout::paired(70, Profile::Lan, &shape, StoreChoice::OwnRedis);
     assert_eq!(
         loopback.floating.to_string(),

@@ -1,5 +1,6 @@
-//! A client that fetches a large response from an upstream. It uses every part of the service's path, so it
-//! also fails on a path that passes only small packets, and at an owner that reaches no upstream.
+//! A client that fetches a large response from an upstream. It uses every part of the service's
+//! path, so it also fails on a path that passes only small packets, and at an owner that reaches no
+//! upstream.
 
 use super::plan::Client;
 use crate::layout::Layout;

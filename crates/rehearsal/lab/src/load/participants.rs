@@ -1,4 +1,5 @@
-//! Simulated meeting participants. Each keeps a WebSocket in a room, sends periodic messages and reconnects after a loss.
+//! Simulated meeting participants. Each keeps a WebSocket in a room, sends periodic messages and
+//! reconnects after a loss.
 
 use super::plan::Client;
 use crate::layout::Layout;
@@ -33,14 +34,18 @@ pub(super) fn start(client: &Client, plan: &LoadPlan, layout: &Layout) {
         let serving = layout.nodes.iter().filter(|node| node.kind.serves());
         entries.extend(serving.map(|node| layout.own_http(node)));
     }
+
     let second = layout.second_entrance();
     entries.extend(second.filter(|second| !entries.contains(second)));
+
     // Each load uses its own room names, so that it does not reuse the rooms of an earlier run.
     let meeting = fastrand::u32(..);
+
     for number in 0..plan.participants {
         let room = number % plan.rooms.max(1);
         // Participants of one room connect through different addresses.
         let entry = entries[(number / plan.rooms.max(1)) % entries.len()];
+
         let participant = Participant {
             client: client.clone(),
             plan: plan.clone(),
@@ -128,6 +133,7 @@ impl Participant {
                 if self.login == Login::Stored {
                     self.complete_login().await;
                 }
+
                 let ended = self.exchange_messages(&mut connection).await;
                 self.client
                     .recorder
@@ -148,6 +154,7 @@ impl Participant {
         let mut connection =
             http_client::KeepAliveConnection::open(self.source, self.entry, timeout, true).await?;
         connection.cookies.clone_from(&self.cookies);
+
         let answer = connection
             .get(
                 self.entry,
@@ -188,6 +195,7 @@ impl Participant {
             }
             self.login = Login::Stored;
         }
+
         let silence_max = self.plan.silence_max;
         let late = |_| WsError::Io(std::io::ErrorKind::TimedOut.into());
         let stream = http_client::connect(self.source, self.entry, silence_max)
@@ -198,6 +206,7 @@ impl Participant {
             .headers_mut()
             .insert("x-twinsite-trace", HeaderValue::from_static("1"));
         self.cookies.add_to(request.headers_mut());
+
         let upgrade = tokio_tungstenite::client_async_with_config(
             request,
             stream,
@@ -205,6 +214,7 @@ impl Participant {
         );
         let (mut socket, answer) = timeout(silence_max, upgrade).await.map_err(late)??;
         self.cookies.store(answer.headers());
+
         let identity = http_client::identity(answer.headers());
         let welcome = timeout(silence_max, next(&mut socket))
             .await
@@ -215,11 +225,13 @@ impl Participant {
             self.login = Login::Rejected;
             return Err(WsError::ConnectionClosed);
         }
+
         if self.plan.logins && welcome.user.is_none() {
             self.client.recorder.login_lost(now);
             self.login = Login::Missing;
             return Err(WsError::ConnectionClosed); // it has to log in again first
         }
+
         let tunnel = Tunnel {
             participant: self.number,
             room: self.room,
@@ -233,6 +245,7 @@ impl Participant {
             .recorder
             .tunnel_opened(tunnel)
             .ok_or(WsError::ConnectionClosed)?;
+
         Ok(RoomConnection {
             socket,
             tunnel,
@@ -283,6 +296,7 @@ impl RoomConnection {
         if self.unanswered.len() > UNANSWERED_MAX {
             self.unanswered.pop_front();
         }
+
         // A frozen proxy fills the socket, which must not block the participant's timer.
         let sent = timeout(
             SPEAK_ON_EVERY,
@@ -298,12 +312,14 @@ impl RoomConnection {
         client
             .recorder
             .tunnel_message_received(self.tunnel, received);
+
         let own = heard.from.as_deref() == Some(&self.me);
         let number = heard
             .data
             .as_deref()
             .and_then(|data| data.parse::<u64>().ok())
             .filter(|_| own);
+
         let mut sent = None;
         if let Some(number) = number {
             while let Some((sequence, at)) = self
@@ -315,6 +331,7 @@ impl RoomConnection {
                 }
             }
         }
+
         client.recorder.answer(ResponseRecord {
             kind: Kind::Tunnel,
             sent,

@@ -98,6 +98,7 @@ impl Browser {
                 Err(failure) => return Err(failure),
             }
         }
+
         let connection = loop {
             let left = deadline.saturating_duration_since(Instant::now());
             match KeepAliveConnection::open(self.source, self.client.floating, left, false).await {
@@ -113,13 +114,15 @@ impl Browser {
         self.attempt(connection, deadline).await.map(|()| retried)
     }
 
-    /// Sends a request from a separate task, which keeps waiting for the response after the browser has timed out.
+    /// Sends a request from a separate task, which keeps waiting for the response after the browser
+    /// has timed out.
     async fn attempt(
         &mut self,
         mut connection: KeepAliveConnection,
         deadline: Instant,
     ) -> Result<(), Failure> {
-        let (client, path) = (self.client.clone(), self.path.clone());
+        let client = self.client.clone();
+        let path = self.path.clone();
         let (done, outcome) = tokio::sync::oneshot::channel();
         self.client.spawn(async move {
             let sent = Instant::now();
@@ -131,6 +134,7 @@ impl Browser {
                 probe_abandoned_connection(&client, connection, &path).await;
             }
         });
+
         let left = deadline.saturating_duration_since(Instant::now());
         let (connection, answer) = timeout(left, outcome)
             .await

@@ -30,6 +30,7 @@ pub(super) fn start(client: &Client, layout: &Layout) {
                     ANNOUNCED_TIMEOUT,
                 )
                 .await;
+
                 // An instance that is down correctly announces no address.
                 if let Ok(answer) = answer {
                     let address = announced(&answer.body);
@@ -43,6 +44,7 @@ pub(super) fn start(client: &Client, layout: &Layout) {
             }
         });
     }
+
     let recorder = client.recorder.clone();
     client.spawn(async move {
         loop {

@@ -18,8 +18,8 @@ pub struct MeetingConfig {
     pub name: UpstreamName,
     /// The file with the address to announce. It is read at every join.
     pub announced_file: PathBuf,
-    /// The file with the response mode (`ResponseMode`). It is read at every request. Without a file the
-    /// instance responds normally.
+    /// The file with the response mode (`ResponseMode`). It is read at every request. Without a
+    /// file the instance responds normally.
     pub answers_file: Option<PathBuf>,
     /// The Redis that stores login sessions. Without one, login is not available.
     pub redis: Option<SocketAddr>,
@@ -36,7 +36,8 @@ pub(super) struct Instance {
 }
 
 impl Instance {
-    /// Reads the address to announce from its file. Returns `None` if the file holds no valid address.
+    /// Reads the address to announce from its file. Returns `None` if the file holds no valid
+    /// address.
     pub(super) async fn announced(&self) -> Option<IpAddr> {
         let size = tokio::fs::metadata(&self.announced_file).await.ok()?.len();
         if size > ANNOUNCED_BYTES_MAX {

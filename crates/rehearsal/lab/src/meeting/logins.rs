@@ -1,4 +1,5 @@
-//! Login sessions in the Redis that all instances share, stored as the meeting service does (`connect-redis`).
+//! Login sessions in the Redis that all instances share, stored as the meeting service does
+//! (`connect-redis`).
 
 use redis::AsyncCommands;
 use redis::aio::{ConnectionManager, ConnectionManagerConfig};
@@ -8,7 +9,8 @@ use std::time::Duration;
 
 /// Idle timeout of a session, in seconds.
 const LASTS: u64 = 3_600;
-/// Timeout of a Redis response. It is longer than the time for which this host's endpoint holds a command.
+/// Timeout of a Redis response. It is longer than the time for which this host's endpoint holds a
+/// command.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The connection to the session store.

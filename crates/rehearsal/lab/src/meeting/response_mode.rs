@@ -1,5 +1,5 @@
-//! The response modes of an instance: healthy, or broken in a typical way. The mode is set through a local
-//! file, so that no client can break an instance.
+//! The response modes of an instance: healthy, or broken in a typical way. The mode is set through
+//! a local file, so that no client can break an instance.
 
 use super::routes::FullResponse;
 use bytes::Bytes;
@@ -20,7 +20,8 @@ pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 /// Maximum size of the mode file, in bytes. Every mode's name is shorter.
 const FILE_BYTES_MAX: u64 = 64;
-/// Delay of slow responses: longer than any probe's timeout, but shorter than that of a drill's clients.
+/// Delay of slow responses: longer than any probe's timeout, but shorter than that of a drill's
+/// clients.
 const SLOW: Duration = Duration::from_millis(1_500);
 /// How long a truncated response hangs before the connection breaks.
 const LAST_BYTE: Duration = Duration::from_mins(1);
@@ -70,6 +71,7 @@ pub(super) async fn put_on_wire(mode: ResponseMode, answer: FullResponse) -> Res
     };
     head.headers
         .insert(CONTENT_LENGTH, HeaderValue::from(whole.len()));
+
     let end = async {
         sleep(LAST_BYTE).await;
         Err(io::Error::from(io::ErrorKind::TimedOut))

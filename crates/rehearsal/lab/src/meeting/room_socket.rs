@@ -23,7 +23,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The longest wait for the client's side of the upgrade, and for one write.
 const STALL_MAX: Duration = Duration::from_secs(10);
 
-/// Serves one participant from the upgrade until the connection ends. Always removes the participant from the room.
+/// Serves one participant from the upgrade until the connection ends. Always removes the
+/// participant from the room.
 pub(super) async fn serve_participant(
     participant: Participant,
     mut presence: RoomMembership,
@@ -42,13 +43,15 @@ pub(super) async fn serve_participant(
             tracing::debug!(%error, "a participant is gone");
         }
     }
+
     participant
         .instance
         .rooms
         .leave(&participant.room, connection);
 }
 
-/// Rejects a participant permanently. The meeting service treats a client without a readable session as a hijacker.
+/// Rejects a participant permanently. The meeting service treats a client without a readable
+/// session as a hijacker.
 pub(super) async fn reject(instance: Arc<Instance>, upgrade: OnUpgrade) {
     let Ok(Ok(upgraded)) = timeout(STALL_MAX, upgrade).await else {
         return;
@@ -83,8 +86,10 @@ impl Participant {
             Message::text(self.welcome(&presence.others).await),
         )
         .await?;
+
         let mut heartbeat = interval(HEARTBEAT);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let mut heard = Instant::now();
         loop {
             tokio::select! {

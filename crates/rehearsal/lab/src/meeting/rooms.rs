@@ -1,4 +1,5 @@
-//! The participants of each room. All collections are bounded, and a slow reader never blocks the others.
+//! The participants of each room. All collections are bounded, and a slow reader never blocks the
+//! others.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -53,7 +54,8 @@ pub(super) struct RoomMembership {
 
 impl Rooms {
     fn lock(&self) -> parking_lot::MutexGuard<'_, RoomTable> {
-        // Every change below is a single insertion or removal, so a poisoned map is still consistent.
+        // Every change below is a single insertion or removal, so a poisoned map is still
+        // consistent.
         self.0.lock()
     }
 
@@ -63,12 +65,14 @@ impl Rooms {
         if inner.rooms.len() >= ROOMS_MAX && !inner.rooms.contains_key(room) {
             return Err(CapacityError::Rooms);
         }
+
         let connection = ConnectionId(inner.next_connection);
         inner.next_connection += 1;
         let peers = inner.rooms.entry(room.to_owned()).or_default();
         if peers.len() >= PEERS_PER_ROOM_MAX {
             return Err(CapacityError::Peers);
         }
+
         let others = peers.values().map(|other| other.id.clone()).collect();
         let (outbox, inbox) = mpsc::channel(QUEUE_MAX);
         peers.insert(
@@ -85,8 +89,9 @@ impl Rooms {
         })
     }
 
-    /// Sends a message to all participants of the room. A participant whose queue is full is removed, which
-    /// closes its connection. It can reconnect, whereas waiting for it would stall the whole room.
+    /// Sends a message to all participants of the room. A participant whose queue is full is
+    /// removed, which closes its connection. It can reconnect, whereas waiting for it would stall
+    /// the whole room.
     pub(super) fn broadcast(&self, room: &str, message: &Utf8Bytes) {
         if let Some(peers) = self.lock().rooms.get_mut(room) {
             peers.retain(|_, peer| peer.outbox.try_send(message.clone()).is_ok());

@@ -28,8 +28,8 @@ pub(crate) const LARGE_PATH: &str = "/large";
 static LARGE_BODY: [u8; 32 * 1024] = [0; 32 * 1024];
 const SESSION_COOKIE: &str = "meeting.sid";
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const PAGE: &str = "<!doctype html><title>Meeting</title><h1>Meeting</h1><p>A sample meeting instance. \
-                    Rooms are at /socket.io/?roomId=ROOM&amp;peerId=YOU over WebSocket.</p>\n";
+const PAGE: &str = "<!doctype html><title>Meeting</title><h1>Meeting</h1><p>A sample meeting instance. Rooms \
+     are at /socket.io/?roomId=ROOM&amp;peerId=YOU over WebSocket.</p>\n";
 
 pub(super) async fn answer(instance: Arc<Instance>, request: Request<Incoming>) -> Response<Body> {
     let session = Session::of(request.headers());
@@ -45,6 +45,7 @@ pub(super) async fn answer(instance: Arc<Instance>, request: Request<Incoming>) 
         Some(answer) => answer,
         None => route(&instance, request, answers, &session.id).await,
     };
+
     if let Some(cookie) = session.cookie {
         answer.headers_mut().insert(SET_COOKIE, cookie);
     }
@@ -147,6 +148,7 @@ async fn log_in(instance: &Instance, request: &Request<Incoming>, session: &str)
     else {
         return refuse(StatusCode::BAD_REQUEST, "peerId has 1 to 256 bytes");
     };
+
     match logins.log_in(session, &peer).await {
         Ok(()) => json_answer(&json!({"user": peer})),
         Err(_) => refuse(
@@ -156,8 +158,8 @@ async fn log_in(instance: &Instance, request: &Request<Incoming>, session: &str)
     }
 }
 
-/// Adds the participant to the room and responds with the upgrade. Refusals come before the upgrade, where
-/// proxies and operators can read them.
+/// Adds the participant to the room and responds with the upgrade. Refusals come before the
+/// upgrade, where proxies and operators can read them.
 async fn join(
     instance: &Arc<Instance>,
     mut request: Request<Incoming>,
@@ -177,9 +179,11 @@ async fn join(
             "roomId and peerId have 1 to 256 bytes",
         );
     }
+
     let Some(key) = request.headers().get(SEC_WEBSOCKET_KEY) else {
         return refuse(StatusCode::BAD_REQUEST, "sec-websocket-key is required");
     };
+
     let accept = derive_accept_key(key.as_bytes());
     let Ok(user) = user(instance, session).await else {
         tokio::spawn(room_socket::reject(
@@ -188,6 +192,7 @@ async fn join(
         ));
         return switch_protocols(&accept);
     };
+
     let presence = match instance.rooms.enter(&room, &peer) {
         Ok(presence) => presence,
         Err(CapacityError::Rooms) => {
@@ -197,6 +202,7 @@ async fn join(
             return refuse(StatusCode::SERVICE_UNAVAILABLE, "this room is full");
         }
     };
+
     let upgrade = hyper::upgrade::on(&mut request);
     let participant = Participant {
         instance: Arc::clone(instance),
@@ -249,8 +255,8 @@ struct Session {
 }
 
 impl Session {
-    /// Returns the cookie's session, or a new one. As in the meeting service, the cookie is `Secure` if the
-    /// proxy reports HTTPS.
+    /// Returns the cookie's session, or a new one. As in the meeting service, the cookie is
+    /// `Secure` if the proxy reports HTTPS.
     fn of(headers: &HeaderMap) -> Self {
         let cookies = headers
             .get_all(COOKIE)
@@ -266,6 +272,7 @@ impl Session {
                 cookie: None,
             };
         }
+
         let secure = headers
             .get(FORWARDED_PROTO)
             .is_some_and(|proto| proto == "https");

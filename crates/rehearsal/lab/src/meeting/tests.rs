@@ -85,6 +85,7 @@ async fn health_counts_rooms_and_participants() {
         (&Value::from("ok"), &Value::from(0))
     );
     assert!(health["timestamp"].as_str().unwrap().ends_with('Z'));
+
     let _anna = server.join("a%20b", "anna").await;
     let _bert = server.join("a%20b", "bert").await;
     let health = server.json("/health").await;
@@ -125,6 +126,7 @@ async fn the_announced_address_is_read_at_each_join() {
         server.join("board", "anna").await.1["announcedIp"],
         Value::Null
     );
+
     server.announce("203.0.113.10\n");
     assert_eq!(
         server.join("board", "bert").await.1["announcedIp"],
@@ -134,6 +136,7 @@ async fn the_announced_address_is_read_at_each_join() {
         server.json("/announced").await["announcedIp"],
         "203.0.113.10"
     );
+
     server.announce("nonsense");
     assert_eq!(
         server.join("board", "carl").await.1["announcedIp"],
@@ -171,12 +174,15 @@ async fn a_session_cookie_is_given_once_and_is_secure_behind_https() {
 #[tokio::test]
 async fn malformed_requests_are_rejected_before_the_upgrade() {
     let server = server().await;
-    let upgrade = "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZQ==\r\n";
+    let upgrade = "Upgrade: websocket\r\n\
+         Sec-WebSocket-Version: 13\r\n\
+         Sec-WebSocket-Key: dGhlIHNhbXBsZQ==\r\n";
     let headers = |extra: &str| format!("Connection: Upgrade\r\n{upgrade}{extra}");
     for path in ["/ws", "/ws?roomId=a", "/ws?roomId=&peerId=b"] {
         let answer = server.get(path, &headers("")).await;
         assert!(answer.starts_with("HTTP/1.1 400"), "{path}: {answer}");
     }
+
     let long = format!("/ws?peerId=b&roomId={}", "x".repeat(257));
     assert!(
         server
@@ -200,6 +206,7 @@ async fn a_message_that_is_too_long_ends_its_connection_only() {
     anna.send(Message::text("x".repeat(17 * 1024)))
         .await
         .unwrap();
+
     let ended = timeout(TIMEOUT, async {
         while let Some(Ok(_)) = anna.next().await {}
     })
@@ -231,9 +238,11 @@ async fn the_mode_file_selects_broken_responses() {
     server.announce("192.0.2.1");
     set_mode("errors\n");
     assert!(server.get("/", "").await.starts_with("HTTP/1.1 500 "));
+
     set_mode("wrong");
     let wrong = server.json("/health").await;
     assert_eq!(wrong["status"], "error", "{wrong}");
+
     set_mode("slow");
     let sent_at = tokio::time::Instant::now();
     assert_eq!(server.json("/health").await["status"], "ok");
@@ -242,6 +251,7 @@ async fn the_mode_file_selects_broken_responses() {
         "{:?}",
         sent_at.elapsed()
     );
+
     for nonsense in ["nonsense", &"well".repeat(100)] {
         set_mode(nonsense);
         assert_eq!(server.json("/health").await["status"], "ok");
@@ -254,7 +264,8 @@ async fn the_mode_file_selects_broken_responses() {
     );
 }
 
-/// The meeting service does this while its Redis hangs: it sends the status, the length, and all but the last byte.
+/// The meeting service does this while its Redis hangs: it sends the status, the length, and all
+/// but the last byte.
 #[tokio::test]
 async fn a_truncated_answer_lacks_its_last_byte_and_does_not_end() {
     let server = server().await;
@@ -270,11 +281,13 @@ async fn a_truncated_answer_lacks_its_last_byte_and_does_not_end() {
         {
             answer.push(timeout(TIMEOUT, stream.read_u8()).await.unwrap().unwrap());
         }
+
         let read = timeout(Duration::from_millis(500), stream.read_to_end(&mut answer)).await;
         assert!(read.is_err(), "the connection stays open: {read:?}");
         let answer = String::from_utf8(answer).unwrap();
         let (head, body) = answer.split_once("\r\n\r\n").unwrap();
         assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
+
         let length = head
             .lines()
             .find_map(|line| line.strip_prefix("content-length: "))
@@ -285,7 +298,8 @@ async fn a_truncated_answer_lacks_its_last_byte_and_does_not_end() {
 
 #[tokio::test]
 async fn a_login_callback_needs_the_instance_of_the_meeting() {
-    let (home, other) = (server().await, server().await);
+    let home = server().await;
+    let other = server().await;
     let _meeting = home.join("board", "anna").await;
     assert!(
         home.get("/auth/callback?peerId=anna", "")

@@ -1,6 +1,6 @@
-//! The control protocol of a lab's supervisor. Request and response are one line of JSON each, over a Unix
-//! socket that only root can access. An oversized, late or malformed request gets an error response and has
-//! no effect.
+//! The control protocol of a lab's supervisor. Request and response are one line of JSON each, over
+//! a Unix socket that only root can access. An oversized, late or malformed request gets an error
+//! response and has no effect.
 
 use super::status::LabStatus;
 use crate::wan::LinkShape;
@@ -127,11 +127,13 @@ impl LinkChange {
                 ));
             }
         }
+
         if self.rate == Some(0) {
             return Err(
                 "rate: at least one byte per second; to pass no traffic, cut the link".to_owned(),
             );
         }
+
         Ok(LinkShape {
             cut: before.cut || self.cut,
             delay: self.delay.map_or(before.delay, |delay| delay.0),
@@ -212,6 +214,7 @@ pub fn ask(
         stream.set_write_timeout(Some(ASKING_MAX))?;
         stream.write_all(&question?)?;
         stream.write_all(b"\n")?;
+
         let mut line = String::new();
         BufReader::new(stream.take(ANSWER_MAX)).read_line(&mut line)?;
         if line.is_empty() {
@@ -224,6 +227,7 @@ pub fn ask(
         path: control.to_owned(),
         source,
     })?;
+
     let strange = |problem: String| ControlError::Strange {
         path: control.to_owned(),
         problem,
@@ -282,6 +286,7 @@ async fn listen(listener: UnixListener, queue: mpsc::Sender<QueuedRequest>) {
         let Ok(place) = Arc::clone(&places).acquire_owned().await else {
             return;
         };
+
         match listener.accept().await {
             Ok((stream, _)) => {
                 let queue = queue.clone();
@@ -316,6 +321,7 @@ async fn handle_connection(
             }
         }
     };
+
     let mut reply = serde_json::to_vec(&ResponseEnvelope {
         version: VERSION,
         answer,
@@ -331,6 +337,7 @@ fn parse_request(line: &[u8]) -> Result<LabRequest, String> {
             "incomplete request: it must end with a newline within {QUESTION_MAX} bytes"
         ));
     };
+
     let VersionHeader { version } = serde_json::from_slice(line).map_err(|error| {
         format!("not understood: {error}; a line is {{\"version\":{VERSION},\"wish\":...}}")
     })?;
@@ -339,6 +346,7 @@ fn parse_request(line: &[u8]) -> Result<LabRequest, String> {
             "version {version} is not understood, only {VERSION}"
         ));
     }
+
     let question: RequestEnvelope =
         serde_json::from_slice(line).map_err(|error| format!("not understood: {error}"))?;
     Ok(question.wish)
@@ -416,6 +424,7 @@ mod tests {
             ..LinkShape::default()
         };
         assert_eq!(change.applied(before), Ok(before), "unnamed leftovers stay");
+
         let long = Some(HumanDuration(Duration::from_secs(61)));
         assert!(
             LinkChange {
@@ -426,6 +435,7 @@ mod tests {
             .unwrap_err()
             .contains("1m")
         );
+
         assert!(
             LinkChange {
                 jitter: long,
@@ -435,6 +445,7 @@ mod tests {
             .unwrap_err()
             .contains("jitter")
         );
+
         assert!(
             LinkChange {
                 rate: Some(0),

@@ -1,7 +1,9 @@
-//! The registry of this machine's labs. Each lab has a folder with a record of its supervisor and its resources.
+//! The registry of this machine's labs. Each lab has a folder with a record of its supervisor and
+//! its resources.
 //!
-//! The folder is removed on shutdown, so a folder without a running supervisor is the leftover of a killed
-//! one. Changes to folders take the registry's lock, so only one of two competing processes gets a name.
+//! The folder is removed on shutdown, so a folder without a running supervisor is the leftover of a
+//! killed one. Changes to folders take the registry's lock, so only one of two competing processes
+//! gets a name.
 
 use super::LabName;
 use crate::lab::{LabHost, leftovers, places};
@@ -33,8 +35,8 @@ const RECORD_BYTES_MAX: u64 = 256 * 1024;
 pub enum LabRegistryError {
     /// The name is taken.
     #[error(
-        "a lab called `{name}` is up already, run by process {pid}: stop it with `twinsite lab down --name \
-         {name}`, or choose another --name"
+        "a lab called `{name}` is up already, run by process {pid}: stop it with `twinsite lab \
+         down --name {name}`, or choose another --name"
     )]
     Taken {
         name: LabName,
@@ -50,8 +52,8 @@ pub enum LabRegistryError {
     },
     /// A record cannot be parsed.
     #[error(
-        "{}: {problem}; it is damaged, or from another version of twinsite: take that lab down with the program \
-         that created it, or stop its process and remove the folder",
+        "{}: {problem}; it is damaged, or from another version of twinsite: take that lab down \
+         with the program that created it, or stop its process and remove the folder",
         path.display()
     )]
     Damaged {
@@ -174,6 +176,7 @@ impl LabRegistry {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries.map_err(failed)?,
         };
+
         let mut names = BTreeSet::new();
         for entry in entries {
             let entry = entry.map_err(failed)?;
@@ -212,6 +215,7 @@ impl LabRegistry {
                 file.take(RECORD_BYTES_MAX)
                     .read_to_string(&mut text)
                     .map_err(|error| damaged(error.to_string()))?;
+
                 let record: Record =
                     serde_json::from_str(&text).map_err(|error| damaged(error.to_string()))?;
                 if record.version != VERSION {
@@ -220,9 +224,11 @@ impl LabRegistry {
                         record.version
                     )));
                 }
+
                 Some(record)
             }
         };
+
         Ok(RegisteredLab {
             name,
             record,
@@ -247,6 +253,7 @@ impl LabRegistry {
             Err(LabRegistryError::Unknown { .. }) => {}
             Err(error) => return Err(error),
         }
+
         let folder = self.folder(name);
         let failed = |source| LabRegistryError::Io {
             path: folder.clone(),
@@ -256,6 +263,7 @@ impl LabRegistry {
             .mode(0o700)
             .create(&folder)
             .map_err(failed)?;
+
         let since = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
@@ -267,12 +275,14 @@ impl LabRegistry {
             floating: layout.floating,
             hosts: places(layout),
         };
+
         let noted = serde_json::to_vec(&record).map_err(io::Error::from);
         let noted = noted.and_then(|text| write_atomically(&folder.join(RECORD), &text));
         if let Err(source) = noted {
             self.forget(name)?;
             return Err(failed(source));
         }
+
         drop(lock);
         let found = RegisteredLab {
             name: name.clone(),
@@ -363,7 +373,8 @@ impl RegisteredLab {
         })
     }
 
-    /// Removes the leftovers of a lab whose supervisor has died. Has no effect if the supervisor is running.
+    /// Removes the leftovers of a lab whose supervisor has died. Has no effect if the supervisor is
+    /// running.
     pub fn remove(&self) -> Result<LabCleanupResult, LabRegistryError> {
         let _lock = self.register.lock()?;
         // The lab may have been replaced by another one meanwhile.
@@ -375,7 +386,8 @@ impl RegisteredLab {
     }
 
     fn remove_locked(&self) -> Result<LabCleanupResult, LabRegistryError> {
-        // If the PID was reused, the namespaces named after it may belong to the new process's lab. Leave them alone then.
+        // If the PID was reused, the namespaces named after it may belong to the new process's lab.
+        // Leave them alone then.
         let is_free = self
             .record
             .as_ref()
@@ -386,6 +398,7 @@ impl RegisteredLab {
             Vec::new()
         };
         let left = leftovers::kill_processes_in(&namespaces);
+
         for namespace in &namespaces {
             leftovers::remove(namespace);
         }

@@ -50,7 +50,8 @@ pub struct HostStatus {
     /// The partial faults of the host's network.
     #[serde(default)]
     pub faults: BTreeSet<NetworkFault>,
-    /// The state of the floating address in the host's kernel; `None` if the host can never hold the address.
+    /// The state of the floating address in the host's kernel; `None` if the host can never hold
+    /// the address.
     pub floating: Option<HostAddressState>,
 }
 

@@ -152,11 +152,13 @@ impl LabSupervisor {
                 names.join(", ")
             ));
         };
+
         if !self.cluster.runs(process) && act != ProcessAction::Start {
             return Err(format!(
                 "{process} does not run; `twinsite lab start {name}` starts it"
             ));
         }
+
         let done = match act {
             ProcessAction::Kill => self.cluster.kill(process).await,
             ProcessAction::Freeze => self.cluster.freeze(process),
@@ -164,6 +166,7 @@ impl LabSupervisor {
             ProcessAction::Start => self.cluster.start_process(process),
         };
         done.map_err(|error| error.to_string())?;
+
         let wanted = match act {
             ProcessAction::Kill => ProcessState::Gone,
             ProcessAction::Freeze => ProcessState::Frozen,
@@ -173,8 +176,8 @@ impl LabSupervisor {
         Ok(format!("{process}: {}", now.as_str()))
     }
 
-    /// Waits up to [`COMMAND_TIMEOUT`] for a process to reach `wanted`, and returns its state. A signal takes
-    /// effect only when each thread is next scheduled.
+    /// Waits up to [`COMMAND_TIMEOUT`] for a process to reach `wanted`, and returns its state. A
+    /// signal takes effect only when each thread is next scheduled.
     async fn wait_for_state(
         &mut self,
         process: &ProcessName,
@@ -202,6 +205,7 @@ impl LabSupervisor {
                 .collect();
             let name = NodeName::new(place.name.as_str()).ok();
             let kernel = name.and_then(|name| self.kernels.get_mut(&name));
+
             // If the kernel cannot be queried, the address's state is unknown.
             let floating = kernel.and_then(|kernel| kernel.address_state_with_listener().ok());
             let is_cut = self.lab.is_cut(&place.name);
@@ -214,6 +218,7 @@ impl LabSupervisor {
                 floating,
             }
         });
+
         let hosts = hosts.collect();
         let links = self
             .pairs()

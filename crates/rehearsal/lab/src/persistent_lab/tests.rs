@@ -136,6 +136,7 @@ fn a_damaged_record_is_never_removed() {
     let good: Value = serde_json::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
     let mut newer = good.clone();
     newer["version"] = json!(2);
+
     let mut richer = good;
     richer["color"] = json!("blue");
     for text in [
@@ -154,6 +155,7 @@ fn a_damaged_record_is_never_removed() {
         found.remove().unwrap_err();
         assert!(path.exists());
     }
+
     // A supervisor that was killed before it wrote its record has no other leftovers.
     fs::remove_file(&path).unwrap();
     assert!(register.claim(&name("one"), &layout()).is_ok());
@@ -179,6 +181,7 @@ async fn malformed_requests_are_rejected_without_side_effects() {
         fs::metadata(&path).unwrap().permissions().mode() & 0o777,
         0o600
     );
+
     let supervisor = tokio::spawn(async move {
         let mut lab_requests = Vec::new();
         while let Some(queued) = socket.next().await {
@@ -193,6 +196,7 @@ async fn malformed_requests_are_rejected_without_side_effects() {
         }
         lab_requests
     });
+
     let asking = tokio::task::spawn_blocking(move || {
         let long = vec![b'x'; 100_000];
         let nonsense: [&[u8]; 6] = [
@@ -207,11 +211,13 @@ async fn malformed_requests_are_rejected_without_side_effects() {
             let reply = send_raw(&path, bytes);
             assert!(reply["answer"]["refused"].is_string(), "{reply}");
         }
+
         // Clients that connect and stay silent do not block the others.
         let silent: Vec<_> = (0..8)
             .map(|_| UnixStream::connect(&path).unwrap())
             .collect();
         let done = LabResponse::Done("done".to_owned());
+
         // One after the other, the silent clients would take 40 s.
         let timeout = twinsite_test_support::time_limit(Duration::from_secs(2));
         assert_eq!(ask(&path, LabRequest::HealAll, timeout).unwrap(), done);
@@ -219,12 +225,14 @@ async fn malformed_requests_are_rejected_without_side_effects() {
         drop(silent);
         path
     });
+
     let path = asking.await.unwrap();
     assert_eq!(
         supervisor.await.unwrap(),
         [LabRequest::HealAll, LabRequest::Down],
         "and no invalid entry"
     );
+
     let gone =
         tokio::task::spawn_blocking(move || ask(&path, LabRequest::Status, Duration::from_secs(2)));
     let gone = gone.await.unwrap().unwrap_err().to_string();

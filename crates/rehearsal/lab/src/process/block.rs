@@ -16,14 +16,15 @@ pub struct LoopbackBlock {
 /// Every block is taken.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "all {} blocks of loopback addresses are in use by other demos or drills; end one of them first",
+    "all {} blocks of loopback addresses are in use by other demos or drills; end one of them \
+     first",
     BLOCKS.count()
 )]
 pub struct NoFreeBlockError;
 
 impl LoopbackBlock {
-    /// Claims a free block by binding an abstract socket. Only one socket can have the name, and the kernel
-    /// frees it when the socket closes.
+    /// Claims a free block by binding an abstract socket. Only one socket can have the name, and
+    /// the kernel frees it when the socket closes.
     pub fn claim() -> Result<Self, NoFreeBlockError> {
         BLOCKS
             .into_iter()
@@ -50,9 +51,11 @@ impl LoopbackBlock {
 /// Whether any process listens at an address of a block.
 fn has_listener(block: u8) -> bool {
     const LISTEN: &str = "0A";
+
     let Ok(table) = File::open("/proc/thread-self/net/tcp") else {
         return false;
     };
+
     // The kernel lists the listeners first.
     let mut listeners = BufReader::new(table).lines().skip(1).map_while(|line| {
         let line = line.ok()?;

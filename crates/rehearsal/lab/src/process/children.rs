@@ -61,7 +61,8 @@ struct RunningChild {
     stdin: Option<ChildStdin>,
     /// Time since which the process has run without interruption; `None` while it is frozen.
     since: Option<Instant>,
-    /// Whether the process was frozen or killed on purpose. A guardian may kill a node that was frozen.
+    /// Whether the process was frozen or killed on purpose. A guardian may kill a node that was
+    /// frozen.
     may_be_killed: bool,
     /// Whether its exit has been judged.
     is_exit_noted: bool,
@@ -109,6 +110,7 @@ impl Children {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .process_group(0);
+
         let reaper = RunningChild::new(command.spawn()?, Path::new(""));
         let group = reaper
             .pid()
@@ -127,8 +129,8 @@ impl Children {
         &self.pids
     }
 
-    /// Starts a process whose output is appended to `log`. With `with_stdin`, its standard input is a pipe
-    /// that closes when the runner exits.
+    /// Starts a process whose output is appended to `log`. With `with_stdin`, its standard input is
+    /// a pipe that closes when the runner exits.
     pub fn spawn(
         &mut self,
         name: &ProcessName,
@@ -207,7 +209,8 @@ impl Children {
         self.running.iter_mut().filter_map(ended).collect()
     }
 
-    /// Returns the exits since the last call that no signal of the runner explains, also of restarted processes.
+    /// Returns the exits since the last call that no signal of the runner explains, also of
+    /// restarted processes.
     pub(super) fn take_unordered_exits(&mut self) -> BTreeMap<ProcessName, ExitStatus> {
         self.note_exits();
         std::mem::take(&mut self.unordered_exits)
@@ -231,8 +234,8 @@ impl Children {
         }
     }
 
-    /// Sets the nice value of a new process and its later threads, relative to that of this thread. Has no effect without the
-    /// permission.
+    /// Sets the nice value of a new process and its later threads, relative to that of this thread.
+    /// Has no effect without the permission.
     pub(super) fn change_nice(&self, name: &ProcessName, step: i32) {
         if let Some(pid) = self.running.get(name).and_then(RunningChild::pid) {
             getpriority_process(None)
@@ -267,8 +270,8 @@ impl Children {
         self.end(name, Signal::KILL, DEATH_TIMEOUT).await.map(drop)
     }
 
-    /// Sends a signal and waits for the process to exit. Kills it if that takes longer than `timeout`. Returns
-    /// the exit status.
+    /// Sends a signal and waits for the process to exit. Kills it if that takes longer than
+    /// `timeout`. Returns the exit status.
     pub(super) async fn end(
         &mut self,
         name: &ProcessName,
@@ -278,14 +281,17 @@ impl Children {
         if !self.running.contains_key(name) {
             return Ok(None);
         }
+
         self.signal(name, signal)?;
         let Some(mut running) = self.running.remove(name) else {
             return Ok(None);
         };
+
         let waited = tokio::time::timeout(timeout, running.child.wait()).await;
         self.pids.change(|table| {
             table.remove(name);
         });
+
         if let Ok(status) = waited {
             status.map(Some).map_err(|source| failed(name, source))
         } else {

@@ -38,8 +38,8 @@ const READY_TIMEOUT: Duration = Duration::from_mins(1);
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// `RestartPreventExitStatus` of a node's unit: damaged or foreign data.
 const NOT_AGAIN: i32 = 78;
-/// Priority boost for nodes and guardians. In production a node has its own host. Here it shares the
-/// processors with hundreds of clients, which must not delay its lease renewals.
+/// Priority boost for nodes and guardians. In production a node has its own host. Here it shares
+/// the processors with hundreds of clients, which must not delay its lease renewals.
 const OWN_HOST_NICE_STEP: i32 = -10;
 /// Timeout for a process to exit after SIGTERM.
 const END_TIMEOUT: Duration = Duration::from_secs(15);
@@ -52,7 +52,8 @@ const LOG_KEPT: u64 = 256 * 1024;
 pub struct ClusterOptions {
     /// The programs.
     pub launcher: Launcher,
-    /// The folder for the cluster's files. `None` uses a temporary folder that is removed at the end.
+    /// The folder for the cluster's files. `None` uses a temporary folder that is removed at the
+    /// end.
     pub directory: Option<PathBuf>,
     /// The timings.
     pub profile: Profile,
@@ -78,20 +79,23 @@ impl fmt::Display for ExitedProcess {
     }
 }
 
-/// A running cluster. [`Cluster::stop`] kills its processes and waits for them. Dropping it kills them without waiting.
+/// A running cluster. [`Cluster::stop`] kills its processes and waits for them. Dropping it kills
+/// them without waiting.
 #[derive(Debug)]
 pub struct Cluster {
     layout: Layout,
     files: Files,
     launcher: Launcher,
     children: Children,
-    /// Time at which each unexpected exit was noticed. An entry is removed when the process starts again.
+    /// Time at which each unexpected exit was noticed. An entry is removed when the process starts
+    /// again.
     ended: BTreeMap<ProcessName, Instant>,
     /// Nodes that shut down cleanly on request.
     released: BTreeSet<NodeName>,
     /// Nodes whose host drops client traffic.
     closed_ports: BTreeSet<NodeName>,
-    /// Nodes whose client-facing certificate was replaced with an expired one, with the affected PID.
+    /// Nodes whose client-facing certificate was replaced with an expired one, with the affected
+    /// PID.
     ended_certificates: BTreeMap<NodeName, u32>,
     wan: Wan,
     lab: Option<Arc<LabNetwork>>,
@@ -99,7 +103,8 @@ pub struct Cluster {
     provider: Option<LabProvider>,
     /// The receiver of the notifications, in a lab.
     webhook: Option<Webhook>,
-    /// The nodes' own disks, if any. Declared before their folder, so that they are unmounted first.
+    /// The nodes' own disks, if any. Declared before their folder, so that they are unmounted
+    /// first.
     disks: BTreeMap<NodeName, Disk>,
     _block: Arc<LoopbackBlock>,
     temporary: Option<tempfile::TempDir>,
@@ -117,6 +122,7 @@ impl Cluster {
         } else {
             NetworkMode::Loopback
         };
+
         let mut layout = Layout::on(
             ground,
             block.number(),
@@ -127,6 +133,7 @@ impl Cluster {
         if let Some(lab) = &options.lab {
             layout.cluster = lab.cluster().clone();
         }
+
         let (root, temporary) = if let Some(root) = options.directory {
             (root, None)
         } else {
@@ -139,20 +146,24 @@ impl Cluster {
                 })?;
             (made.path().to_owned(), Some(made))
         };
+
         // The path must be absolute, because processes may have different working directories.
         let root = std::path::absolute(&root)
             .map_err(|source| FilesError::Write { path: root, source })?;
         let files = Files::new(root);
         if options.shape.https {
-            // If the working directory is unknown, keep the path; the nodes report any problem with it.
+            // If the working directory is unknown, keep the path; the nodes report any problem with
+            // it.
             let root = std::path::absolute(files.root());
             layout.https = Some(root.unwrap_or_else(|_| files.root().to_owned()));
         }
+
         let provider = match (&options.lab, &options.shape.provider) {
             (Some(lab), Some(plan)) => Some(LabProvider::start(plan, &layout, lab).await?),
             _ => None,
         };
         files.write(&layout, provider.as_ref().map(LabProvider::access).as_ref())?;
+
         let mut webhook = None;
         if options.lab.is_some() {
             let started = Webhook::start(layout.outside())
@@ -160,6 +171,7 @@ impl Cluster {
                 .map_err(ProcessError::Webhook)?;
             files.write_webhook(&webhook.insert(started).url())?;
         }
+
         let disks = match (&options.lab, options.shape.disk_mib) {
             (Some(_), Some(mib)) => disks(&layout, &files, mib)?,
             _ => BTreeMap::new(),
@@ -172,6 +184,7 @@ impl Cluster {
             &holder,
             &block,
         )?;
+
         let mut cluster = Self {
             layout,
             files,
@@ -189,6 +202,7 @@ impl Cluster {
             _block: block,
             temporary,
         };
+
         if let Err(error) = cluster.bring_up(progress).await {
             // The message names the logs.
             cluster
@@ -197,6 +211,7 @@ impl Cluster {
                 .for_each(|folder| folder.disable_cleanup(true));
             return Err(error);
         }
+
         Ok(cluster)
     }
 
@@ -207,6 +222,7 @@ impl Cluster {
         for process in self.processes() {
             self.start_process(&process)?;
         }
+
         let logs = self.files.root().to_owned();
         // An exit during startup is an error, whose cause is in the process's log.
         let mut none_has_ended = || self.children.ended().map_or(Ok(()), Err);
@@ -237,6 +253,7 @@ impl Cluster {
                 .into_iter()
                 .chain([ProcessName::Node(node.name.clone())])
         });
+
         let managed = self
             .layout
             .managed_servers()
@@ -246,6 +263,7 @@ impl Cluster {
             .nodes
             .iter()
             .filter(|node| self.layout.endpoint(node).is_some());
+
         let endpoints = endpoints.map(|node| ProcessName::Endpoint(node.name.clone()));
         redis
             .into_iter()
@@ -261,8 +279,8 @@ impl Cluster {
         &self.layout
     }
 
-    /// The folder with all files: `cluster.toml`, `ca.pem`, `operator.*` and `viewer.*`, and one folder for
-    /// each process with its log.
+    /// The folder with all files: `cluster.toml`, `ca.pem`, `operator.*` and `viewer.*`, and one
+    /// folder for each process with its log.
     pub fn directory(&self) -> &Path {
         self.files.root()
     }
@@ -291,8 +309,8 @@ impl Cluster {
         self.children.pids()
     }
 
-    /// Returns the kernels of the lab hosts that may hold the floating address. Empty with a provider,
-    /// because a routed address is on all hosts.
+    /// Returns the kernels of the lab hosts that may hold the floating address. Empty with a
+    /// provider, because a routed address is on all hosts.
     pub fn kernels(&self) -> Result<Vec<(NodeName, HostKernel)>, LabError> {
         let lab = self.lab.as_ref().filter(|_| self.provider.is_none());
         lab.map_or(Ok(Vec::new()), |lab| {
@@ -310,16 +328,18 @@ impl Cluster {
         self.children.runs(process)
     }
 
-    /// Starts probing every host for the floating address. Returns `None` outside a lab, and with a provider,
-    /// because every host would answer then.
+    /// Starts probing every host for the floating address. Returns `None` outside a lab, and with a
+    /// provider, because every host would answer then.
     pub fn prober(&self) -> Result<Option<Prober>, ProcessError> {
         let lab = self.lab.as_ref().filter(|_| self.provider.is_none());
         Ok(lab.map(|lab| lab.prober(&self.layout)).transpose()?)
     }
 
-    /// Waits until everything visible from outside is healthy. Restarts processes that exit meanwhile.
+    /// Waits until everything visible from outside is healthy. Restarts processes that exit
+    /// meanwhile.
     pub async fn wait_healthy(&mut self, timeout: Duration) -> Result<(), ProcessError> {
-        let (layout, logs) = (self.layout.clone(), self.files.root().to_owned());
+        let layout = self.layout.clone();
+        let logs = self.files.root().to_owned();
         readiness::wait(
             &layout,
             &logs,
@@ -330,10 +350,10 @@ impl Cluster {
         .await
     }
 
-    /// Restarts processes that exited on their own, such as a node that its guardian killed, and returns
-    /// them. Like the units in `deploy/systemd`, it waits a second and honours the exit status that prevents
-    /// a restart. Processes stopped on purpose stay down. So do nodes with a full disk, which would exit
-    /// again every second. Full disks are kept full.
+    /// Restarts processes that exited on their own, such as a node that its guardian killed, and
+    /// returns them. Like the units in `deploy/systemd`, it waits a second and honours the exit
+    /// status that prevents a restart. Processes stopped on purpose stay down. So do nodes with a
+    /// full disk, which would exit again every second. Full disks are kept full.
     pub fn tend(&mut self) -> Result<Vec<ExitedProcess>, ProcessError> {
         for node in self
             .disks
@@ -343,11 +363,13 @@ impl Cluster {
         {
             self.set_disk_full(node, true)?;
         }
+
         let mut started = Vec::new();
         for (process, status) in self.children.exited_processes() {
             if status.code() == Some(NOT_AGAIN) || self.has_full_disk(&process) {
                 continue;
             }
+
             let noticed = *self
                 .ended
                 .entry(process.clone())
@@ -360,10 +382,12 @@ impl Cluster {
                 });
             }
         }
+
         Ok(started)
     }
 
-    /// Returns the processes that have exited since the last call, although nobody had stopped, killed or frozen them.
+    /// Returns the processes that have exited since the last call, although nobody had stopped,
+    /// killed or frozen them.
     pub fn take_unordered_exits(&mut self) -> Vec<ExitedProcess> {
         let exits = self.children.take_unordered_exits().into_iter();
         exits
@@ -393,6 +417,7 @@ impl Cluster {
                 end,
             })
         };
+
         self.processes()
             .into_iter()
             .filter(own)
@@ -405,11 +430,13 @@ impl Cluster {
         if self.children.runs(process) {
             return Ok(());
         }
+
         // Forget the earlier exit, so that the next one gets its own restart delay.
         self.ended.remove(process);
         if let ProcessName::Node(name) = process {
             self.released.remove(name);
         }
+
         let (command, with_stdin) = match process {
             ProcessName::Node(name) => (
                 self.launcher
@@ -428,7 +455,8 @@ impl Cluster {
                     .iter()
                     .find(|place| place.name == *name);
                 let place = place.ok_or_else(|| ProcessError::Unknown(process.clone()))?;
-                let (announced, answers) = (self.files.announced(name), self.files.answers(name));
+                let announced = self.files.announced(name);
+                let answers = self.files.answers(name);
                 let redis = self.layout.endpoint_of(place);
                 (
                     self.launcher.meeting(place, &announced, &answers, redis),
@@ -459,6 +487,7 @@ impl Cluster {
                 )
             }
         };
+
         let log = self.log(process);
         let command = self.on_its_host(process, command);
         self.children.spawn(process, command, &log, with_stdin)?;
@@ -470,6 +499,7 @@ impl Cluster {
                 (OWN_HOST_NICE_STEP - own).clamp(OWN_HOST_NICE_STEP, 0),
             );
         }
+
         Ok(())
     }
 
@@ -477,6 +507,7 @@ impl Cluster {
         if self.lab.is_none() {
             return command;
         }
+
         let shared = match process {
             ProcessName::Instance(name) => {
                 let place = self
@@ -502,7 +533,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the number of bytes that have crossed between any two sites. A lab counts whole frames.
+    /// Returns the number of bytes that have crossed between any two sites. A lab counts whole
+    /// frames.
     pub fn bytes_between_sites(&self) -> u64 {
         self.lab
             .as_ref()
@@ -535,13 +567,15 @@ impl Cluster {
         {
             self.set_link(from, to, wan::LinkShape::default())?;
         }
+
         if let Some(lab) = &self.lab {
             lab.heal_hosts()?;
         }
         Ok(())
     }
 
-    /// Repairs everything except processes: links, disks, the provider and the instances' response modes.
+    /// Repairs everything except processes: links, disks, the provider and the instances' response
+    /// modes.
     pub fn mend(&mut self) -> Result<(), ProcessError> {
         self.heal_links()?;
         self.mend_hosts()?;
@@ -672,6 +706,7 @@ impl Cluster {
         command
             .stdin(std::process::Stdio::null())
             .kill_on_drop(true);
+
         let program = self.launcher.twinsite.display().to_string();
         let output = command
             .output()
@@ -681,6 +716,7 @@ impl Cluster {
                 program,
                 source,
             })?;
+
         let combined_output = [output.stdout, output.stderr]
             .map(|text| String::from_utf8_lossy(&text).into_owned())
             .join("");
@@ -732,8 +768,10 @@ fn disks(
 /// Finds the site that holds the floating address, in the kernel's table of sockets.
 fn holder(layout: &Layout, pids: PidTable) -> HolderLookup {
     let layout = layout.clone();
-    // The same sockets have the same holder, and finding it walks every descriptor of every process.
+    // The same sockets have the same holder, and finding it walks every descriptor of every
+    // process.
     let known: Mutex<(BTreeSet<u64>, Option<SiteName>)> = Mutex::default();
+
     Arc::new(move || {
         let sockets = listening(layout.floating)
             .ok()
@@ -744,6 +782,7 @@ fn holder(layout: &Layout, pids: PidTable) -> HolderLookup {
                 return known.1.clone();
             }
         }
+
         let all = pids.all();
         let holder = all.into_iter().find_map(|(name, pid)| {
             let ProcessName::Node(node) = name else {
@@ -763,6 +802,7 @@ fn end_of(log: &Path) -> io::Result<Vec<u8>> {
     let length = file.metadata()?.len();
     let skipped = length.saturating_sub(LOG_KEPT);
     file.seek(SeekFrom::Start(skipped))?;
+
     let mut end = Vec::new();
     file.take(LOG_KEPT).read_to_end(&mut end)?;
     if skipped > 0 {
@@ -772,5 +812,6 @@ fn end_of(log: &Path) -> io::Result<Vec<u8>> {
             .map_or(0, |at| at + 1);
         end.drain(..line);
     }
+
     Ok(end)
 }

@@ -1,4 +1,5 @@
-//! The files of a cluster: one folder for each process, and the specification and certificates that they share.
+//! The files of a cluster: one folder for each process, and the specification and certificates that
+//! they share.
 
 use super::expired_certificate;
 use crate::layout::{Layout, METRICS_PORT, NodeLayout};
@@ -29,7 +30,10 @@ pub enum FilesError {
         source: io::Error,
     },
     /// The folder is not empty.
-    #[error("{}: not empty; name a new or empty folder, so that the cluster does not use old data", path.display())]
+    #[error(
+        "{}: not empty; name a new or empty folder, so that the cluster does not use old data",
+        path.display()
+    )]
     NotEmpty {
         /// The folder.
         path: PathBuf,
@@ -126,7 +130,8 @@ impl Files {
         self.of(node.as_str()).join("node.toml")
     }
 
-    /// One file per instance. Every node of its site writes it, so any surviving node keeps it up to date.
+    /// One file per instance. Every node of its site writes it, so any surviving node keeps it up
+    /// to date.
     pub(super) fn announced(&self, instance: &UpstreamName) -> PathBuf {
         self.root.join("announced").join(instance.as_str())
     }
@@ -161,7 +166,8 @@ impl Files {
         self.of(node.as_str()).join("redis")
     }
 
-    /// Writes all files that a new cluster needs, including the provider's credentials if there is a provider.
+    /// Writes all files that a new cluster needs, including the provider's credentials if there is
+    /// a provider.
     pub(super) fn write(
         &self,
         layout: &Layout,
@@ -232,6 +238,7 @@ impl Files {
             "node",
             &authority.node(node.id, &layout.addresses_of(node))?,
         )?;
+
         let instances = layout
             .instances_at(&node.site)
             .filter(|_| node.kind.votes())
@@ -239,6 +246,7 @@ impl Files {
                 upstream: &instance.name,
                 announced_file: Path::new("../announced").join(instance.name.as_str()),
             });
+
         let file = NodeFile {
             node: &node.name,
             cluster_file: "cluster.toml",
@@ -271,6 +279,7 @@ impl Files {
                 .into_iter()
                 .collect(),
         };
+
         let text = toml::to_string(&file).map_err(|source| FilesError::Toml {
             what: "node.toml",
             source,

@@ -21,7 +21,8 @@ pub struct Launcher {
 impl Launcher {
     /// Uses this `twinsite` and the `redis-server` of the search path.
     pub fn new(twinsite: impl Into<PathBuf>) -> Self {
-        let (redis_server, meeting) = (PathBuf::from("redis-server"), MeetingProgram::default());
+        let redis_server = PathBuf::from("redis-server");
+        let meeting = MeetingProgram::default();
         Self {
             twinsite: twinsite.into(),
             redis_server,
@@ -75,6 +76,7 @@ impl Launcher {
                 command
             }
         };
+
         command.args(["--exit-with-stdin", "--listen"]);
         command.arg(instance.address.to_string());
         command.arg("--name").arg(instance.name.as_str());
@@ -100,6 +102,7 @@ impl Launcher {
             "--save",
             "",
         ]);
+
         command.args([
             "--protected-mode",
             "no",

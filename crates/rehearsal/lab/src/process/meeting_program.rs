@@ -8,9 +8,9 @@ pub enum MeetingProgram {
     /// The sample, `twinsite meeting-instance`.
     #[default]
     Sample,
-    /// Another program, which must answer `GET /health` with 200. The sample's options are appended to its
-    /// arguments: `--exit-with-stdin --listen ADDRESS:PORT --name NAME --announced-file FILE --answers-file
-    /// FILE`, and `--redis ADDRESS:PORT` if the cluster manages one.
+    /// Another program, which must answer `GET /health` with 200. The sample's options are appended
+    /// to its arguments: `--exit-with-stdin --listen ADDRESS:PORT --name NAME --announced-file FILE
+    /// --answers-file FILE`, and `--redis ADDRESS:PORT` if the cluster manages one.
     Other {
         /// The program and its arguments.
         words: ProgramCommand,
@@ -52,7 +52,8 @@ impl ProgramCommand {
 impl std::str::FromStr for ProgramCommand {
     type Err = ProgramCommandError;
 
-    /// Splits a line at blanks, except those that are quoted or escaped. Variables and pipes are not interpreted.
+    /// Splits a line at blanks, except those that are quoted or escaped. Variables and pipes are
+    /// not interpreted.
     fn from_str(line: &str) -> Result<Self, ProgramCommandError> {
         let mut words = shlex::split(line)
             .ok_or(ProgramCommandError::Open)?

@@ -60,6 +60,7 @@ fn readiness_checks(layout: &Layout) -> Vec<(&'static str, Vec<ReadinessCheck>)>
         .nodes
         .iter()
         .map(|node| ReadinessCheck::Listens(SocketAddr::new(node.ip, PEER_PORT)));
+
     let proxies = layout.nodes.iter().filter(|node| node.kind.serves());
     let proxies = proxies.map(|node| answers(client, layout.own_http(node), "/health"));
     vec![
@@ -74,7 +75,8 @@ fn readiness_checks(layout: &Layout) -> Vec<(&'static str, Vec<ReadinessCheck>)>
     ]
 }
 
-/// Waits until all checks pass. Fails as soon as `look` reports a process error, or after `startup_timeout`.
+/// Waits until all checks pass. Fails as soon as `look` reports a process error, or after
+/// `startup_timeout`.
 pub(super) async fn wait(
     layout: &Layout,
     logs: &Path,
@@ -90,6 +92,7 @@ pub(super) async fn wait(
         let of = signs.len();
         let mut missing = signs;
         progress(StartupProgress { stage, done: 0, of });
+
         while !missing.is_empty() {
             look()?;
             if start.elapsed() > startup_timeout {
@@ -101,6 +104,7 @@ pub(super) async fn wait(
                     logs: logs.to_owned(),
                 });
             }
+
             let mut still_missing = Vec::new();
             for sign in missing {
                 if !passes(&sign).await {

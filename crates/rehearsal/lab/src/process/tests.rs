@@ -39,6 +39,7 @@ async fn processes_are_frozen_thawed_and_killed() {
         .spawn(&name, sleeper(), &folder.path().join("log"), true)
         .unwrap();
     assert!(children.runs(&name));
+
     let (_, pid) = children.pids().all()[0].clone();
     children.change_nice(&name, 7);
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
@@ -47,9 +48,11 @@ async fn processes_are_frozen_thawed_and_killed() {
         .and_then(|(_, rest)| rest.split(' ').nth(16));
     let own = rustix::process::getpriority_process(None).unwrap();
     assert_eq!(nice.unwrap().parse(), Ok((own + 7).min(19)), "{stat}");
+
     children.signal(&name, Signal::STOP).unwrap();
     until("stopped", || state(pid) == Some('T')).await;
     assert!(children.runs(&name), "a frozen process still exists");
+
     children.signal(&name, Signal::CONT).unwrap();
     until("going on", || state(pid) == Some('S')).await;
     children.kill(&name).await.unwrap();
@@ -68,6 +71,7 @@ async fn when_the_runner_dies_everything_dies_frozen_ones_too() {
             .spawn(&node(name), sleeper(), &folder.path().join(name), false)
             .unwrap();
     }
+
     children.signal(&node("gra-2"), Signal::STOP).unwrap();
     // The kernel does this when the runner dies.
     children.close_reaper_input();
@@ -90,6 +94,7 @@ async fn a_process_that_does_not_end_when_asked_is_killed() {
     let mut children = Children::new().unwrap();
     let mut command = Command::new("sh");
     command.args(["-c", "trap '' TERM; echo ready; while :; do sleep 1; done"]);
+
     let log = folder.path().join("log");
     children
         .spawn(&node("gra-1"), command, &log, false)
@@ -100,6 +105,7 @@ async fn a_process_that_does_not_end_when_asked_is_killed() {
             .contains("ready")
     })
     .await;
+
     let status = children
         .end(&node("gra-1"), Signal::TERM, Duration::from_millis(200))
         .await
@@ -120,6 +126,7 @@ async fn a_failed_program_is_reported_with_its_last_output() {
         std::os::unix::fs::PermissionsExt::from_mode(0o755),
     )
     .unwrap();
+
     let error = start(&program, folder.path())
         .await
         .unwrap_err()
@@ -129,6 +136,7 @@ async fn a_failed_program_is_reported_with_its_last_output() {
         "{error}"
     );
     assert!(error.contains("cannot do that"), "{error}");
+
     let again = start(&program, folder.path())
         .await
         .unwrap_err()
@@ -137,6 +145,7 @@ async fn a_failed_program_is_reported_with_its_last_output() {
         again.contains("not empty; name a new or empty folder"),
         "{again}"
     );
+
     let folder = tempfile::tempdir().unwrap();
     let error = start(Path::new("/no/such/program"), folder.path())
         .await
@@ -220,6 +229,7 @@ fn certificates_name_the_node_and_every_address_at_which_it_is_reached() {
     let der = CertificateDer::from_pem_slice(identity.certificate.as_bytes()).unwrap();
     let (_, certificate) = X509Certificate::from_der(&der).unwrap();
     let names = certificate.subject_alternative_name().unwrap().unwrap();
+
     let mut uris = Vec::new();
     let mut addresses = Vec::new();
     let mut hosts = Vec::new();
@@ -231,6 +241,7 @@ fn certificates_name_the_node_and_every_address_at_which_it_is_reached() {
             _ => {}
         }
     }
+
     assert_eq!(
         uris,
         [format!("twinsite://{}/node/{}", layout.cluster, NodeId(3))]
@@ -244,6 +255,7 @@ fn certificates_name_the_node_and_every_address_at_which_it_is_reached() {
             vec![127, 70, 32, 1]
         ]
     );
+
     let usage = certificate.extended_key_usage().unwrap().unwrap().value;
     assert!(usage.server_auth && usage.client_auth);
     let ca = CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap();

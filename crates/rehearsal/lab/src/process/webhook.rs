@@ -1,5 +1,6 @@
-//! Receives the notifications of a lab's cluster, so that the audit knows which alarms reached an operator.
-//! Like a real receiver it is beyond the router, so a host needs its public uplink to reach it.
+//! Receives the notifications of a lab's cluster, so that the audit knows which alarms reached an
+//! operator. Like a real receiver it is beyond the router, so a host needs its public uplink to
+//! reach it.
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -33,9 +34,11 @@ impl OpenAlarms {
             urgency: String,
             about: String,
         }
+
         let Ok(Notification { urgency, about }) = serde_json::from_slice(body) else {
             return;
         };
+
         let open = self.0.remove(&about).unwrap_or(0);
         let open = match urgency.as_str() {
             "alarm" => open.saturating_add(1),
@@ -59,7 +62,8 @@ pub(super) struct Webhook {
 impl Webhook {
     pub(super) async fn start(ip: IpAddr) -> io::Result<Self> {
         let listener = TcpListener::bind((ip, 0)).await?;
-        let (address, alarms) = (listener.local_addr()?, Arc::default());
+        let address = listener.local_addr()?;
+        let alarms = Arc::default();
         Ok(Self {
             address,
             task: tokio::spawn(serve(listener, Arc::clone(&alarms))),

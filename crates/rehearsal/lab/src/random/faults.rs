@@ -40,8 +40,8 @@ pub(super) struct FaultCatalog {
     faults: Vec<DrillFault>,
 }
 
-/// Thaws frozen processes. Dead ones are restarted after every fault anyway. `victims` means all nodes hit so
-/// far; healthy ones are unaffected.
+/// Thaws frozen processes. Dead ones are restarted after every fault anyway. `victims` means all
+/// nodes hit so far; healthy ones are unaffected.
 const NODES_GO_ON: [&str; 1] = ["do.thaw = { guardians = \"victims\", nodes = \"victims\" }"];
 const INSTANCES_GO_ON: [&str; 3] = [
     "do.thaw = { instances = \"victims\" }",
@@ -121,24 +121,28 @@ impl FaultCatalog {
             self.add(Domain::Cluster, format!("do.isolate = \"{site}\""), heal);
             // Shorter than a lease, and about as long as an election.
             let flaps = format!(
-                "do.repeat = {{ times = 4, every = \"600ms\", steps = [{{ do.isolate = \"{site}\" }}, \
-                 {{ after = \"200ms\", do = \"heal-links\" }}] }}"
+                "do.repeat = {{ times = 4, every = \"600ms\", steps = [{{ do.isolate = \
+                 \"{site}\" }}, {{ after = \"200ms\", do = \"heal-links\" }}] }}"
             );
             self.add(Domain::Cluster, flaps, heal);
         }
+
         let pairs = layout
             .sites
             .iter()
             .flat_map(|from| layout.sites.iter().map(move |to| (from, to)));
+
         for (from, to) in pairs.filter(|(from, to)| from != to) {
             self.add(
                 Domain::Cluster,
                 format!("do.cut = {{ from = \"{from}\", to = \"{to}\" }}"),
                 heal,
             );
+
             // A delay that both profiles tolerate.
             let slow = format!(
-                "do.shape = {{ from = \"{from}\", to = \"{to}\", delay = \"3ms\", jitter = \"3ms\" }}"
+                "do.shape = {{ from = \"{from}\", to = \"{to}\", delay = \"3ms\", jitter = \
+                 \"3ms\" }}"
             );
             self.add(Domain::Cluster, slow, heal);
             if layout.ground == NetworkMode::Lab {
@@ -155,6 +159,7 @@ impl FaultCatalog {
             .iter()
             .map(|instance| instance.name.as_str())
             .collect();
+
         for instance in ["busiest"].into_iter().chain(names) {
             let mut breaks = vec![
                 format!("do.kill = {{ instances = \"{instance}\" }}"),
@@ -167,6 +172,7 @@ impl FaultCatalog {
                 self.add(Domain::Instances, breaks, &INSTANCES_GO_ON);
             }
         }
+
         for site in ["owner-site", "other-site"] {
             self.add(
                 Domain::Instances,
@@ -190,6 +196,7 @@ impl FaultCatalog {
                 &NODES_GO_ON,
             );
         }
+
         self.add(
             Domain::Cluster,
             "do.flush-firewall = { nodes = \"owner\" }".to_owned(),

@@ -26,6 +26,7 @@ fn broken_by(action: &Action) -> FaultCounts {
         instances: u32::from(processes.instances.is_some()),
         store: 0,
     };
+
     let (cluster, instances, store) = match action {
         Action::Kill(hit) | Action::Freeze(hit) | Action::Stop(hit) => return processes(hit),
         Action::Upstream(upstream) => (
@@ -46,6 +47,7 @@ fn broken_by(action: &Action) -> FaultCounts {
         | Action::FlushFirewall(_) => (1, 0, 0),
         other => panic!("{other:?} is not drawn"),
     };
+
     FaultCounts {
         cluster,
         instances,
@@ -62,13 +64,15 @@ fn breaks_redis(action: RedisAction) -> bool {
 
 /// Returns the highest number of faults per domain between two healthy states.
 fn worst(scenario: &Scenario) -> FaultCounts {
-    let (mut now, mut worst) = (FaultCounts::default(), FaultCounts::default());
+    let mut now = FaultCounts::default();
+    let mut worst = FaultCounts::default();
     for step in scenario.steps() {
         if let Action::Wait(wait) = &step.action
             && wait.until == Condition::Healthy
         {
             now = FaultCounts::default();
         }
+
         let broken = broken_by(&step.action);
         now = FaultCounts {
             cluster: now.cluster + broken.cluster,
@@ -131,11 +135,13 @@ fn half_an_hour_has_two_hundred_faults_of_every_kind() {
     })
     .unwrap();
     assert!(drawn.faults >= 200, "{}", drawn.faults);
+
     let all = drawn.scenario.steps().map(|step| broken_by(&step.action));
     let total = all.fold(0, |total, broken| {
         total + u32::from(broken != FaultCounts::default())
     });
     assert_eq!(total, drawn.faults);
+
     for kind in [
         "do.kill = { nodes",
         "do.kill = { guardians",

@@ -107,6 +107,7 @@ impl Direction {
                 *busy_until.insert(start + takes)
             }
         };
+
         let jitter = shape.jitter.mul_f64(if shape.jitter.is_zero() {
             0.0
         } else {

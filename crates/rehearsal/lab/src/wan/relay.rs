@@ -19,15 +19,17 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use twinsite_model::SiteName;
 
-/// Maximum number of concurrent connections per relayed address. Further ones wait in the kernel's queue.
+/// Maximum number of concurrent connections per relayed address. Further ones wait in the kernel's
+/// queue.
 const CONNECTIONS_MAX: usize = 1_024;
-/// Maximum bytes in flight in one direction of a connection. Beyond that the sender waits, as with a full window.
+/// Maximum bytes in flight in one direction of a connection. Beyond that the sender waits, as with
+/// a full window.
 const IN_FLIGHT_MAX: usize = 256 * 1024;
 const READ_SIZE: usize = 16 * 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// `ret #0`: keep zero bytes of every packet, which drops it. On a listening socket this leaves connection
-/// attempts without any answer.
+/// `ret #0`: keep zero bytes of every packet, which drops it. On a listening socket this leaves
+/// connection attempts without any answer.
 const DROP_ALL: [SockFilter; 1] = [SockFilter::new(0x06, 0, 0, 0)];
 
 /// Selects the two directions that a connection uses.
@@ -55,7 +57,8 @@ impl Route {
                 holder,
             } => {
                 let holder = Arc::clone(holder);
-                // The lookup reads kernel files, which must not block the runtime that serves the clients.
+                // The lookup reads kernel files, which must not block the runtime that serves the
+                // clients.
                 let to = tokio::task::spawn_blocking(move || holder())
                     .await
                     .ok()
@@ -64,6 +67,7 @@ impl Route {
                     directions.get(&(from.clone(), to.clone())).map(Arc::clone)
                 };
                 let found = to.and_then(|to| Some((between(from, &to)?, between(&to, from)?)));
+
                 // Within a site, or without a holder, there is no link to cut.
                 found.unwrap_or_default()
             }
@@ -94,6 +98,7 @@ impl Relay {
         socket.set_nonblocking(true)?;
         socket.bind(&via.into())?;
         socket.listen(512)?;
+
         let listener = TcpListener::from_std(socket.into())?;
         Ok(Self {
             listener,
@@ -113,14 +118,17 @@ impl Relay {
         if self.dark.swap(dark, Ordering::AcqRel) == dark {
             return Ok(());
         }
+
         let socket = SockRef::from(&self.listener);
         let changed = if dark {
             socket.attach_filter(&DROP_ALL)
         } else {
             socket.detach_filter()
         };
+
         match changed {
-            // Some kernels let only root filter a TCP socket. An attempt then connects, and the cut holds its bytes.
+            // Some kernels let only root filter a TCP socket. An attempt then connects, and the cut
+            // holds its bytes.
             Err(error)
                 if matches!(
                     error.kind(),
@@ -137,10 +145,12 @@ impl Relay {
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         // Dropped with the relay, which ends its connections.
         let mut connections = JoinSet::new();
+
         loop {
             let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
                 return;
             };
+
             let near = tokio::select! {
                 accepted = self.listener.accept() => accepted,
                 Some(_) = connections.join_next() => continue,
@@ -153,7 +163,9 @@ impl Relay {
                     continue;
                 }
             };
-            let (route, target) = (Arc::clone(&self.route), self.target);
+
+            let route = Arc::clone(&self.route);
+            let target = self.target;
             connections.spawn(async move {
                 let (there, back) = route.directions().await;
                 connection(near, target, &there, &back).await;
@@ -169,6 +181,7 @@ async fn connection(mut near: TcpStream, target: SocketAddr, there: &Direction, 
         reset(&near);
         return;
     };
+
     near.set_nodelay(true).ok();
     far.set_nodelay(true).ok();
     let (near_read, near_write) = near.split();
@@ -209,6 +222,7 @@ async fn pump(
     let mut in_flight = 0;
     let mut buffer = BytesMut::with_capacity(READ_SIZE);
     let mut lost = false;
+
     let mut ended = false;
     loop {
         let shape = *changes.borrow_and_update();
@@ -222,8 +236,10 @@ async fn pump(
             to.shutdown().await?;
             return Ok(());
         }
+
         let due = on_the_way.front().map(|(due, _)| *due);
         buffer.reserve(READ_SIZE);
+
         tokio::select! {
             changed = changes.changed() => changed.map_err(|_| BrokenConnection)?,
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
@@ -279,7 +295,8 @@ async fn deliver(
     if to.write_all(piece).await.is_ok() {
         return Ok(());
     }
-    // The receiver is gone. The reset travels in the opposite direction, so it waits while that is cut.
+    // The receiver is gone. The reset travels in the opposite direction, so it waits while that is
+    // cut.
     let mut changes = opposite.subscribe();
     changes.wait_for(|shape| !shape.cut).await.ok();
     Err(BrokenConnection)

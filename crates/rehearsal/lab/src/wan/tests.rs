@@ -94,6 +94,7 @@ async fn a_healthy_path_forwards_both_ways_and_closes_cleanly() {
     arrives(&mut near, &mut far, "hello").await;
     arrives(&mut far, &mut near, "and back").await;
     near.shutdown().await.unwrap();
+
     let mut rest = Vec::new();
     assert_eq!(
         timeout(TIMEOUT, far.read_to_end(&mut rest))
@@ -102,6 +103,7 @@ async fn a_healthy_path_forwards_both_ways_and_closes_cleanly() {
             .unwrap(),
         0
     );
+
     // Half closed: the other direction still works.
     far.write_all(b"last").await.unwrap();
     drop(far);
@@ -125,6 +127,7 @@ async fn healing_a_cut_resets_connections_that_lost_bytes() {
     bench.wan.heal().unwrap();
     is_reset(&mut near).await;
     is_reset(&mut far).await;
+
     // A connection that was idle during the cut lost no bytes and keeps working.
     arrives(&mut idle_near, &mut idle_far, "still here").await;
 }
@@ -146,6 +149,7 @@ async fn connection_attempts_over_a_cut_get_no_answer_until_it_heals() {
     if !rustix::process::geteuid().is_root() {
         return twinsite_test_support::skip("some kernels let only root filter a TCP socket");
     }
+
     for (from, to) in [("gra", "sbg"), ("sbg", "gra")] {
         let bench = Bench::new().await;
         bench.cut(from, to);
@@ -190,11 +194,13 @@ async fn delay_applies_to_one_direction_and_keeps_the_order() {
             ..LinkShape::default()
         },
     );
+
     let start = Instant::now();
     for piece in ["a", "b", "c", "d"] {
         near.write_all(piece.as_bytes()).await.unwrap();
         tokio::time::sleep(ms(5)).await;
     }
+
     let mut got = [0; 4];
     timeout(TIMEOUT, far.read_exact(&mut got))
         .await
@@ -202,6 +208,7 @@ async fn delay_applies_to_one_direction_and_keeps_the_order() {
         .unwrap();
     assert!(start.elapsed() >= ms(150), "{:?}", start.elapsed());
     assert_eq!(&got, b"abcd");
+
     bench.shape(
         "gra",
         "sbg",
@@ -226,13 +233,17 @@ async fn a_rate_is_held_over_all_connections_together() {
             ..LinkShape::default()
         },
     );
+
     let start = Instant::now();
     let piece = vec![7; 40_000];
     one.write_all(&piece).await.unwrap();
     two.write_all(&piece).await.unwrap();
-    let (mut a, mut b) = (vec![0; 40_000], vec![0; 40_000]);
+
+    let mut a = vec![0; 40_000];
+    let mut b = vec![0; 40_000];
     let both = async { tokio::try_join!(one_far.read_exact(&mut a), two_far.read_exact(&mut b)) };
     timeout(TIMEOUT, both).await.unwrap().unwrap();
+
     // 80 kB at 200 kB/s take 400 ms.
     assert!(
         start.elapsed() >= Duration::from_millis(380),
@@ -283,6 +294,7 @@ async fn an_address_that_moves_is_cut_with_the_site_that_holds_it() {
     let reserved = tokio::net::TcpSocket::new_v4().unwrap();
     reserved.set_reuseaddr(true).unwrap();
     reserved.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+
     let via = reserved.local_addr().unwrap();
     let passage = |to: &str| RelayedAddress {
         from: site("wit"),
@@ -295,6 +307,7 @@ async fn an_address_that_moves_is_cut_with_the_site_that_holds_it() {
         via,
         target: target.local_addr().unwrap(),
     };
+
     let held_by = Arc::new(parking_lot::Mutex::new(site("gra")));
     let holder: HolderLookup = {
         let held_by = Arc::clone(&held_by);
@@ -308,6 +321,7 @@ async fn an_address_that_moves_is_cut_with_the_site_that_holds_it() {
     )
     .unwrap();
     wan.cut(&site("wit"), &site("gra")).unwrap();
+
     let connect = async || {
         let near = timeout(TIMEOUT, TcpStream::connect(via))
             .await
@@ -318,6 +332,7 @@ async fn an_address_that_moves_is_cut_with_the_site_that_holds_it() {
     };
     let (mut near, mut far) = connect().await;
     vanishes(&mut near, &mut far).await;
+
     // Moved to a site that is not cut off, and to the dialling site itself.
     for reached in ["sbg", "wit"] {
         *held_by.lock() = site(reached);

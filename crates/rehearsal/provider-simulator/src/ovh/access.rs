@@ -1,5 +1,5 @@
-//! Authentication for the OVH API: consumer keys that sign each call, and service accounts with tokens (RFC
-//! 6749 section 4.4).
+//! Authentication for the OVH API: consumer keys that sign each call, and service accounts with
+//! tokens (RFC 6749 section 4.4).
 
 use super::refusal::Refusal;
 use super::signature::signature;
@@ -25,7 +25,8 @@ pub(super) struct Key {
     pub(super) number: usize,
     pub(super) config: ConsumerKey,
     pub(super) made: ScaledInstant,
-    /// Validation token of a key that was requested over the API and is not yet approved by a person.
+    /// Validation token of a key that was requested over the API and is not yet approved by a
+    /// person.
     pub(super) awaits: Option<String>,
     pub(super) expires: Option<ScaledInstant>,
 }
@@ -44,7 +45,8 @@ pub(crate) struct OvhAuthenticator {
     numbers: usize,
 }
 
-/// The permissions that a call requires: IAM actions for accounts, and the path below the API base for consumer keys.
+/// The permissions that a call requires: IAM actions for accounts, and the path below the API base
+/// for consumer keys.
 pub(super) struct RequiredPermissions<'a> {
     pub(super) path: &'a str,
     pub(super) actions: &'a [&'static str],
@@ -74,6 +76,7 @@ impl OvhAuthenticator {
         if self.keys.len() >= KEYS_MAX {
             return false;
         }
+
         self.numbers += 1;
         let expires = config.expires_after.map(|lasts| now.after(lasts.0));
         self.keys.push(Key {
@@ -137,6 +140,7 @@ impl OvhAuthenticator {
         if call_context.now >= token.ends || is_expired(&account.client_id, call_context) {
             return Err(Refusal::InvalidCredential);
         }
+
         let may = |action: &str| {
             account
                 .actions
@@ -149,6 +153,7 @@ impl OvhAuthenticator {
             .copied()
             .filter(|action| !may(action) || is_revoked(action, call_context))
             .collect();
+
         if lacking.is_empty() {
             Ok(())
         } else {
@@ -169,6 +174,7 @@ impl OvhAuthenticator {
             key.config.application_key == application
                 && key.config.consumer_key.reveal() == consumer
         };
+
         let key = self
             .keys
             .iter()
@@ -180,6 +186,7 @@ impl OvhAuthenticator {
         if key.awaits.is_some() || has_ended || is_expired(application, call_context) {
             return Err(Refusal::InvalidCredential);
         }
+
         check_signature(key, call, call_context)?;
         if !key.config.allowed_ips.is_empty()
             && !key
@@ -190,6 +197,7 @@ impl OvhAuthenticator {
         {
             return Err(Refusal::Forbidden);
         }
+
         let request = format!("{} {}", call.method, need.path);
         let is_granted = key.config.rules.iter().any(|rule| grants(rule, &request));
         let is_granted = is_granted
@@ -225,18 +233,21 @@ impl OvhAuthenticator {
                 "the method must be POST",
             );
         }
+
         if call.media_type() != "application/x-www-form-urlencoded" {
             return bad(
                 "invalid_request",
                 "the body must be application/x-www-form-urlencoded",
             );
         }
+
         let form: Vec<(String, String)> = form_urlencoded::parse(&call.body).into_owned().collect();
         let field = |name: &str| {
             form.iter()
                 .find(|(key, _)| key == name)
                 .map(|(_, value)| value.as_str())
         };
+
         match field("grant_type") {
             None => return bad("invalid_request", "grant_type is missing"),
             Some("client_credentials") => {}
@@ -247,9 +258,11 @@ impl OvhAuthenticator {
                 );
             }
         }
+
         if field("scope").is_some_and(|scope| scope != "all") {
             return bad("invalid_scope", "the scope must be all");
         }
+
         let in_header = basic(call);
         let in_header = in_header
             .as_ref()
@@ -268,6 +281,7 @@ impl OvhAuthenticator {
                 "client authentication failed",
             );
         };
+
         let Ok(secret) = random_name() else {
             return refuse(
                 StatusCode::INTERNAL_SERVER_ERROR,
@@ -275,6 +289,7 @@ impl OvhAuthenticator {
                 "no randomness",
             );
         };
+
         let lasts = call_context.config.ovh.token_lasts.0;
         let token = Token {
             secret,
@@ -287,6 +302,7 @@ impl OvhAuthenticator {
             "expires_in": call_context.clock.real_duration(lasts).as_secs(),
             "scope": "all",
         });
+
         if self.tokens.len() >= TOKENS_MAX {
             self.tokens.remove(0);
         }
@@ -316,7 +332,9 @@ fn check_signature(
     if timestamp.abs_diff(time(call_context)) > tolerance {
         return Err(Refusal::QueryTimeOut);
     }
-    let (secret, consumer) = (&key.config.application_secret, &key.config.consumer_key);
+
+    let secret = &key.config.application_secret;
+    let consumer = &key.config.consumer_key;
     let expected = signature(
         secret,
         consumer,
@@ -338,6 +356,7 @@ pub(super) fn time(call_context: &CallContext<'_>) -> i64 {
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
         .as_secs();
+
     let seconds = |duration: Option<twinsite_model::spec::HumanDuration>| {
         i64::try_from(duration.map_or(0, |duration| duration.0.as_secs())).unwrap_or(i64::MAX)
     };

@@ -37,6 +37,7 @@ pub(super) fn ask(
         .application(application)
         .ok_or(Refusal::InvalidKey)?
         .clone();
+
     let fields = body(call, &["accessRules", "redirection", "allowedIPs"])?;
     let rules = fields
         .get("accessRules")
@@ -53,6 +54,7 @@ pub(super) fn ask(
             "auth.AccessRule[]",
         ));
     }
+
     let allowed: Vec<Cidr> = match fields.get("allowedIPs") {
         None | Some(Value::Null) => Vec::new(),
         Some(given) => {
@@ -65,11 +67,13 @@ pub(super) fn ask(
     let (Ok(consumer_key), Ok(word)) = (SimulatorSecret::make(), random_name()) else {
         return Err(Refusal::Simulated(500));
     };
+
     let answer = json!({
         "consumerKey": consumer_key.reveal(),
         "state": "pendingValidation",
         "validationUrl": format!("{}{PAGE}?credentialToken={word}", origin(call)),
     });
+
     let key = ConsumerKey {
         application_key: application.to_owned(),
         application_secret: secret,
@@ -81,6 +85,7 @@ pub(super) fn ask(
         allowed_ips: allowed,
         expires_after: None,
     };
+
     if access.add(key, Some(word), call_context.now) {
         Ok(answer)
     } else {
@@ -88,7 +93,8 @@ pub(super) fn ask(
     }
 }
 
-/// Serves the approval page. Opening it approves the key for a day, or without expiry if `duration=unlimited` is given.
+/// Serves the approval page. Opening it approves the key for a day, or without expiry if
+/// `duration=unlimited` is given.
 pub(super) fn accept(
     access: &mut OvhAuthenticator,
     call: &ApiRequest,
@@ -100,6 +106,7 @@ pub(super) fn accept(
             "Open this page in a browser",
         );
     }
+
     let word = parameter(call, "credentialToken");
     let key = access
         .keys
@@ -108,10 +115,12 @@ pub(super) fn accept(
     let Some(key) = key else {
         return ApiResponse::html(StatusCode::NOT_FOUND, "No key waits for this");
     };
+
     key.awaits = None;
     if parameter(call, "duration") == Some("unlimited") {
         return ApiResponse::html(StatusCode::OK, "The key is valid without end");
     }
+
     key.expires = Some(call_context.now.after(LASTS));
     key.config.expires_after = Some(HumanDuration(LASTS));
     ApiResponse::html(
@@ -137,12 +146,14 @@ pub(super) fn current(
         Err(Refusal::NotGranted) => access.named(call),
         checked => checked?,
     };
+
     let key = key.ok_or(Refusal::Forbidden)?;
     let date = |moment| super::date(moment, call_context.clock);
     let rule = |rule: &String| {
         let (method, path) = rule.split_once(' ').unwrap_or_default();
         json!({ "method": method, "path": path })
     };
+
     Ok(json!({
         "credentialId": key.number,
         "applicationId": key.number,

@@ -1,5 +1,6 @@
-//! Error responses of the OVH API. Statuses, classes, codes and the messages about credentials and signatures
-//! follow reports from OVH's clients. The other messages are invented, and clients should not parse them.
+//! Error responses of the OVH API. Statuses, classes, codes and the messages about credentials and
+//! signatures follow reports from OVH's clients. The other messages are invented, and clients
+//! should not parse them.
 
 use crate::call::ApiResponse;
 use http::StatusCode;
@@ -56,6 +57,7 @@ impl Refusal {
     pub(crate) fn answer(&self) -> ApiResponse {
         let forbidden = "Client::Forbidden";
         let bad = "Client::BadRequest";
+
         let (status, class, code, message): (u16, _, _, String) = match self {
             Self::NoUrl => (
                 404,
@@ -163,6 +165,7 @@ impl Refusal {
                 "Simulated fault".into(),
             ),
         };
+
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let http_code = format!(
             "{} {}",
@@ -173,12 +176,14 @@ impl Refusal {
         if !code.is_empty() {
             body["errorCode"] = Value::from(code);
         }
+
         if let Self::NotGrantedByIam(actions) = self {
             body["details"] = json!({
                 "unauthorizedActionsByAuthentication": "",
                 "unauthorizedActionsByIAM": actions.join(", "),
             });
         }
+
         let retry_after = match self {
             Self::TooMany(wait) => Some(wait.as_secs() + 1),
             _ => None,

@@ -88,7 +88,8 @@ fn a_task_waits_runs_and_moves_the_address() {
 #[test]
 fn tasks_run_in_order_and_the_last_call_wins() {
     let mut world = world(1, "50s");
-    let (first, second) = (world.ask("sbg", at(0), &[]), world.ask("gra", at(1), &[]));
+    let first = world.ask("sbg", at(0), &[]);
+    let second = world.ask("gra", at(1), &[]);
     world.pass(at(5));
     world.pass(at(50));
     assert_eq!(
@@ -96,6 +97,7 @@ fn tasks_run_in_order_and_the_last_call_wins() {
         (Status::Done, Status::Todo)
     );
     assert_eq!(world.owner(), "sbg");
+
     world.pass(at(55));
     world.pass(at(100));
     assert_eq!((world.status(second), world.owner()), (Status::Done, "gra"));
@@ -117,6 +119,7 @@ fn each_failure_mode_gives_its_status_and_route() {
         world.pass(at(5));
         world.pass(at(100));
         assert_eq!((world.status(id), world.owner()), (status, owner), "{how}");
+
         let is_late = how.contains("delay");
         world.pass(at(1_000));
         world.pass(at(2_000));
@@ -131,10 +134,8 @@ fn each_failure_mode_gives_its_status_and_route() {
 #[test]
 fn cancelling_a_stuck_task_unblocks_the_queue() {
     let mut world = world(1, "50s");
-    let (stuck, behind) = (
-        world.ask("sbg", at(0), &[ends("how=stuck")]),
-        world.ask("rbx", at(1), &[]),
-    );
+    let stuck = world.ask("sbg", at(0), &[ends("how=stuck")]);
+    let behind = world.ask("rbx", at(1), &[]);
     world.pass(at(5));
     assert_eq!(world.pass(at(1_000)), None, "no data arrives unrequested");
     assert!(world.end(stuck, Status::Cancelled, at(1_000)));
@@ -142,6 +143,7 @@ fn cancelling_a_stuck_task_unblocks_the_queue() {
         !world.end(stuck, Status::Cancelled, at(1_000)),
         "it has ended"
     );
+
     world.pass(at(1_005));
     world.pass(at(1_050));
     assert_eq!((world.status(behind), world.owner()), (Status::Done, "rbx"));
@@ -193,6 +195,7 @@ fn the_configured_percentage_of_tasks_fails() {
         world.pass(at(10 * call + 9));
         *counts.entry(world.status(id).as_str()).or_insert(0) += 1;
     }
+
     let percent = |status| f64::from(counts[status]) / 50.0;
     assert!((8.5..11.5).contains(&percent("ovhError")), "{counts:?}");
     assert!((4.0..6.0).contains(&percent("cancelled")), "{counts:?}");

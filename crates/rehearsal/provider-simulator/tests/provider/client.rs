@@ -152,6 +152,7 @@ impl Client {
         let authority =
             rustls::pki_types::CertificateDer::from_pem_slice(simulator.authority().as_bytes());
         roots.add(authority.unwrap()).unwrap();
+
         let config =
             ClientConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()))
                 .with_safe_default_protocol_versions()
@@ -199,6 +200,7 @@ impl Client {
             }
             None => TcpStream::connect(self.address).await,
         };
+
         let stream = stream.map_err(|error| describe(&error))?;
         let name = TlsName::try_from("localhost").unwrap();
         let stream = self
@@ -206,6 +208,7 @@ impl Client {
             .connect(name, stream)
             .await
             .map_err(|error| describe(&error))?;
+
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| describe(&error))?;
@@ -217,6 +220,7 @@ impl Client {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
+
         let request = request
             .body(Full::new(bytes::Bytes::from(body.to_owned())))
             .unwrap();
@@ -231,6 +235,7 @@ impl Client {
             .map_err(|error| describe(&error))?
             .to_bytes();
         connection.abort();
+
         let text = String::from_utf8(body.to_vec()).unwrap();
         Ok(Answer {
             status: head.status,
@@ -261,6 +266,7 @@ impl Client {
             .unwrap()
             .as_secs()
             .to_string();
+
         let target = format!("/1.0{path}");
         let [application, secret, consumer] = keys;
         let url = format!("https://{}{target}", self.host);

@@ -111,6 +111,7 @@ async fn the_folder_holds_client_files_and_secrets_are_private() {
                 .mode();
             assert_eq!(mode & 0o777, 0o600, "{secret}");
         }
+
         let authority = std::fs::read_to_string(folder.path().join("ca.pem")).unwrap();
         assert_eq!(authority, simulator.authority());
         let introduction = simulator.introduction(folder.path());
@@ -121,6 +122,7 @@ async fn the_folder_holds_client_files_and_secrets_are_private() {
                 "{expected}: {introduction}"
             );
         }
+
         for secret in secrets.iter().filter(|name| !name.contains('.')) {
             let secret = std::fs::read_to_string(folder.path().join(secret)).unwrap();
             assert!(!introduction.contains(&secret), "a secret is printed");
@@ -156,9 +158,11 @@ async fn a_configured_program_routes_the_address() {
     let folder = tempfile::tempdir().unwrap();
     let seen = folder.path().join("seen");
     let command = format!(
-        "region = \"eu-west-sbg\"\ncommand = [\"/bin/sh\", \"-c\", \"echo $1 $ADDRESS $SERVER > {}\", \"sh\", \"sbg\"]",
+        "region = \"eu-west-sbg\"\n\
+         command = [\"/bin/sh\", \"-c\", \"echo $1 $ADDRESS $SERVER > {}\", \"sh\", \"sbg\"]",
         seen.display()
     );
+
     let simulator = simulator(
         SimulatedProvider::Ovh,
         &[("region = \"eu-west-sbg\"", &command)],
@@ -185,6 +189,7 @@ async fn a_program_that_fails_is_the_providers_error() {
     let client = Client::new(&simulator);
     let task = client.begin(SBG).await;
     client.until(task, "ovhError").await;
+
     let body = client
         .get(&format!("/ip/198.51.100.7/task/{task}"))
         .await

@@ -18,15 +18,14 @@ async fn ovh() -> (Simulator, Client) {
 #[tokio::test]
 async fn one_site_does_not_reach_the_provider_and_the_other_does() {
     let (simulator, _) = ovh().await;
-    let (gra, sbg) = (
-        Client::from(&simulator, "127.0.1.1"),
-        Client::from(&simulator, "127.0.2.1"),
-    );
+    let gra = Client::from(&simulator, "127.0.1.1");
+    let sbg = Client::from(&simulator, "127.0.2.1");
     simulator
         .fault(fault("unreachable from=127.0.1.0/24"))
         .unwrap();
     assert!(is_silent(gra.get(PATH)).await);
     assert_eq!(sbg.get(PATH).await.status, 200);
+
     simulator.heal(None).unwrap();
     assert_eq!(gra.get(PATH).await.status, 200);
     simulator
@@ -49,6 +48,7 @@ async fn the_provider_is_down_for_a_time() {
         "{}",
         down.text
     );
+
     simulator.heal(None).unwrap();
     // Ten minutes are 0.6 s here.
     let began = Instant::now();
@@ -82,6 +82,7 @@ async fn silenced_calls_are_neither_answered_nor_executed() {
         "each query gets a response"
     );
     assert!(simulator.view().tasks.is_empty());
+
     // A call that is pending when the fault ends fails and is not executed.
     assert!(is_silent(&mut waits).await);
     simulator.heal(None).unwrap();
@@ -93,10 +94,8 @@ async fn silenced_calls_are_neither_answered_nor_executed() {
 async fn a_call_is_carried_out_and_its_answer_is_lost() {
     let (simulator, client) = ovh().await;
     simulator.fault(fault("lost-answers calls=writes")).unwrap();
-    let (path, body) = (
-        format!("/ip/{ADDRESS}/move"),
-        format!(r#"{{"to":"{SBG}"}}"#),
-    );
+    let path = format!("/ip/{ADDRESS}/move");
+    let body = format!(r#"{{"to":"{SBG}"}}"#);
     client.signed(Method::POST, &path, &body).await.unwrap_err();
     let task = simulator.view().tasks[0].clone();
     client.until(task.id.0, "done").await;
@@ -116,7 +115,9 @@ async fn errors_follow_the_percentage_and_the_seed() {
         }
         seen
     };
-    let (one, other) = (count().await, count().await);
+
+    let one = count().await;
+    let other = count().await;
     assert_eq!(one, other, "the seed is the same");
     let errors = one.iter().filter(|status| **status == 500).count();
     assert!((8..=30).contains(&errors), "{errors} of 60");
@@ -157,6 +158,7 @@ async fn too_many_calls_are_refused_for_a_while() {
     for _ in 0..3 {
         seen.push(client.get(PATH).await);
     }
+
     let statuses: Vec<_> = seen.iter().map(|answer| answer.status.as_u16()).collect();
     assert_eq!(statuses, [200, 200, 429]);
     let wait: u64 = seen[2].headers["retry-after"]
@@ -270,12 +272,14 @@ async fn a_console_move_reroutes_without_a_task() {
     simulator
         .fault(fault(&format!("move-by-hand address={ADDRESS} to={SBG}")))
         .unwrap();
+
     let began = Instant::now();
     while client.routed_to().await != SBG {
         assert!(began.elapsed() < SOON);
         sleep(Duration::from_millis(5)).await;
     }
     assert!(simulator.view().tasks.is_empty(), "no task shows it");
+
     let unknown = simulator
         .fault(fault("move-by-hand address=192.0.2.1"))
         .unwrap_err();

@@ -109,10 +109,12 @@ async fn an_address_is_parked() {
         SimulatedProvider::Ovh,
         &[(
             "consumer_key = \"5mBuy6SUQcRw2ZUxg0cG68BoDKpED4KY\"",
-            "consumer_key = \"5mBuy6SUQcRw2ZUxg0cG68BoDKpED4KY\"\nrules = [\"GET /*\", \"POST /*\"]",
+            "consumer_key = \"5mBuy6SUQcRw2ZUxg0cG68BoDKpED4KY\"\n\
+             rules = [\"GET /*\", \"POST /*\"]",
         )],
     )
     .await;
+
     let client = Client::new(&simulator);
     let task = client.post("/ip/198.51.100.7/park", "").await.json();
     client.until(task["taskId"].as_u64().unwrap(), "done").await;
@@ -133,6 +135,7 @@ async fn published_signatures_are_accepted() {
     simulator
         .fault(fault(&format!("clock behind={}s", now - 1_457_018_875)))
         .unwrap();
+
     let client = Client::calling(&simulator, "eu.api.ovh.com");
     let send = |method, target, signature, body| {
         let headers = [
@@ -145,10 +148,9 @@ async fn published_signatures_are_accepted() {
         let client = &client;
         async move { client.send(method, target, &headers, body).await.unwrap() }
     };
-    let (url, signature) = (
-        "/1.0/ip/198.51.100.7%2F32/move",
-        "$1$283fa302c5b856ae3bf991af9b8cf734acc53a02",
-    );
+    let url = "/1.0/ip/198.51.100.7%2F32/move";
+    let signature = "$1$283fa302c5b856ae3bf991af9b8cf734acc53a02";
+
     // The example's server does not exist here. Only a correctly signed request gets that 404.
     let known = send(
         Method::POST,
@@ -158,6 +160,7 @@ async fn published_signatures_are_accepted() {
     )
     .await;
     refused(&known, 404, "Client::NotFound", None);
+
     let other = send(
         Method::POST,
         url,
@@ -272,13 +275,17 @@ async fn the_signature_covers_the_whole_request() {
         .unwrap()
         .as_secs()
         .to_string();
+
     let host = simulator.address();
     let send = |signed_url: String, signed_body: &str| {
         let text = format!(
             "{}+{}+POST+{signed_url}+{signed_body}+{time}",
             KEYS[1], KEYS[2]
         );
-        let (client, time, signature) = (&client, &time, sign(&text));
+
+        let client = &client;
+        let time = &time;
+        let signature = sign(&text);
         async move {
             let headers = [
                 ("x-ovh-application", KEYS[0]),
@@ -287,6 +294,7 @@ async fn the_signature_covers_the_whole_request() {
                 ("x-ovh-signature", signature.as_str()),
                 ("content-type", "application/json"),
             ];
+
             client
                 .send(
                     Method::POST,
@@ -298,6 +306,7 @@ async fn the_signature_covers_the_whole_request() {
                 .unwrap()
         }
     };
+
     let right = format!("https://{host}/v1/ip/198.51.100.7%2F32/move");
     refused(
         &send(right.clone(), r#"{"to":"x"}"#).await,
@@ -305,6 +314,7 @@ async fn the_signature_covers_the_whole_request() {
         "Client::NotFound",
         None,
     );
+
     let invalid = Some("INVALID_SIGNATURE");
     refused(
         &send(right, r#"{"to": "x"}"#).await,
@@ -312,6 +322,7 @@ async fn the_signature_covers_the_whole_request() {
         "Client::BadRequest",
         invalid,
     );
+
     let other_base = format!("https://{host}/1.0/ip/198.51.100.7%2F32/move");
     refused(
         &send(other_base, r#"{"to":"x"}"#).await,
@@ -319,6 +330,7 @@ async fn the_signature_covers_the_whole_request() {
         "Client::BadRequest",
         invalid,
     );
+
     let decoded = format!("https://{host}/v1/ip/198.51.100.7/32/move");
     refused(
         &send(decoded, r#"{"to":"x"}"#).await,
@@ -334,8 +346,10 @@ async fn invalid_requests_are_rejected() {
     let may_all = format!("{all}\nrules = [\"GET /*\", \"POST /*\", \"PUT /*\"]");
     let simulator = simulator(SimulatedProvider::Ovh, &[(all, &may_all)]).await;
     let client = Client::new(&simulator);
-    let (bad, missing) = ("Client::BadRequest", "Client::NotFound");
+    let bad = "Client::BadRequest";
+    let missing = "Client::NotFound";
     let to = |server: &str| format!(r#"{{"to":"{server}"}}"#);
+
     for (path, status, class) in [
         ("/ip/198.51.100.99", 404, missing),
         ("/ip/198.51.100.8", 404, missing), // a block needs its prefix length
@@ -366,6 +380,7 @@ async fn invalid_requests_are_rejected() {
     ] {
         refused(&client.get(path).await, status, class, None);
     }
+
     for (body, status, class) in [
         (String::new(), 400, bad),
         ("to=ns2".to_owned(), 400, bad),
@@ -388,11 +403,13 @@ async fn invalid_requests_are_rejected() {
         let answer = client.post("/ip/198.51.100.7/move", &body).await;
         refused(&answer, status, class, None);
     }
+
     let put = client
         .signed(Method::PUT, "/ip/198.51.100.7/move", &to(SBG))
         .await
         .unwrap();
     refused(&put, 405, "Client::MethodNotAllowed", None);
+
     let can = client
         .get(&format!(
             "/dedicated/server/{SBG}/ipCanBeMovedTo?ip=198.51.100.7%2F32"
@@ -409,7 +426,9 @@ async fn one_task_works_at_a_time_and_the_last_call_wins() {
     simulator.fault(fault("task-ends how=stuck")).unwrap();
     let first = client.begin(GRA).await;
     simulator.heal(None).unwrap();
-    let (second, last) = (client.begin(GRA).await, client.begin(SBG).await);
+
+    let second = client.begin(GRA).await;
+    let last = client.begin(SBG).await;
     client.until(first, "doing").await;
     let waiting = client
         .get("/ip/198.51.100.7/task?status=todo&function=genericMoveFloatingIp")
@@ -418,6 +437,7 @@ async fn one_task_works_at_a_time_and_the_last_call_wins() {
         (waiting.json(), client.routed_to().await),
         (json!([second, last]), GRA.to_owned())
     );
+
     simulator
         .ask(SimulatorRequest::EndTask {
             task: TaskId(first),
@@ -463,6 +483,7 @@ async fn a_new_task_is_listed_later() {
         at_once == json!([]) || began.elapsed() > Duration::from_millis(300),
         "{at_once}"
     );
+
     while listed().await != json!([id]) {
         assert!(began.elapsed() < SOON);
         sleep(Duration::from_millis(10)).await;
@@ -605,6 +626,7 @@ async fn a_consumer_key_is_requested_and_approved() {
                 .unwrap()
         }
     };
+
     for wrong in [
         r"{}",
         r#"{"accessRules":[]}"#,
@@ -612,10 +634,12 @@ async fn a_consumer_key_is_requested_and_approved() {
     ] {
         refused(&ask(wrong).await, 400, "Client::BadRequest", None);
     }
+
     let credential = ask(r#"{"accessRules":[{"method":"GET","path":"/ip/*"}],"redirection":null}"#)
         .await
         .json();
     assert_eq!(credential["state"], "pendingValidation");
+
     let keys = [
         KEYS[0],
         KEYS[1],
@@ -628,6 +652,7 @@ async fn a_consumer_key_is_requested_and_approved() {
         "Client::Forbidden",
         Some("INVALID_CREDENTIAL"),
     );
+
     let page = credential["validationUrl"].as_str().unwrap();
     let page = page
         .strip_prefix(&format!("https://{}", simulator.address()))
@@ -641,6 +666,7 @@ async fn a_consumer_key_is_requested_and_approved() {
         200
     );
     assert_eq!(read().await.unwrap().status, 200);
+
     let current = client
         .signed_by(keys, Method::GET, "/auth/currentCredential", "")
         .await

@@ -102,6 +102,7 @@ async fn subnets_of_ipv6_go_to_a_servers_subnet() {
         (&listed["server_ip"], &listed["server_ipv6_net"]),
         (&json!("203.0.113.2"), &json!("2001:db8:2::"))
     );
+
     let wrong = robot.post(path, "active_server_ip=203.0.113.2").await;
     refused(&wrong, 404, "FAILOVER_NEW_SERVER_NOT_FOUND");
     let moved = robot
@@ -194,6 +195,7 @@ async fn a_move_responds_immediately_if_configured() {
     let simulator = simulator(SimulatedProvider::HetznerRobot, &answers).await;
     let robot = Robot::new(&simulator);
     simulator.fault(fault("task-ends how=stuck")).unwrap();
+
     let taken = robot.post(ONE, "active_server_ip=203.0.113.2").await.json();
     assert_eq!(taken["failover"]["active_server_ip"], "203.0.113.2");
     assert_eq!(
@@ -213,6 +215,7 @@ async fn moves_are_limited_to_fifty_an_hour() {
             "FAILOVER_ALREADY_ROUTED",
         );
     }
+
     let limited = robot.post(ONE, "active_server_ip=203.0.113.1").await;
     let error = refused(&limited, 403, "RATE_LIMIT_EXCEEDED");
     assert_eq!(
@@ -233,18 +236,17 @@ async fn three_wrong_passwords_block_an_address_in_real_time() {
         "password = \"secret\"\nlogin_block = \"600ms\"",
     )];
     let simulator = simulator(SimulatedProvider::HetznerRobot, &block).await;
-    let (right, wrong) = (
-        Robot::new(&simulator),
-        Robot {
-            password: "wrong",
-            ..Robot::new(&simulator)
-        },
-    );
+    let right = Robot::new(&simulator);
+    let wrong = Robot {
+        password: "wrong",
+        ..Robot::new(&simulator)
+    };
     let mut blocked = Instant::now();
     for _ in 0..3 {
         blocked = Instant::now();
         refused(&wrong.get(ONE).await, 401, "UNAUTHORIZED");
     }
+
     loop {
         let answer = right.get(ONE).await;
         if answer.status == 200 {
@@ -253,6 +255,7 @@ async fn three_wrong_passwords_block_an_address_in_real_time() {
         refused(&answer, 401, "UNAUTHORIZED");
         assert!(blocked.elapsed() < SOON);
     }
+
     assert!(
         blocked.elapsed().as_millis() >= 600,
         "{:?}",

@@ -24,6 +24,7 @@ impl Network {
         if Command::new("ip").arg("-V").output().is_err() {
             return Err("`ip` is not installed".to_owned());
         }
+
         let network = Self(format!("twsim{}", std::process::id()));
         let router = network.name("router");
         run(&format!("netns add {router}"))?;
@@ -38,6 +39,7 @@ impl Network {
             run(&format!(
                 "-netns {host} address add 10.99.{number}.2/24 dev eth0"
             ))?;
+
             // Every server has the address, and only one gets its packets.
             run(&format!("-netns {host} address add {ADDRESS}/32 dev lo"))?;
             run(&format!("-netns {router} link set {server} up"))?;
@@ -45,6 +47,7 @@ impl Network {
                 "-netns {router} address add 10.99.{number}.1/24 dev {server}"
             ))?;
         }
+
         Ok(network)
     }
 
@@ -121,6 +124,7 @@ async fn packets_follow_the_providers_routing() {
     };
     network.serve("gra");
     network.serve("sbg");
+
     let namespace = format!(
         "namespace = \"{}\"\ntime_scale = 1000",
         network.name("router")
@@ -141,6 +145,7 @@ async fn packets_follow_the_providers_routing() {
     let simulator = simulator(SimulatedProvider::Ovh, &replaced).await;
     let client = Client::new(&simulator);
     assert_eq!(network.answers().as_deref(), Ok("gra"), "from the start");
+
     let task = client.begin(SBG).await;
     client.until(task, "done").await;
     assert_eq!(
@@ -148,6 +153,7 @@ async fn packets_follow_the_providers_routing() {
         Ok("sbg"),
         "when it reports its end"
     );
+
     simulator.fault(fault("task-ends how=not-routed")).unwrap();
     let task = client.begin(GRA).await;
     client.until(task, "done").await;

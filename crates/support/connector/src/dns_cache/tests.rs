@@ -1,4 +1,5 @@
-//! The test controls the resolver and the clock. `now_or_never` shows that a call does not wait at all.
+//! The test controls the resolver and the clock. `now_or_never` shows that a call does not wait at
+//! all.
 
 use super::*;
 use futures_util::FutureExt;
@@ -32,6 +33,7 @@ impl Fixture {
                 .recv()
                 .unwrap_or_else(|_| Err(io::Error::other(SILENT)))
         };
+
         let now = Arc::new(Mutex::new(Instant::now()));
         let clock = Arc::clone(&now);
         let cache = DnsCache::new(Box::new(resolver), Box::new(move || *clock.lock()));
@@ -90,6 +92,7 @@ async fn a_silent_resolver_never_delays_or_expires_a_known_name() {
         (fixture.at_once(NAME), fixture.pending_lookups()),
         (Some(Ok(at(1))), 0)
     );
+
     for _ in 0..3 {
         fixture.advance(FRESH);
         for _ in 0..10 {
@@ -116,6 +119,7 @@ async fn a_result_after_the_callers_timeout_serves_the_next_caller() {
         .await
         .unwrap_err();
     assert_eq!(error, "no response from DNS within 1ms");
+
     fixture.advance(Duration::from_secs(20));
     fixture.reply(Ok(at(1))).await;
     assert_eq!(fixture.at_once(NAME), Some(Ok(at(1))));
@@ -187,6 +191,7 @@ async fn a_deleted_name_expires_except_for_external_services() {
         fixture.reply(Err(MISSING)).await;
         assert_eq!(fixture.at_once(NAME), Some(expected));
     }
+
     assert_eq!(
         fixture
             .cache
@@ -234,6 +239,7 @@ async fn stuck_refreshes_are_bounded_and_delay_no_new_name() {
     for name in names.iter().chain(&names) {
         assert_eq!(fixture.at_once(name), Some(Ok(at(1))));
     }
+
     let _stuck: Vec<_> = (0..THREADS_MAX)
         .map(|_| fixture.queries.recv_timeout(SOON).unwrap())
         .collect();
@@ -241,6 +247,7 @@ async fn stuck_refreshes_are_bounded_and_delay_no_new_name() {
         fixture.cache.state().queues[1].waiting.len(),
         names.len() - THREADS_MAX
     );
+
     fixture.cache.refresh(NAME);
     fixture.reply(Ok(at(2))).await;
     assert_eq!(fixture.at_once(NAME), Some(Ok(at(2))));
@@ -260,6 +267,7 @@ async fn unused_hosts_are_dropped_from_a_large_cache() {
             break;
         }
     }
+
     fixture.advance(KEPT);
     fixture.cache.refresh(NAME);
     assert_eq!(fixture.cache.state().hosts.len(), 1);
@@ -289,8 +297,10 @@ async fn the_system_resolves_localhost() {
 #[test]
 fn address_families_are_interleaved() {
     let address = |text: &str| text.parse::<SocketAddr>().unwrap();
-    let (six, seven) = (address("[::6]:1"), address("[::7]:1"));
-    let (four, five) = (address("0.0.0.4:1"), address("0.0.0.5:1"));
+    let six = address("[::6]:1");
+    let seven = address("[::7]:1");
+    let four = address("0.0.0.4:1");
+    let five = address("0.0.0.5:1");
     assert_eq!(
         interleave_families(vec![six, seven, four, five]),
         [six, four, seven, five]

@@ -15,6 +15,7 @@ fn shown(chat: &str, body: &str) -> Option<String> {
             .filter(|text| !text.is_empty() && text.chars().count() <= characters)
             .map(str::to_owned)
     };
+
     match chat {
         "slack" => within("text", 40_000),
         "mattermost" => within("text", 4_000),
@@ -50,6 +51,7 @@ async fn deliver(chat: &'static str, format: &str, message: &Message) -> Option<
     });
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, format!("http://{address}/")).unwrap();
+
     let config: NotifyConfig = toml::from_str(&format!(
         "[[webhook]]\nurl_file = '{}'\nformat = '{format}'",
         file.path().display()
@@ -59,6 +61,7 @@ async fn deliver(chat: &'static str, format: &str, message: &Message) -> Option<
         .deliver(message)
         .await
         .ok()?;
+
     Some(
         requests
             .recv_timeout(SOON)
@@ -87,6 +90,7 @@ async fn every_chat_shows_the_title_and_the_remedy() {
                 text,
                 ..message()
             };
+
             let shown = shown(chat, &deliver(chat, chat, &message).await.expect(chat)).unwrap();
             assert!(
                 shown.contains("ALARM: sbg-1 missing") && shown.contains("twinsite meet"),
@@ -107,6 +111,7 @@ async fn the_plain_form_suits_only_chats_that_read_text() {
         text: String::new(),
         ..message()
     };
+
     for (chat, is_accepted) in [
         ("slack", true),
         ("mattermost", true),
@@ -127,6 +132,7 @@ async fn text_from_an_upstream_is_no_markup_or_mention() {
         text: "<!channel> @channel @room [a](http://b) <img src=x>".to_owned(),
         ..message()
     };
+
     for (chat, active) in [
         ("slack", &["<!channel>", "<img"][..]),
         ("mattermost", &["<!channel>", "@channel", "[a]("]),
@@ -139,6 +145,7 @@ async fn text_from_an_upstream_is_no_markup_or_mention() {
             active.iter().all(|markup| !shown.contains(markup)),
             "{chat}: {shown}"
         );
+
         if chat == "discord" {
             assert_eq!(
                 serde_json::from_str::<Value>(&body).unwrap()["allowed_mentions"],
@@ -161,6 +168,7 @@ async fn a_topic_gets_at_most_4096_bytes() {
         .deliver(&message)
         .await
         .unwrap();
+
     assert!(
         requests
             .recv_timeout(SOON)

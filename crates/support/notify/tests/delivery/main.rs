@@ -61,7 +61,8 @@ fn http_server(
     status: impl Fn(usize, &str) -> u16 + Send + 'static,
 ) -> (SocketAddr, Receiver<String>) {
     server(move |stream, number| {
-        let (mut head, mut length) = (String::new(), 0);
+        let mut head = String::new();
+        let mut length = 0;
         while !head.ends_with("\r\n\r\n") {
             let begin = head.len();
             stream.read_line(&mut head).unwrap();
@@ -72,6 +73,7 @@ fn http_server(
                 length = value.trim().parse().unwrap();
             }
         }
+
         let mut body = vec![0; length];
         stream.read_exact(&mut body).unwrap();
         let body = String::from_utf8(body).unwrap();
@@ -170,6 +172,7 @@ async fn mail_reaches_every_recipient() {
         .deliver(&message())
         .await
         .unwrap();
+
     let transcript = receiver.recv_timeout(SOON).unwrap();
     let readers = ["RCPT TO:<ada@example.org>", "RCPT TO:<bob@example.org>"];
     let login = [
@@ -197,6 +200,7 @@ async fn distinguishes_permanent_from_temporary_errors() {
         let error = webhook.deliver(&message()).await.unwrap_err();
         assert_eq!(error.retryable(), again, "{status:?}: {error}");
     }
+
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let closed = socket.local_addr().unwrap();
@@ -208,6 +212,7 @@ async fn distinguishes_permanent_from_temporary_errors() {
         gone.retryable() && !gone.to_string().contains("secret"),
         "{gone}"
     );
+
     let none = target(&folder, "webhook", "two words")
         .deliver(&message())
         .await
@@ -226,6 +231,7 @@ async fn a_temporary_failure_is_retried() {
     let dispatcher = NotificationDispatcher::default();
     set_target(&dispatcher, target);
     dispatcher.send(&message());
+
     let both = tokio::task::spawn_blocking(move || {
         [receiver.recv_timeout(SOON), receiver.recv_timeout(SOON)]
     })
@@ -242,10 +248,8 @@ fn set_target(dispatcher: &NotificationDispatcher, target: NotificationTarget) {
 
 #[tokio::test]
 async fn a_late_target_gets_only_the_active_alarms() {
-    let (folder, dispatcher) = (
-        tempfile::tempdir().unwrap(),
-        NotificationDispatcher::default(),
-    );
+    let folder = tempfile::tempdir().unwrap();
+    let dispatcher = NotificationDispatcher::default();
     let with = |urgency| Message {
         urgency,
         ..message()
@@ -255,6 +259,7 @@ async fn a_late_target_gets_only_the_active_alarms() {
     dispatcher.send_alarm("active", &with(NotificationUrgency::Alarm));
     dispatcher.send_alarm("ended", &with(NotificationUrgency::Alarm));
     dispatcher.send_alarm("ended", &with(NotificationUrgency::Over));
+
     let (address, receiver) = http(&[200]);
     set_target(
         &dispatcher,
@@ -264,6 +269,7 @@ async fn a_late_target_gets_only_the_active_alarms() {
         ["withdrawn", "active", "ended"].map(|subject| dispatcher.is_waiting(subject)),
         [false, true, false]
     );
+
     tokio::task::spawn_blocking(move || receiver.recv_timeout(SOON))
         .await
         .unwrap()

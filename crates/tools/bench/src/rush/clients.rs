@@ -54,16 +54,12 @@ impl Clients {
             .enable_all()
             .build();
         let runtime = runtime.map_err(BenchError::io("the clients' runtime"))?;
-        let ((sender, joins), turns) = (
-            mpsc::unbounded_channel(),
-            Arc::new(Semaphore::new(AT_A_TIME)),
-        );
+        let (sender, joins) = mpsc::unbounded_channel();
+        let turns = Arc::new(Semaphore::new(AT_A_TIME));
         for number in 0..count {
             config.resumption = Resumption::in_memory_sessions(SESSIONS);
-            let (from, to) = (
-                layout.client(number),
-                SocketAddr::new(layout.floating.ip(), HTTPS_PORT),
-            );
+            let from = layout.client(number);
+            let to = SocketAddr::new(layout.floating.ip(), HTTPS_PORT);
             let client = Client {
                 number,
                 from,
@@ -72,6 +68,7 @@ impl Clients {
             };
             runtime.spawn(client.run(Arc::clone(&turns), sender.clone()));
         }
+
         let mut this = Self {
             runtime: Some(runtime),
             count,
@@ -83,7 +80,8 @@ impl Clients {
 
     /// Waits until every client has joined again. Returns the last join of each, earliest first.
     pub(super) async fn next_joins(&mut self) -> Result<Vec<Join>, BenchError> {
-        let (mut joins, began) = (BTreeMap::new(), Instant::now());
+        let mut joins = BTreeMap::new();
+        let began = Instant::now();
         while joins.len() < self.count {
             if began.elapsed() > EFFECT_TIMEOUT {
                 return Err(BenchError::TimedOut(format!(
@@ -94,6 +92,7 @@ impl Clients {
             sleep(RETRY_PAUSE).await;
             joins.extend(std::iter::from_fn(|| self.joins.try_recv().ok()));
         }
+
         let mut joins: Vec<Join> = joins.into_values().collect();
         joins.sort_by_key(|join| join.at);
         Ok(joins)
@@ -118,13 +117,15 @@ struct Client {
 
 impl Client {
     async fn run(self, turns: Arc<Semaphore>, joins: mpsc::UnboundedSender<(usize, Join)>) {
-        let (mut turn, mut failures) = (turns.acquire().await.ok(), 0);
+        let mut turn = turns.acquire().await.ok();
+        let mut failures = 0;
         loop {
             let Ok(Some(mut stream)) = timeout(ATTEMPT_TIMEOUT, self.join()).await else {
                 failures += 1;
                 sleep(RETRY_PAUSE).await;
                 continue;
             };
+
             drop(turn.take());
             let is_resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
             let join = Join {
@@ -147,6 +148,7 @@ impl Client {
             .bind(SocketAddr::new(self.from, 0))
             .and_then(|()| socket.set_nodelay(true))
             .ok()?;
+
         let stream = socket.connect(self.to).await.ok()?;
         let mut stream = self
             .tls

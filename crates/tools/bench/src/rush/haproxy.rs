@@ -25,16 +25,15 @@ impl HaproxyPair {
         program: &Path,
         owner: &NodeName,
     ) -> Result<Self, BenchError> {
-        let (layout, folder) = (
-            rig.cluster.layout().clone(),
-            rig.cluster.directory().to_owned(),
-        );
+        let layout = rig.cluster.layout().clone();
+        let folder = rig.cluster.directory().to_owned();
         let mut replaced = rig.cluster.processes();
         replaced.retain(|process| !matches!(process, ProcessName::Instance(_)));
         rig.cluster.kill_all(&replaced).await?;
         rig.lab
             .iter()
             .try_for_each(|lab| lab.clear_hosts(layout.floating.ip()))?;
+
         let write = |name: &str, text: String| {
             fs::write(folder.join(name), text)
                 .map(|()| folder.join(name))
@@ -42,6 +41,7 @@ impl HaproxyPair {
         };
         fs::copy(folder.join("tls.key"), folder.join("tls.pem.key"))
             .map_err(BenchError::io("tls.key"))?;
+
         // Three keys of 48 bytes, in base64.
         write(
             "tickets",
@@ -49,15 +49,18 @@ impl HaproxyPair {
                 .map(|digit| digit.repeat(64) + "\n")
                 .concat(),
         )?;
+
         let config = write("haproxy.cfg", haproxy_config(&layout, owner, &folder))?;
         let mut children = Children::new().map_err(BenchError::io("the peers' processes"))?;
+
         for host in layout
             .nodes
             .iter()
             .filter(|node| node.kind.may_own())
             .map(|node| &node.name)
         {
-            let (mut haproxy, mut keepalived) = (Command::new(program), Command::new("keepalived"));
+            let mut haproxy = Command::new(program);
+            let mut keepalived = Command::new("keepalived");
             haproxy.args(["-db", "-f"]).arg(&config);
             let vrrp = write(
                 &format!("{host}.conf"),
@@ -71,6 +74,7 @@ impl HaproxyPair {
                 .arg(vrrp.with_extension("pid"))
                 .arg("--vrrp_pid")
                 .arg(vrrp.with_extension("vrrp"));
+
             for (name, command) in [
                 (ProcessName::Node(host.clone()), haproxy),
                 (ProcessName::Guardian(host.clone()), keepalived),
@@ -83,11 +87,13 @@ impl HaproxyPair {
                 )?;
             }
         }
+
         tokio::time::sleep(ELECTION).await;
         Ok(Self(children))
     }
 
-    /// Kills HAProxy, and stops keepalived after its exit, as `BindsTo=` in a unit does. A check script would be slower.
+    /// Kills HAProxy, and stops keepalived after its exit, as `BindsTo=` in a unit does. A check
+    /// script would be slower.
     pub(super) async fn kill(&mut self, host: &NodeName) -> Result<(), BenchError> {
         self.0.kill(&ProcessName::Node(host.clone())).await?;
         Ok(self
@@ -119,6 +125,7 @@ listen meeting
   option httpchk GET /health
 "
     );
+
     for instance in &layout.instances {
         let role = if layout
             .node(owner)
@@ -138,8 +145,18 @@ listen meeting
 
 fn keepalived_config(layout: &Layout, is_first: bool) -> String {
     format!(
-        "global_defs {{\nvrrp_version 3\n}}\nvrrp_instance floating {{\ninterface {INTERFACE}\nvirtual_router_id 51\n\
-         priority {}\nadvert_int 0.1\nvirtual_ipaddress {{\n{}/32\n}}\n}}\n",
+        "global_defs {{\n\
+         vrrp_version 3\n\
+         }}\n\
+         vrrp_instance floating {{\n\
+         interface {INTERFACE}\n\
+         virtual_router_id 51\n\
+         priority {}\n\
+         advert_int 0.1\n\
+         virtual_ipaddress {{\n\
+         {}/32\n\
+         }}\n\
+         }}\n",
         if is_first { 250 } else { 200 },
         layout.floating.ip()
     )

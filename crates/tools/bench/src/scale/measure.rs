@@ -15,7 +15,8 @@ use twinsite_model::RoomKey;
 
 /// Time over which the idle cluster is measured.
 pub(super) const IDLE: Duration = Duration::from_secs(8);
-/// Pause between the moves of all addresses and the next fault. The first announcements and probes end in this time.
+/// Pause between the moves of all addresses and the next fault. The first announcements and probes
+/// end in this time.
 const AFTER_MOVES: Duration = Duration::from_secs(2);
 /// Number of specifications and of kills, of which the median counts.
 const ROUNDS: usize = 5;
@@ -59,11 +60,14 @@ pub(super) async fn measure(
             .apply(|spec| spec.policy.pause_default.0 += Duration::from_secs(1))
             .await?;
         applied.push(time);
-        sleep(time * 4).await; // the other nodes still work on this specification, on the same processors
+        // the other nodes still work on this specification, on the same processors
+        sleep(time * 4).await;
     }
+
     if series == Series::Rooms {
         fill_redis(rig, size).await?;
     }
+
     let mut owner = takeover::gather(rig).await?;
     // The traffic between the sites depends on the leader's place.
     wait_for_leader_elsewhere(rig, &owner).await?;
@@ -74,11 +78,11 @@ pub(super) async fn measure(
     };
     let mut open = open_sockets(rig, sockets).await?;
     sleep(IDLE / 4).await;
-    let (began, cpu, bytes) = (
-        Instant::now(),
-        rig.cpu_times(),
-        rig.cluster.bytes_between_sites(),
-    );
+
+    let began = Instant::now();
+    let cpu = rig.cpu_times();
+    let bytes = rig.cluster.bytes_between_sites();
+
     // A part of the probes' interval may contain all probes or none.
     sleep(if series == Series::Upstreams {
         rig.spec.health.interval.0
@@ -86,6 +90,7 @@ pub(super) async fn measure(
         IDLE
     })
     .await;
+
     let seconds = began.elapsed().as_secs_f64();
     let busiest = rig
         .cpu_times()
@@ -93,6 +98,7 @@ pub(super) async fn measure(
         .zip(cpu)
         .map(|(after, before)| after.saturating_sub(before))
         .max();
+
     let traffic = (rig.cluster.bytes_between_sites() - bytes) as f64 / seconds;
     let nodes = rig.cluster.layout().nodes.iter();
     let memory = nodes
@@ -112,10 +118,12 @@ pub(super) async fn measure(
         if matches!(series, Series::FloatingIps | Series::InterfaceIps) {
             sleep(AFTER_MOVES).await;
         }
+
         let takeover = takeover::measure(rig, &owner, fault).await?;
         anstream::eprintln!("  {fault:?}: {takeover:.0?}");
         takeovers.push(takeover);
     }
+
     sleep(Duration::from_millis(1_100)).await; // an ended process is noticed after a second
     rig.settle().await?;
     if rig.ended > 0 {
@@ -124,18 +132,20 @@ pub(super) async fn measure(
             rig.ended
         )));
     }
+
     let killed =
         |time: fn(&Takeover) -> Duration| median(takeovers[..ROUNDS].iter().map(time).collect());
-    let (spread, has_spread) = (
-        |it: &Takeover| it.all.saturating_sub(it.first),
-        rig.spec.floating_ips.len() > 1,
-    );
-    // The node that has bootstrapped the cluster waits for Raft's start delay, and the others do not.
+    let spread = |it: &Takeover| it.all.saturating_sub(it.first);
+    let has_spread = rig.spec.floating_ips.len() > 1;
+
+    // The node that has bootstrapped the cluster waits for Raft's start delay, and the others do
+    // not.
     let start = takeovers
         .iter()
         .map(|it| it.start)
         .min()
         .unwrap_or_default();
+
     Ok(ScaleRow {
         series,
         size,
@@ -178,6 +188,7 @@ async fn open_sockets(rig: &Rig, count: usize) -> Result<Vec<TcpStream>, BenchEr
         )
         .await
     };
+
     let open: Vec<_> = stream::iter(0..count)
         .map(join)
         .buffer_unordered(32)
@@ -199,6 +210,7 @@ async fn fill_redis(rig: &mut Rig, rooms: usize) -> Result<(), BenchError> {
     let client = redis::Client::open(layout.redis_url().unwrap_or_default())?;
     let mut connection = client.get_multiplexed_async_connection().await?;
     let prefix = format!("twinsite:{{{}}}:pin:", layout.cluster);
+
     // A node writes the first pin, so that the copies have the real format.
     let _socket = join_room(layout.client(0), layout.floating, "first", 0).await;
     let keys: Vec<String> = redis::cmd("KEYS")
@@ -209,6 +221,7 @@ async fn fill_redis(rig: &mut Rig, rooms: usize) -> Result<(), BenchError> {
         .arg(keys.first())
         .query_async(&mut connection)
         .await?;
+
     for first in (0..rooms).step_by(10_000) {
         let mut command = redis::cmd("MSET");
         for number in first..rooms.min(first + 10_000) {
@@ -221,12 +234,14 @@ async fn fill_redis(rig: &mut Rig, rooms: usize) -> Result<(), BenchError> {
         }
         command.exec_async(&mut connection).await?;
     }
+
     for node in rig.voters() {
         let process = ProcessName::Node(node.name.clone());
         rig.cluster.terminate(&process).await?;
         rig.cluster.start_process(&process)?;
         rig.wait_ready(&node).await?;
     }
+
     // The nodes load in the background, and are idle afterwards.
     let is_quiet = async || {
         let before: Duration = rig.cpu_times().into_iter().sum();

@@ -12,7 +12,8 @@ struct Column(&'static str, fn(&ScaleRow) -> Option<f64>, Bound);
 
 #[derive(Clone, Copy)]
 enum Bound {
-    /// The value grows at most like the size, plus this difference that two runs of one size can have.
+    /// The value grows at most like the size, plus this difference that two runs of one size can
+    /// have.
     Linear(f64),
     /// The value is at most this at any size.
     Fixed(f64),
@@ -51,8 +52,10 @@ const COLUMNS: [Column; 10] = [
 /// Returns the figures that exceed their bounds.
 pub(super) fn excesses(rows: &[ScaleRow]) -> Vec<String> {
     let excess = |at: usize, Column(title, value, bound): &Column| {
-        let (row, to) = (&rows[at], value(&rows[at])?);
-        let (size, of) = (row.size, row.series.title());
+        let row = &rows[at];
+        let to = value(&rows[at])?;
+        let size = row.size;
+        let of = row.series.title();
         match *bound {
             Fixed(limit) => {
                 (to > limit).then(|| format!("{size} {of}: {title}: {to:.0}, above {limit}"))
@@ -71,6 +74,7 @@ pub(super) fn excesses(rows: &[ScaleRow]) -> Vec<String> {
             }
         }
     };
+
     (0..rows.len())
         .flat_map(|at| COLUMNS.iter().filter_map(move |column| excess(at, column)))
         .collect()
@@ -82,6 +86,7 @@ pub(super) fn table(rows: &[ScaleRow]) -> String {
         "| size | of | {titles} |\n|---:|---|{}\n",
         "---:|".repeat(COLUMNS.len())
     );
+
     for row in rows {
         let cells = COLUMNS.map(|Column(_, value, bound)| {
             let decimals = usize::from(matches!(bound, Linear(..5.0)));
@@ -98,15 +103,25 @@ pub(super) fn table(rows: &[ScaleRow]) -> String {
         )
         .ok();
     }
+
     let sockets: Vec<_> = rows
         .iter()
         .filter(|row| row.series == Series::Connections)
         .collect();
+
     if let [few, .., many] = sockets[..] {
         let each = (many.memory_mb - few.memory_mb) / (many.size - few.size) as f64;
         let total = few.memory_mb + each * 100_000.0;
-        writeln!(text, "\nA WebSocket takes {:.1} kB in the node, so 100,000 need about {total:.0} MB, and 200,000 descriptors.", each * 1e3).ok();
+        writeln!(
+            text,
+            "\n\
+             A WebSocket takes {:.1} kB in the node, so 100,000 need about {total:.0} MB, and \
+             200,000 descriptors.",
+            each * 1e3
+        )
+        .ok();
     }
+
     text
 }
 
@@ -125,6 +140,7 @@ pub(super) fn charts(rows: &[ScaleRow]) -> Vec<Vec<Chart>> {
                     .collect(),
             }],
         };
+
         (!rows.is_empty()).then(|| {
             [2, 7, 8, 9]
                 .iter()
@@ -132,6 +148,7 @@ pub(super) fn charts(rows: &[ScaleRow]) -> Vec<Vec<Chart>> {
                 .collect()
         })
     };
+
     Series::value_variants()
         .iter()
         .filter_map(of_series)

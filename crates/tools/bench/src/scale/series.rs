@@ -9,7 +9,8 @@ use twinsite_model::spec::{AnnounceMode, FloatingIpSpec, HumanDuration, RouteSpe
 /// Number of upstreams in the series of routes. Every route uses them all.
 const UPSTREAMS_OF_ROUTES: usize = 100;
 
-/// One dimension. The others keep their usual size: five nodes, six upstreams, one route and one floating IP.
+/// One dimension. The others keep their usual size: five nodes, six upstreams, one route and one
+/// floating IP.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize,
 )]
@@ -94,7 +95,9 @@ impl Series {
                 let IpAddr::V4(address) = first.address else {
                     return;
                 };
-                // On loopback only the first address has a relay, so the others are in a network that nodes dial directly.
+
+                // On loopback only the first address has a relay, so the others are in a network
+                // that nodes dial directly.
                 let [a, b, ..] = address.octets();
                 let ip = |n: usize| {
                     let address = Ipv4Addr::new(a, b, 5, n as u8).into();

@@ -11,12 +11,15 @@ const VOTERS: usize = 5;
 
 /// Times are simulated. Processor time and memory are those of this process, divided by the nodes.
 pub(super) fn measure(edges: usize) -> Result<ScaleRow, BenchError> {
-    let (me, mut samples) = ([std::process::id()].into(), Vec::new());
+    let me = [std::process::id()].into();
+    let mut samples = Vec::new();
     let count = u16::try_from(edges)
         .map_err(|_| BenchError::Unexpected(format!("{edges} nodes are too many")))?;
     let observe = || samples.push((accounting::cpu_time(&me), accounting::anonymous_memory(&me)));
     let times = simulate_edges(count, IDLE, observe).map_err(BenchError::Unexpected)?;
-    let ((before, _), (after, memory), nodes) = (samples[0], samples[1], (edges + VOTERS) as f64);
+    let (before, _) = samples[0];
+    let (after, memory) = samples[1];
+    let nodes = (edges + VOTERS) as f64;
     Ok(ScaleRow {
         series: Series::SimulatedEdges,
         size: edges,

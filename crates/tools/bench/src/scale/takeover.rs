@@ -14,7 +14,8 @@ use twinsite_drill::http_client::{self as http, KeepAliveConnection};
 use twinsite_drill::process_name::ProcessName;
 use twinsite_model::NodeName;
 
-/// Interval between the connection attempts to one address, for each address. The clients share the processors with the cluster.
+/// Interval between the connection attempts to one address, for each address. The clients share the
+/// processors with the cluster.
 const PAUSE_PER_ADDRESS: Duration = Duration::from_micros(400);
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 
@@ -45,30 +46,28 @@ pub(super) async fn measure(
     fault: OwnerFault,
 ) -> Result<Takeover, BenchError> {
     rig.api.reset_breaker().await?;
-    let (client, port) = (
-        rig.cluster.layout().client(0),
-        rig.cluster.layout().floating.port(),
-    );
+    let client = rig.cluster.layout().client(0);
+    let port = rig.cluster.layout().floating.port();
     let addresses: Vec<_> = rig
         .spec
         .floating_ips
         .iter()
         .map(|ip| SocketAddr::new(ip.address, port))
         .collect();
+
     let pause = (PAUSE_PER_ADDRESS * addresses.len() as u32).max(PAUSE_MIN);
     let process = ProcessName::Node(owner.clone());
-    let (began, wall) = (
-        Instant::now(),
-        SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default(),
-    );
+    let began = Instant::now();
+    let wall = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     let inject = async {
         match fault {
             OwnerFault::Killed => rig.cluster.kill(&process).await.map_err(BenchError::from),
             OwnerFault::Frozen => rig.cluster.freeze(&process).map_err(BenchError::from),
         }
     };
+
     let served = addresses.iter().zip(0..).map(async |(address, number)| {
         sleep(PAUSE_PER_ADDRESS * number).await; // spreads the requests
         let successor = wait_for_successor(client, *address, owner, pause);
@@ -80,6 +79,7 @@ pub(super) async fn measure(
     });
     let ((), times) = tokio::try_join!(biased; inject, try_join_all(served))?;
     rig.cluster.kill(&process).await?;
+
     let state = rig.settle().await?;
     let decided = last_decision(&state, owner, wall)?.saturating_sub(wall);
     rig.cluster.start_process(&process)?;
@@ -89,8 +89,10 @@ pub(super) async fn measure(
         .node(owner)
         .cloned()
         .ok_or_else(|| BenchError::TimedOut(owner.to_string()))?;
+
     let start = rig.wait_ready(&node).await?;
-    let (first, all) = (times.iter().min(), times.iter().max());
+    let first = times.iter().min();
+    let all = times.iter().max();
     Ok(Takeover {
         decided,
         first: first.copied().unwrap_or_default(),
@@ -116,7 +118,8 @@ async fn wait_for_successor(client: IpAddr, at: SocketAddr, lost: &NodeName, pau
     }
 }
 
-/// Starts a connection attempt after each pause, until one succeeds. Attempts overlap, because a blocked address is silent.
+/// Starts a connection attempt after each pause, until one succeeds. Attempts overlap, because a
+/// blocked address is silent.
 async fn connect(client: IpAddr, at: SocketAddr, pause: Duration) -> KeepAliveConnection {
     let turns = stream::repeat(()).then(|()| sleep(pause));
     let attempts = turns.map(|()| KeepAliveConnection::open(client, at, REQUEST_TIMEOUT, true));
@@ -128,8 +131,8 @@ async fn connect(client: IpAddr, at: SocketAddr, pause: Duration) -> KeepAliveCo
     }
 }
 
-/// Returns the start of the last move since `fault`. Checks that the history has a move for each address, and that the
-/// breaker counted one loss.
+/// Returns the start of the last move since `fault`. Checks that the history has a move for each
+/// address, and that the breaker counted one loss.
 fn last_decision(
     state: &v1::State,
     owner: &NodeName,
@@ -145,17 +148,17 @@ fn last_decision(
         .iter()
         .filter(from_owner)
         .filter_map(|it| Some(Duration::from_millis(it.steps.first()?.started_ms)));
+
     let starts: Vec<_> = starts
         .filter(|start| *start + Duration::from_millis(1) >= fault)
         .collect();
-    let (moves, addresses, counted) = (
-        starts.len(),
-        state.floating_ips.len(),
-        state.automatic_failovers_ms.len(),
-    );
+    let moves = starts.len();
+    let addresses = state.floating_ips.len();
+    let counted = state.automatic_failovers_ms.len();
     if moves != addresses || counted != 1 {
         let why = format!(
-            "the history has {moves} moves of {addresses} addresses, and the breaker counts {counted} failovers"
+            "the history has {moves} moves of {addresses} addresses, and the breaker counts \
+             {counted} failovers"
         );
         return Err(BenchError::Unexpected(why));
     }
@@ -164,7 +167,8 @@ fn last_decision(
 
 /// Moves every address to the owner of the first, and returns that node.
 pub(super) async fn gather(rig: &mut Rig) -> Result<NodeName, BenchError> {
-    let (state, owner) = (rig.settle().await?, rig.owner().await?);
+    let state = rig.settle().await?;
+    let owner = rig.owner().await?;
     let elsewhere = state.floating_ips.iter().filter(|ip| {
         ip.owner
             .as_ref()
@@ -174,10 +178,9 @@ pub(super) async fn gather(rig: &mut Rig) -> Result<NodeName, BenchError> {
         elsewhere.map(|ip| rig.move_ip(twinsite_model::MoveKind::Switchover, &ip.name, &owner)),
     )
     .await?;
-    let (client, at) = (
-        rig.cluster.layout().client(0),
-        rig.cluster.layout().floating,
-    );
+
+    let client = rig.cluster.layout().client(0);
+    let at = rig.cluster.layout().floating;
     wait_until("the owner", PAUSE_MIN, async || {
         http::get_once(client, at, IDENTITY_PATH, REQUEST_TIMEOUT)
             .await

@@ -8,7 +8,8 @@ use twinsite_lab::wan::LinkShape;
 use twinsite_model::spec::{RouteSpec, UpstreamSpec};
 use twinsite_model::{MoveKind, NodeName};
 
-/// One fault. Only the second node of a site is ever killed, so that the other nodes show what accumulates.
+/// One fault. Only the second node of a site is ever killed, so that the other nodes show what
+/// accumulates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SoakFault {
     OwnerKilled,
@@ -45,7 +46,10 @@ impl SoakFault {
             .nodes_at(&layout.sites[round % 2])
             .map(|node| node.name.clone())
             .collect();
-        let (survivor, victim) = (&at_site[0], &at_site[1]);
+
+        let survivor = &at_site[0];
+        let victim = &at_site[1];
+
         let instance = &layout.instances[round % layout.instances.len()].name;
         match self {
             Self::OwnerKilled => {
@@ -113,10 +117,8 @@ pub(super) async fn make_owner(rig: &Rig, node: &NodeName) -> Result<(), BenchEr
 
 /// Replaces five unreachable upstreams and their route by others with new names.
 pub(super) async fn replace_names(rig: &mut Rig, number: usize) -> Result<(), BenchError> {
-    let (mut new, host) = (
-        rig.cluster.layout().spec(),
-        rig.cluster.layout().instances[0].address.ip(),
-    );
+    let mut new = rig.cluster.layout().spec();
+    let host = rig.cluster.layout().instances[0].address.ip();
     let upstream = |n| {
         Some(UpstreamSpec::new(
             format!("gone-{number}-{n}").parse().ok()?,
@@ -124,6 +126,7 @@ pub(super) async fn replace_names(rig: &mut Rig, number: usize) -> Result<(), Be
             format!("{host}:{n}"),
         ))
     };
+
     let gone: Vec<_> = (1..=5).filter_map(upstream).collect();
     let route = format!("gone-{number}").parse().map(|name| RouteSpec {
         hosts: vec![format!("gone-{number}.example.org")],

@@ -12,7 +12,8 @@ use std::time::Duration;
 use twinsite_model::{ClusterSpec, NodeId, Profile};
 
 impl SimulationRun {
-    /// Starts a cluster with one floating IP and the profile `wan`. The checks that keep a history are off.
+    /// Starts a cluster with one floating IP and the profile `wan`. The checks that keep a history
+    /// are off.
     pub(super) fn calm(run: &Run, spec: ClusterSpec) -> Self {
         Self::calm_with(Profile::Wan, run, spec)
     }
@@ -20,6 +21,7 @@ impl SimulationRun {
     pub(super) fn calm_with(profile: Profile, run: &Run, mut spec: ClusterSpec) -> Self {
         spec.floating_ips.truncate(1);
         spec.profile = profile;
+
         let mut cluster = Self::begin_with(run, |plan| {
             *plan = Plan {
                 spec: Arc::new(spec),
@@ -36,6 +38,7 @@ impl SimulationRun {
                 plan.network_conditions.delay_min,
                 plan.network_conditions.delay_max,
             ) = (5 * MS, 6 * MS);
+
             // A measurement opens its own rooms.
             (plan.rooms.visit_every, plan.rooms.keep_interval) =
                 (Duration::from_hours(24 * 365), Duration::from_secs(5));
@@ -56,6 +59,7 @@ impl SimulationRun {
             files,
             ..
         } = self;
+
         executor.run_until(Executor::now() + time, |_| {
             addresses.check(nodes, Executor::now(), trace, oracle)
         });

@@ -1,4 +1,5 @@
-//! A cluster with many edge nodes. As real processes, a hundred of them need more than a small machine.
+//! A cluster with many edge nodes. As real processes, a hundred of them need more than a small
+//! machine.
 
 use super::report::Run;
 use super::run_seed::SimulationRun;
@@ -20,15 +21,16 @@ pub struct EdgeTimes {
     pub takeover: Duration,
 }
 
-/// Starts five voters and `edges` edge nodes, and kills the owner. Before the kill, the cluster is idle for `idle`, and `observe`
-/// is called at the start and the end of that time.
+/// Starts five voters and `edges` edge nodes, and kills the owner. Before the kill, the cluster is
+/// idle for `idle`, and `observe` is called at the start and the end of that time.
 pub fn simulate_edges(
     edges: u16,
     idle: Duration,
     mut observe: impl FnMut(),
 ) -> Result<EdgeTimes, String> {
     let mut spec = super::plan::base();
-    let (first, voters) = (spec.nodes[0].clone(), spec.nodes.len() as u64);
+    let first = spec.nodes[0].clone();
+    let voters = spec.nodes.len() as u64;
     spec.nodes.extend((1..=edges).map(|number| {
         let mut node = NodeSpec {
             id: NodeId(voters + u64::from(number)),
@@ -43,6 +45,7 @@ pub fn simulate_edges(
             .for_each(|address| address.set_port(30_000 + number));
         node
     }));
+
     let run = Run::of(1);
     run.inside(|| {
         let mut cluster = SimulationRun::calm(&run, spec);
@@ -54,12 +57,14 @@ pub fn simulate_edges(
             cluster.answering().is_some() && cluster.nodes.iter().all(knows)
         };
         wait(&mut cluster, "the start", all_know_the_owner)?;
+
         let start = Duration::from_nanos(Executor::now());
         // The leadership moves away from the owner's site.
         cluster.pass(TIMEOUT / 20)?;
         observe();
         cluster.pass(idle.as_secs() * 1_000 * MS)?;
         observe();
+
         let killed = cluster
             .kill_owner()
             .ok_or("the idle cluster lost its owner")?;

@@ -48,6 +48,7 @@ impl SimulationRun {
         if let Some(name) = name(which) {
             self.count(name, 1);
         }
+
         match which {
             ClusterFault::Crash => self.crash(node),
             ClusterFault::CrashOfAll => (0..self.nodes.len()).for_each(|node| self.crash(node)),
@@ -167,10 +168,12 @@ impl SimulationRun {
         let Some(raft) = self.nodes[node].raft() else {
             return;
         };
+
         let id = self.nodes[node].id;
         if raft.status().borrow().is_leader {
             self.count("leaders lost in the middle of a move", 1);
         }
+
         let state = raft.state();
         if state
             .floating_ips
@@ -212,7 +215,8 @@ impl SimulationRun {
         self.replacement.is_none() && self.requests > 0 && self.disaster.lost.is_empty() && !damaged
     }
 
-    /// Destroys a disk, unless a replacement is pending. Losing two of three would lose the quorum permanently.
+    /// Destroys a disk, unless a replacement is pending. Losing two of three would lose the quorum
+    /// permanently.
     fn lose_disk(&mut self, node: usize) {
         if self.can_lose_a_disk() {
             self.replace_disk(node);
@@ -236,6 +240,7 @@ impl SimulationRun {
             self.nodes[node].disk = SimDisk::new(1_000 + old.0, self.plan.disk);
             return self.undo_later(node, FaultRepair::Start, RESTART_MAX);
         }
+
         self.ids += 1;
         let new = NodeId(self.ids);
         let disk = SimDisk::new(1_000 + self.ids, self.plan.disk);
@@ -247,7 +252,9 @@ impl SimulationRun {
             .map(|node| node.id)
             .chain([new])
             .collect();
-        // A new machine gets the newest binary, because an older one may not read what was committed meanwhile.
+
+        // A new machine gets the newest binary, because an older one may not read what was
+        // committed meanwhile.
         self.nodes[node] = Node::new(new, self.nodes[node].machine, disk, &self.net, known);
         self.sight.take(old);
         if let Some(redis) = &self.meetings.redis {
@@ -258,6 +265,7 @@ impl SimulationRun {
             self.plan.spec.nodes[node].site.clone(),
             self.nodes[node].kernel.clone(),
         );
+
         if let Some(managed) = &mut self.managed {
             managed.replace(node, new);
             self.undo_later(node, FaultRepair::StartRedis, RESTART_MAX);
@@ -302,7 +310,8 @@ impl SimulationRun {
 
     fn upstreams(&mut self) {
         let site = self.some_site().name;
-        let (all, well) = (self.random.bool(), self.random.u32(..3) == 0);
+        let all = self.random.bool();
+        let well = self.random.u32(..3) == 0;
         let upstreams: Vec<_> = self
             .plan
             .spec
@@ -310,6 +319,7 @@ impl SimulationRun {
             .iter()
             .filter(|upstream| upstream.site == site)
             .collect();
+
         let chosen = self.random.usize(..upstreams.len().max(1));
         let chosen: Vec<_> = upstreams
             .into_iter()
@@ -340,14 +350,18 @@ impl SimulationRun {
         }
     }
 
-    /// Requests a move of the first address to another host at its site. Returns the hosts of that site.
+    /// Requests a move of the first address to another host at its site. Returns the hosts of that
+    /// site.
     fn switch_over_within_site(&mut self) -> Vec<usize> {
-        let (spec, leader) = (Arc::clone(&self.plan.spec), self.some_leader());
+        let spec = Arc::clone(&self.plan.spec);
+        let leader = self.some_leader();
         let ip = spec.floating_ips[0].name.clone();
         let (Some(owner), Some((_, controller, process))) = (self.reached_node(&ip), leader) else {
             return Vec::new();
         };
-        let (site, kind) = (&spec.nodes[owner].site, MoveKind::Switchover);
+
+        let site = &spec.nodes[owner].site;
+        let kind = MoveKind::Switchover;
         let request = MoveRequest {
             ip,
             kind,
@@ -364,10 +378,8 @@ impl SimulationRun {
     }
 
     fn touch_file(&mut self) {
-        let (place, what) = (
-            self.random.usize(..self.files.count()),
-            self.random.u32(..4),
-        );
+        let place = self.random.usize(..self.files.count());
+        let what = self.random.u32(..4);
         let touched = self.files.touch(place, |there| match what {
             0 => there.address = None,
             1 => there.address = Some(IpAddr::from([10, 9, 9, 9])),
@@ -381,6 +393,7 @@ impl SimulationRun {
         let Some(redis) = self.meetings.redis.clone() else {
             return;
         };
+
         let long = self.random.u64(10 * MS..=3_000 * MS);
         match which {
             ClusterFault::RedisEmptied => redis.lose_everything(long / 2),
@@ -462,6 +475,7 @@ impl SimulationRun {
     pub(super) fn undo(&mut self, node: usize, undo: FaultRepair) {
         let id = self.nodes[node].id;
         self.note(|| format!("{undo:?} ({id})"));
+
         match undo {
             FaultRepair::Start
                 if self.nodes[node].process.is_none() && self.disaster.allows(node) =>
@@ -516,7 +530,8 @@ const fn name(injected_fault: ClusterFault) -> Option<&'static str> {
         ClusterFault::Disaster => "disasters that were near",
         ClusterFault::Upstreams => "upstreams that changed",
         ClusterFault::ProviderAway => "providers that nobody reached",
-        ClusterFault::MovedByHand => return None, // counted in `moved_by_hand`, which has other callers too
+        // counted in `moved_by_hand`, which has other callers too
+        ClusterFault::MovedByHand => return None,
         ClusterFault::Upgrade => "upgrades",
         ClusterFault::Withdrawal => "withdrawals",
         ClusterFault::FlippedBit => "flipped bits",

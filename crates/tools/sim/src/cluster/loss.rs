@@ -16,7 +16,8 @@ pub struct LossOutcome {
     pub elections: u64,
 }
 
-/// Simulates one node at each site and a witness. `lost` is the number of lost packets per thousand, in each direction.
+/// Simulates one node at each site and a witness. `lost` is the number of lost packets per
+/// thousand, in each direction.
 pub fn simulate_loss(
     seed: u64,
     profile: Profile,
@@ -32,18 +33,21 @@ fn simulate(
     streams: Streams,
     duration: Duration,
 ) -> Result<LossOutcome, String> {
-    let (run, mut spec) = (Run::of(seed), super::plan::base());
+    let run = Run::of(seed);
+    let mut spec = super::plan::base();
     spec.nodes.retain(|node| [1, 3, 5].contains(&node.id.0));
     run.inside(|| {
         let mut cluster = SimulationRun::calm_with(profile, &run, spec);
         // The address is placed, and the leadership leaves its site.
         cluster.pass(30_000 * MS)?;
         cluster.answering().ok_or("no node serves the address")?;
+
         let before = cluster.totals();
         cluster.net.use_streams(streams);
         for _ in 0..duration.as_secs() {
             cluster.pass(nanos(Duration::from_secs(1)))?;
         }
+
         let after = cluster.totals();
         cluster.net.close();
         Ok(LossOutcome {

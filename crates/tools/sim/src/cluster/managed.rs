@@ -1,4 +1,5 @@
-//! The simulated managed Redis: servers on some hosts, an endpoint on every serving host, and their faults.
+//! The simulated managed Redis: servers on some hosts, an endpoint on every serving host, and their
+//! faults.
 
 mod check;
 mod endpoints;
@@ -42,7 +43,8 @@ pub(super) struct Host {
     pub(super) server: Option<SocketAddr>,
     pub(super) endpoint: Option<ProcessId>,
     pub(super) line: watch::Sender<Option<PermitIssuer>>,
-    /// End of the period in which this host is exempt from the checks, because it was paused together with its clock.
+    /// End of the period in which this host is exempt from the checks, because it was paused
+    /// together with its clock.
     pub(super) excused: TrueTime,
 }
 
@@ -106,6 +108,7 @@ impl SimManagedRedis {
         if let Some(at) = server {
             self.servers.add(at, node, machine);
         }
+
         let line = watch::Sender::default();
         let host = Host {
             node,
@@ -133,15 +136,17 @@ impl SimManagedRedis {
         let Some(host) = &mut self.hosts[place] else {
             return;
         };
+
         if let Some(at) = host.server {
             self.servers.start(at);
         }
-        let (servers, line, story) = (
-            self.servers.clone(),
-            host.line.subscribe(),
-            Arc::clone(&self.story),
-        );
-        // The first endpoint expects longer permits than it gets, so it asks the other nodes all the time.
+
+        let servers = self.servers.clone();
+        let line = host.line.subscribe();
+        let story = Arc::clone(&self.story);
+
+        // The first endpoint expects longer permits than it gets, so it asks the other nodes all
+        // the time.
         let permit = if place == 0 {
             2 * self.permit
         } else {
@@ -193,6 +198,7 @@ impl SimManagedRedis {
         let Some(host) = &self.hosts[place] else {
             return;
         };
+
         match which {
             ManagedRedisFault::ServerHangs => {
                 host.server
@@ -246,6 +252,7 @@ impl SimManagedRedis {
             );
             oracle.report(Rule::OnePrimary, now, detail);
         }
+
         self.late += late;
         for done in acknowledged {
             let is_excused = |host: &Host| host.node == done.by && now < host.excused;
@@ -253,6 +260,7 @@ impl SimManagedRedis {
                 self.kept.acknowledge(&done, now, oracle);
             }
         }
+
         for node in nodes {
             if let Some(state) = node.peek(Raft::state) {
                 self.kept
@@ -261,8 +269,8 @@ impl SimManagedRedis {
         }
     }
 
-    /// Describes the first unmet expectation for these healthy nodes: a primary, its replica, and successful
-    /// writes at every endpoint.
+    /// Describes the first unmet expectation for these healthy nodes: a primary, its replica, and
+    /// successful writes at every endpoint.
     pub(super) fn convergence_problem(
         &self,
         state: &State,
@@ -278,17 +286,20 @@ impl SimManagedRedis {
         if servers == 0 {
             return None; // no server survives
         }
+
         let Some(primary) = state.redis.usable() else {
             return Some(format!(
                 "there is no primary Redis: {:?}",
                 state.redis.switch
             ));
         };
+
         let mode = if servers > 1 {
             RedisMode::Paired
         } else {
             RedisMode::Solo
         };
+
         // The server of a removed node may still be replicating.
         let all = self
             .hosts
@@ -302,6 +313,7 @@ impl SimManagedRedis {
                 primary.mode.as_str()
             ));
         }
+
         let waits = |host: &&Host| self.kept.answered_under(host.node) != Some(primary.token);
         let waiting = hosts().find(waits)?;
         Some(format!(

@@ -22,8 +22,8 @@ use twinsite_model::spec::{
 use twinsite_model::{ClusterSpec, DisabledRule, Format, Profile};
 
 const MS: TrueTime = 1_000_000;
-/// Maximum base delay between distant sites. Twice this, plus a healthy network's jitter, must fit into the
-/// round trip that the `wan` timings allow (0.35 s).
+/// Maximum base delay between distant sites. Twice this, plus a healthy network's jitter, must fit
+/// into the round trip that the `wan` timings allow (0.35 s).
 const WIDE_DELAY_MAX: TrueTime = 160 * MS;
 /// Maximum jitter between distant sites.
 const WIDE_MORE_MAX: TrueTime = 60 * MS;
@@ -111,7 +111,8 @@ pub(super) struct Plan {
     /// Maximum time for a guardian to notice a process exit.
     pub(super) noticed_within: Duration,
     pub(super) rooms: RoomsPlan,
-    /// Whether operators change between `wan` and `region`. The checks then allow the times of `wan`.
+    /// Whether operators change between `wan` and `region`. The checks then allow the times of
+    /// `wan`.
     pub(super) changes_profile: bool,
     /// Parameters of the managed Redis, if the run has one.
     pub(super) managed: Option<ManagedPlan>,
@@ -120,7 +121,8 @@ pub(super) struct Plan {
 impl Plan {
     /// Draws a plan. `manages` allows a managed Redis.
     pub(super) fn draw(random: &mut fastrand::Rng, manages: bool) -> Self {
-        // Use a separate random generator, so that these draws do not change the other draws of a seed.
+        // Use a separate random generator, so that these draws do not change the other draws of a
+        // seed.
         let mut apart = fastrand::Rng::with_seed(!random.get_seed());
         let few = random.u32(1..=3);
         let fault_kinds = ALL.into_iter().filter(|_| random.u32(..4) < few);
@@ -132,6 +134,7 @@ impl Plan {
             visit_every: Duration::from_millis(random.u64(50..=500)),
         };
         fault_kinds.retain(|injected_fault| rooms.redis || !injected_fault.is_of_redis());
+
         let delay_min = random.u64(20_000..=MS);
         let far = random.u32(..4) == 0;
         let drift_ppm = if random.u32(..3) == 0 {
@@ -139,6 +142,7 @@ impl Plan {
         } else {
             random.i32(0..=1_000)
         };
+
         let mut spec = spec(random, drift_ppm, rooms.redis);
         let routed = spec.nodes.iter().any(|node| node.provider_server.is_some());
         let (delay_min, delay_more) = if apart.u32(..5) == 0 {
@@ -160,15 +164,18 @@ impl Plan {
                 },
             )
         };
+
         if let Some(call) = spec
             .timing
             .provider_call
             .as_mut()
             .filter(|_| spec.profile == Profile::Wan)
         {
-            // The time of a call includes its confirmation by a quorum, which takes a follower up to three round trips.
+            // The time of a call includes its confirmation by a quorum, which takes a follower up
+            // to three round trips.
             call.0 += Duration::from_nanos(6 * delay_min);
         }
+
         let mut fault_random = fastrand::Rng::with_seed(random.get_seed().rotate_left(7));
         let managed = (fault_random.u32(..3) == 0 && manages).then(|| ManagedPlan {
             lag_max: Duration::from_millis(fault_random.u64(5..=800)),
@@ -181,15 +188,18 @@ impl Plan {
                 .filter(|_| fault_random.bool());
             fault_kinds.extend(several.map(ClusterFault::Managed));
         }
+
         let drills = if apart.u32(..3) == 0 {
             apart.u32(1..=6)
         } else {
             0
         };
+
         let lasting: Vec<_> = ALL
             .into_iter()
             .filter(|injected_fault| injected_fault.may_last())
             .collect();
+
         let lasting = (apart.u32(..6) == 0).then(|| lasting[apart.usize(..lasting.len())]);
         let mut plan = Self {
             spec: Arc::new(spec),
@@ -228,7 +238,8 @@ impl Plan {
             drills,
             noticed_within: Duration::from_millis(if random.bool() { 20 } else { 600 }),
             behaviour: draw_provider_behaviour(random),
-            // Older binaries do not know provider servers, so they cannot read a specification with a routed address.
+            // Older binaries do not know provider servers, so they cannot read a specification with
+            // a routed address.
             format: if random.u32(..3) == 0 && !routed && managed.is_none() {
                 Format::FIRST
             } else {
@@ -238,8 +249,10 @@ impl Plan {
             changes_profile: false,
             managed,
         };
+
         PartialFailure::add_to(&mut plan, &mut apart);
         RedisImpairment::add_to(&mut plan, &mut fault_random);
+
         if plan.lasting.is_some() {
             plan.without_random_failures()
         } else {
@@ -262,13 +275,15 @@ impl Plan {
             lost: 0,
             doubled: 0,
         };
+
         (self.behaviour, self.operator_requests, self.format) =
             (ProviderBehaviour::CALM, 0, Format::NEWEST);
         self.older_reporters = 0;
         self
     }
 
-    /// Puts the sites up to 20 ms apart. A third of these runs begins with `wan`, and changes its profile.
+    /// Puts the sites up to 20 ms apart. A third of these runs begins with `wan`, and changes its
+    /// profile.
     pub(super) fn place_in_one_region(&mut self, random: &mut fastrand::Rng) {
         self.changes_profile = self.lasting.is_none() && random.u32(..3) == 0;
         let spec = Arc::make_mut(&mut self.spec);
@@ -277,10 +292,12 @@ impl Plan {
         } else {
             Profile::Region
         };
+
         let delay_min = random.u64(MS..=10 * MS);
         if let Some(call) = &mut spec.timing.provider_call {
             call.0 += Duration::from_nanos(6 * delay_min);
         }
+
         let jitter =
             (self.network_conditions.delay_max - self.network_conditions.delay_min).min(15 * MS);
         self.network_conditions = NetworkConditions {
@@ -308,6 +325,7 @@ impl Plan {
         } else {
             &self.fault_kinds
         };
+
         if self.format == Format::NEWEST
             && (self.host_probes == HostProbes::OnlyTarget || faults.iter().any(kills_target))
         {
@@ -319,7 +337,8 @@ impl Plan {
 }
 
 impl Plan {
-    /// Draws a plan in which a seeded bug can appear. Most bugs need no managed Redis, which makes their runs quicker.
+    /// Draws a plan in which a seeded bug can appear. Most bugs need no managed Redis, which makes
+    /// their runs quicker.
     pub(super) fn draw_for(mistake: Option<SeededBug>, random: &mut fastrand::Rng) -> Self {
         let Some(mistake) = mistake else {
             let mut apart = fastrand::Rng::with_seed(random.get_seed().rotate_left(23));
@@ -337,6 +356,7 @@ impl Plan {
             }
             return plan;
         };
+
         if let Some(failure) = PartialFailure::exposing(mistake) {
             let plan = Self {
                 lasting: Some(ClusterFault::Partial(failure)),
@@ -344,6 +364,7 @@ impl Plan {
             };
             return plan.without_random_failures();
         }
+
         let managed = mistake.is_about_managed_redis();
         let mut plan = loop {
             let plan = Self::draw(random, managed);
@@ -363,6 +384,7 @@ impl Plan {
             impairment.make_lasting(&mut plan);
             return plan.without_random_failures();
         }
+
         if mistake.is_about_provider_calls() {
             // Cause frequent provider calls by nodes that are paused or lag behind the log.
             plan.fault_kinds = vec![
@@ -376,8 +398,10 @@ impl Plan {
             (plan.lasting, plan.every, plan.behaviour.restless) =
                 (None, Duration::from_millis(400), 6);
         }
+
         match mistake {
-            // An answer must be in flight when its node stops, and the node must learn late of the next primary.
+            // An answer must be in flight when its node stops, and the node must learn late of the
+            // next primary.
             SeededBug::Rule(DisabledRule::PermitFromReceipt) => {
                 plan.fault_kinds = vec![
                     ClusterFault::Freeze,
@@ -393,7 +417,8 @@ impl Plan {
                 };
                 plan
             }
-            // The back-off covers owners that clients do not reach, but not those that never hold the address.
+            // The back-off covers owners that clients do not reach, but not those that never hold
+            // the address.
             SeededBug::Rule(DisabledRule::FailedOwnersForgotten) => {
                 let lasting = Some(ClusterFault::Obstacle(Obstacle::AddressRejected));
                 Self { lasting, ..plan }.without_random_failures()
@@ -442,7 +467,8 @@ impl Plan {
         }
     }
 
-    /// Returns the time within which the cluster must converge after healing: a few leases, plus operator and probe delays.
+    /// Returns the time within which the cluster must converge after healing: a few leases, plus
+    /// operator and probe delays.
     pub(super) fn convergence_timeout(&self) -> TrueTime {
         match self.spec.profile {
             Profile::Lan => 10_000 * MS,
@@ -463,11 +489,14 @@ impl Plan {
             managed,
             ..
         } = self;
+
         let fault_kinds = self
             .lasting
             .map_or_else(|| self.fault_kinds.clone(), |only| vec![only]);
         format!(
-            "{} nodes, {} addresses, {}; {fault_kinds:?} every {every:?}; {network_conditions:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within {drift_ppm} ppm; {:?}; {} failovers; {} ports; older reporters {:05b}",
+            "{} nodes, {} addresses, {}; {fault_kinds:?} every {every:?}; \
+             {network_conditions:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within \
+             {drift_ppm} ppm; {:?}; {} failovers; {} ports; older reporters {:05b}",
             spec.nodes.len(),
             spec.floating_ips.len(),
             spec.profile,
@@ -481,8 +510,12 @@ impl Plan {
 
 fn draw_provider_behaviour(random: &mut fastrand::Rng) -> ProviderBehaviour {
     let mut chance = |max| if random.bool() { 0 } else { random.u32(..=max) };
-    let (lost, refused, fail, hang, twice) =
-        (chance(30), chance(20), chance(30), chance(20), chance(30));
+    let lost = chance(30);
+    let refused = chance(20);
+    let fail = chance(30);
+    let hang = chance(20);
+    let twice = chance(30);
+
     let restless = chance(6);
     ProviderBehaviour {
         way_max: Duration::from_millis(random.u64(1..=200)),
@@ -512,10 +545,12 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
         spec.sessions.store = SessionStoreKind::Redis;
         spec.sessions.url = Some("redis://10.9.0.1:6379/0".to_owned());
     }
+
     if random.bool() {
         spec.nodes.retain(|node| [1, 3, 5].contains(&node.id.0));
     }
     spec.floating_ips.truncate(random.usize(1..=2));
+
     if random.bool() {
         let all = random.bool();
         let routed = random.usize(..spec.floating_ips.len());
@@ -525,17 +560,20 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
                 ip.address = IpAddr::from([203, 0, 113, 10 + place as u8]);
             }
         }
+
         for node in &mut spec.nodes {
             node.provider_server = ServerName::new(format!("ns-{}", node.id.0)).ok();
         }
         let call = Duration::from_millis(random.u64(400..=1_200));
         spec.timing.provider_call = Some(HumanDuration(call));
     }
+
     if random.u32(..4) == 0 {
         spec.floating_ips
             .iter_mut()
             .for_each(|ip| ip.ports.truncate(1));
     }
+
     if drift_ppm > 1_000 {
         spec.timing.drift_ppm = Some(100_000);
     }
@@ -548,11 +586,13 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
             ip.failback = Failback::After(HumanDuration(Duration::from_secs(1)));
         }
     }
+
     for site in spec.sites.iter_mut().filter(|site| !site.witness) {
         if random.u32(..3) > 0 {
             site.announce = AnnounceMode::Floating;
         }
     }
+
     spec
 }
 
@@ -570,9 +610,11 @@ pub(super) fn base() -> ClusterSpec {
 impl Plan {
     /// Returns a plan that no seed changes: these nodes, one address, few requests and no fault.
     pub(super) fn fixed(nodes: &[u64]) -> Self {
-        let (mut spec, ms) = (base(), Duration::from_millis);
+        let mut spec = base();
+        let ms = Duration::from_millis;
         spec.nodes.retain(|node| nodes.contains(&node.id.0));
         spec.floating_ips.truncate(1);
+
         Self {
             spec: Arc::new(spec),
             fault_kinds: Vec::new(),
@@ -651,11 +693,13 @@ impl SeededBug {
 }
 
 impl RedisImpairment {
-    /// Adds impairments to a plan with a managed Redis. One of them may replace the plan's unrepaired fault.
+    /// Adds impairments to a plan with a managed Redis. One of them may replace the plan's
+    /// unrepaired fault.
     pub(super) fn add_to(plan: &mut Plan, random: &mut fastrand::Rng) {
         if plan.managed.is_none() {
             return;
         }
+
         plan.fault_kinds.extend(
             Self::OF_SERVICE
                 .into_iter()
@@ -677,14 +721,16 @@ impl RedisImpairment {
         }
     }
 
-    /// Makes this the plan's only fault. Drills are disabled, because the primary would follow their moves.
+    /// Makes this the plan's only fault. Drills are disabled, because the primary would follow
+    /// their moves.
     pub(super) const fn make_lasting(self, plan: &mut Plan) {
         (plan.lasting, plan.drills) = (Some(self.fault()), 0);
     }
 }
 
 impl PartialFailure {
-    /// Adds partial failures to a plan. `random` is their own generator, so that the other draws of a seed stay.
+    /// Adds partial failures to a plan. `random` is their own generator, so that the other draws of
+    /// a seed stay.
     pub(super) fn add_to(plan: &mut Plan, random: &mut fastrand::Rng) {
         plan.host_probes = [
             HostProbes::None,
@@ -700,6 +746,7 @@ impl PartialFailure {
                     .map(ClusterFault::Partial),
             );
         }
+
         if plan.lasting.is_none() && random.u32(..5) == 0 {
             plan.lasting = Some(ClusterFault::Partial(
                 PARTIAL_FAILURES[random.usize(..PARTIAL_FAILURES.len())],
@@ -720,6 +767,7 @@ mod tests {
             let mut plan = Plan::draw(&mut fastrand::Rng::with_seed(seed), true);
             plan.add_probe_target();
             assert_eq!(validate::check(&plan.spec), []);
+
             let first = Command::ApplySpec {
                 spec: plan.spec.clone(),
             };
@@ -729,6 +777,7 @@ mod tests {
                 first.required_format(),
                 plan.format
             );
+
             let allowed = plan.spec.timing().drift_ppm;
             assert!(
                 plan.drift_ppm.unsigned_abs() <= allowed,

@@ -110,18 +110,21 @@ impl Server {
             }
             _ => None,
         };
+
         let answer = self.data.apply(call, now);
         match answer {
             Answer::Late => self.note(StoreEvent::Late),
             Answer::Stale { .. } | Answer::StaleBeat { .. } => self.note(StoreEvent::Stale),
             _ => {}
         }
+
         if matches!(
             answer,
             Answer::Late | Answer::Stale { .. } | Answer::StaleBeat { .. } | Answer::Ask
         ) {
             return answer;
         }
+
         let kept = self.data.token.map(|(token, _)| token);
         let created = created.filter(|_| matches!(answer, Answer::New(_)));
         self.note(StoreEvent::Accepted {
@@ -130,6 +133,7 @@ impl Server {
             kept,
             created,
         });
+
         let last = self.on_its_way.back().map_or(0, |(at, ..)| *at);
         let heard = last.max(Executor::now() + self.random.u64(..=self.lag_max));
         self.on_its_way.push_back((heard, call.clone(), now));
@@ -212,6 +216,7 @@ impl Redis {
             noted: Vec::new(),
             random,
         };
+
         Self {
             server: Arc::new(Mutex::new(server)),
             net,
@@ -259,7 +264,8 @@ impl Redis {
         server.note(StoreEvent::Began { newest: None });
     }
 
-    /// Kills the primary and promotes the replica with the writes that it has received. Returns the number of writes lost.
+    /// Kills the primary and promotes the replica with the writes that it has received. Returns the
+    /// number of writes lost.
     pub(super) fn promote_replica(&self, down_for: TrueTime) -> usize {
         let mut server = self.server();
         server.replicate();
@@ -312,6 +318,7 @@ impl Redis {
                 None => std::future::pending().await,
             }
         }
+
         let incarnation = {
             let server = self.server();
             if Executor::now() < server.down_until {
@@ -327,7 +334,8 @@ impl Redis {
         Ok(line)
     }
 
-    /// Delivers requests in order, as TCP does. Lost ones are retransmitted even if the client timed out long ago.
+    /// Delivers requests in order, as TCP does. Lost ones are retransmitted even if the client
+    /// timed out long ago.
     async fn carry(
         self,
         incarnation: u64,
@@ -340,7 +348,9 @@ impl Redis {
             reply_sender,
         }) = queue.recv().await
         {
-            let (mut begun, mut again, mut times) = (at, SENT_AGAIN_AFTER, 0);
+            let mut begun = at;
+            let mut again = SENT_AGAIN_AFTER;
+            let mut times = 0;
             let way = loop {
                 if let Some(way) = self.draw_delay(node, true) {
                     break way;
@@ -357,10 +367,12 @@ impl Redis {
                 arrives.saturating_sub(Executor::now()),
             ))
             .await;
+
             let reply = self.serve(incarnation, node, &request).await;
             let Some(way) = self.draw_delay(node, false) else {
                 continue;
             };
+
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;
                 let _gave_up = reply_sender.send(reply);
@@ -383,10 +395,12 @@ impl Redis {
             // Poll, because the server may be killed or resumed early.
             SimRuntime::sleep(Duration::from_nanos((hangs_until - now).min(100 * MS))).await;
         }
+
         let mut server = self.server();
         if server.incarnation != incarnation || Executor::now() < server.down_until {
             return Err(StoreDownReason::Closed);
         }
+
         match request {
             Request::Write(call) => {
                 if let Some((_, why)) = server.refuses.filter(|(until, _)| Executor::now() < *until)
@@ -432,6 +446,7 @@ pub(super) async fn ask(
     {
         return Err(StoreDownReason::Closed);
     }
+
     match reply_receiver.await {
         Ok(reply) => reply,
         Err(_) => std::future::pending().await,

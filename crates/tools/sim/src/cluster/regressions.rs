@@ -1,4 +1,5 @@
-//! Situations that random seeds once found. Each test injects its own faults, and asserts that its situation occurred.
+//! Situations that random seeds once found. Each test injects its own faults, and asserts that its
+//! situation occurred.
 
 use super::faults::obstacles::Obstacle;
 use super::plan::Plan;
@@ -15,7 +16,8 @@ use twinsite_controller::{OperatorAction, Severity};
 use twinsite_model::spec::{ProviderKind, ServerName};
 use twinsite_model::{Command, Profile, Timing};
 
-/// Starts the nodes, injects the faults, and requires that the cluster converges without breaking a rule.
+/// Starts the nodes, injects the faults, and requires that the cluster converges without breaking a
+/// rule.
 fn check(plan: Plan, inject_faults: impl FnOnce(&mut SimulationRun)) {
     let run = Run::of(1);
     run.inside(|| {
@@ -92,13 +94,15 @@ fn a_lost_call_ends_with_its_partition() {
     );
 }
 
-/// The reports about the Redis servers take longer than a heartbeat interval, while the quorum is healthy.
+/// The reports about the Redis servers take longer than a heartbeat interval, while the quorum is
+/// healthy.
 #[test]
 fn the_reported_loss_holds_in_a_slow_network() {
     check(Plan::fixed(&[1, 3, 5]).with_managed_redis(), |cluster| {
         cluster.wait_for_pair().unwrap();
         // A leader's own reports do not cross the network, so the witness must lead.
-        let ((leader, _, process), witness) = (cluster.some_leader().unwrap(), cluster.nodes[2].id);
+        let (leader, _, process) = cluster.some_leader().unwrap();
+        let witness = cluster.nodes[2].id;
         drop(spawn(process, async move {
             leader.transfer_leadership(witness).await.unwrap()
         }));
@@ -134,7 +138,8 @@ fn the_reported_loss_holds_in_a_slow_network() {
     });
 }
 
-/// Neither change interrupts the owner. After the first, a host that fails together with the leader is replaced quickly.
+/// Neither change interrupts the owner. After the first, a host that fails together with the leader
+/// is replaced quickly.
 #[test]
 fn a_running_cluster_changes_its_profile_in_both_directions() {
     let mut plan = Plan::fixed(&[1, 2, 3, 4, 5]);
@@ -143,6 +148,7 @@ fn a_running_cluster_changes_its_profile_in_both_directions() {
         plan.network_conditions.delay_min,
         plan.network_conditions.delay_max,
     ) = (5 * MS, 6 * MS);
+
     check(plan, |cluster| {
         let owner = cluster.wait_for_service(20_000 * MS);
         for profile in [Profile::Region, Profile::Wan, Profile::Region] {
@@ -157,6 +163,7 @@ fn a_running_cluster_changes_its_profile_in_both_directions() {
             );
             assert_eq!(cluster.addresses.taken_over, interruptions);
         }
+
         let leader = cluster.some_leader().unwrap().0.node();
         for lost in [leader, cluster.nodes[owner].id] {
             for other in &cluster.nodes {
@@ -164,6 +171,7 @@ fn a_running_cluster_changes_its_profile_in_both_directions() {
                 cluster.net.cut(other.id, lost, true);
             }
         }
+
         let former = cluster.answering();
         cluster.wait_for("another owner", 1_500 * MS, |cluster| {
             cluster.answering().is_some_and(|it| Some(it) != former)
@@ -180,6 +188,7 @@ fn a_profile_for_a_shorter_distance_can_be_undone() {
         plan.network_conditions.delay_min,
         plan.network_conditions.delay_max,
     ) = (60 * MS, 61 * MS);
+
     check(plan, |cluster| {
         cluster.wait_for_service(30_000 * MS);
         for profile in [Profile::Region, Profile::Wan] {
@@ -199,7 +208,8 @@ fn a_profile_for_a_shorter_distance_can_be_undone() {
     });
 }
 
-/// The founder loses its disk during the first election, or just after another node has stored the first entry.
+/// The founder loses its disk during the first election, or just after another node has stored the
+/// first entry.
 #[test]
 fn a_founder_without_its_disk_leaves_one_cluster() {
     for (node_with_log, elections) in [(0, 0), (1, 1)] {
@@ -212,6 +222,7 @@ fn a_founder_without_its_disk_leaves_one_cluster() {
                 (cluster.oracle.elections, cluster.oracle.is_founded),
                 (elections, false)
             );
+
             cluster.replace_disk(0);
             assert!(cluster.has_restarted_founding && !cluster.nodes[0].disk.has_log());
             cluster.wait_for("the founding", 20_000 * MS, |cluster| {
@@ -221,7 +232,8 @@ fn a_founder_without_its_disk_leaves_one_cluster() {
     }
 }
 
-/// No probe shows a standby's black hole. The move to it must use up neither the attempt for failing probes nor the breaker.
+/// No probe shows a standby's black hole. The move to it must use up neither the attempt for
+/// failing probes nor the breaker.
 #[test]
 fn an_address_leaves_a_black_hole_after_a_lost_route() {
     let mut plan = Plan::fixed(&[1, 2, 3, 4, 5]);
@@ -234,6 +246,7 @@ fn an_address_leaves_a_black_hole_after_a_lost_route() {
         cluster.wait_for("the first move", 5_000 * MS, |cluster| {
             cluster.reached_node(&ip) > Some(0)
         });
+
         let standby = cluster.reached_node(&ip).unwrap();
         cluster.nodes[standby]
             .kernel
@@ -249,10 +262,12 @@ fn a_new_witness_makes_no_headline_good_while_clients_fail() {
         let owner = cluster.wait_for_service(10_000 * MS);
         cluster.run_with_requests(Executor::now() + 3_000 * MS);
         assert_eq!(cluster.headline_severity(), Some(Severity::Good));
+
         cluster.replace_disk(2);
         cluster.nodes[owner]
             .kernel
             .obstruct(Some(Obstacle::GatewayDrops));
+
         // Traffic of the last two seconds still confirms the way through the router.
         cluster.run_with_requests(Executor::now() + 2_100 * MS);
         cluster.wait_for("the replacement", 10_000 * MS, |cluster| {
@@ -264,7 +279,8 @@ fn a_new_witness_makes_no_headline_good_while_clients_fail() {
     });
 }
 
-/// With `lan`, the delay of a move is shorter than the time that the probes of a standby's own address need for a verdict.
+/// With `lan`, the delay of a move is shorter than the time that the probes of a standby's own
+/// address need for a verdict.
 #[test]
 fn a_port_that_closes_at_all_hosts_moves_nothing() {
     for obstacle in [Obstacle::LastPortDropped, Obstacle::PortDropped] {
@@ -306,7 +322,8 @@ fn an_address_leaves_a_site_whose_hosts_cannot_hold_it() {
     });
 }
 
-/// The second owner fails too, so the address waits for the first one's back-off. The liveness rule checks the whole time.
+/// The second owner fails too, so the address waits for the first one's back-off. The liveness rule
+/// checks the whole time.
 #[test]
 fn an_address_returns_when_the_back_off_ends() {
     check(
@@ -320,6 +337,7 @@ fn an_address_returns_when_the_back_off_ends() {
                 .kernel
                 .obstruct(Some(Obstacle::NoUpstreams));
             assert_eq!(cluster.wait_for_service(10_000 * MS), 1);
+
             let moved_at = Executor::now();
             cluster.nodes[0].kernel.obstruct(None);
             cluster.nodes[1]
@@ -350,7 +368,8 @@ fn a_probe_target_shows_a_dropped_owner_within_seconds() {
     );
 }
 
-/// Every node with a driver has a routed address bound. An excluded owner must serve until the route has left it.
+/// Every node with a driver has a routed address bound. An excluded owner must serve until the
+/// route has left it.
 #[test]
 fn only_the_sites_of_a_routed_address_carry_it() {
     let mut plan = Plan::fixed(&[1, 3, 5]);
@@ -361,10 +380,12 @@ fn only_the_sites_of_a_routed_address_carry_it() {
         [203, 0, 113, 10].into(),
         vec!["gra".parse().unwrap()],
     );
+
     let ip = ip.name.clone();
     spec.nodes
         .iter_mut()
         .for_each(|node| node.provider_server = ServerName::new(format!("ns-{}", node.id)).ok());
+
     check(plan, |cluster| {
         let holders = |cluster: &SimulationRun| {
             [0, 1].map(|node| {

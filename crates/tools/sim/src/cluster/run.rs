@@ -29,15 +29,16 @@ impl Run {
         }
     }
 
-    /// Runs `work` inside an idle, seeded tokio runtime. Tokio's channels randomise their wake-up order with
-    /// the seed of the entered runtime.
+    /// Runs `work` inside an idle, seeded tokio runtime. Tokio's channels randomise their wake-up
+    /// order with the seed of the entered runtime.
     pub(super) fn inside<T>(&self, work: impl FnOnce() -> T) -> T {
         let lots = RngSeed::from_bytes(&self.seed.to_le_bytes());
         let runtime = tokio::runtime::Builder::new_current_thread()
             .rng_seed(lots)
             .build();
         let runtime = runtime.expect("a runtime without drivers needs no system resources");
-        // Disable tokio's cooperative budget, which would make our tasks wait for a turn that tokio never gives.
+        // Disable tokio's cooperative budget, which would make our tasks wait for a turn that tokio
+        // never gives.
         runtime.block_on(unconstrained(async { work() }))
     }
 
@@ -47,6 +48,7 @@ impl Run {
         } else {
             None
         });
+
         let incarnation = || match self.inside(|| {
             founding::execute(self)
                 .or_else(|| maintenance::execute(self))
@@ -62,6 +64,7 @@ impl Run {
                 report
             }
         };
+
         catch_unwind(AssertUnwindSafe(incarnation)).unwrap_or_else(|panic| {
             let message = panic.downcast_ref::<&str>().map(ToString::to_string);
             let message = message.or_else(|| panic.downcast_ref::<String>().cloned());

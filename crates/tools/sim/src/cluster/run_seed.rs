@@ -47,7 +47,8 @@ const REGION_SEED: u64 = 3;
 pub(super) struct SimulationRun {
     pub(super) executor: Executor,
     pub(super) random: fastrand::Rng,
-    /// A separate random generator for drills, so that drills do not change the other draws of a seed.
+    /// A separate random generator for drills, so that drills do not change the other draws of a
+    /// seed.
     pub(super) drilling: fastrand::Rng,
     pub(super) plan: Plan,
     pub(super) mistake: Option<SeededBug>,
@@ -109,6 +110,7 @@ impl SimulationRun {
         plan.disk.lies = mistake == Some(SeededBug::AcknowledgeBeforeSync);
         plan.disk.loses_votes = mistake == Some(SeededBug::VoteNotKept);
         plan.disk.guesses = mistake == Some(SeededBug::DamageIsGuessedAt);
+
         let net = Net::new(plan.network_conditions);
         let routed = plan
             .spec
@@ -117,6 +119,7 @@ impl SimulationRun {
             .filter(|ip| ip.provider.needs_calls());
         let provider = SimProvider::new(plan.behaviour, routed.map(|ip| ip.name.clone()));
         let sight = ProbeModel::new(&plan.spec, provider.clone());
+
         let known: BTreeSet<_> = plan.spec.nodes.iter().map(|node| node.id).collect();
         let nodes: Vec<_> = known
             .iter()
@@ -129,6 +132,7 @@ impl SimulationRun {
         for (node, place) in nodes.iter().zip(&plan.spec.nodes) {
             sight.put(node.id, place.site.clone(), node.kernel.clone());
         }
+
         let files = Files::new(&plan.spec);
         let meetings = Meetings {
             redis: plan.rooms.redis.then(|| {
@@ -141,6 +145,7 @@ impl SimulationRun {
             sight: sight.clone(),
             room_log: RoomLog::default(),
         };
+
         let managed = plan.managed.map(|how| {
             let mut managed = SimManagedRedis::new(
                 how,
@@ -156,12 +161,14 @@ impl SimulationRun {
         let ids = known.last().map_or(0, |id| id.0);
         let mut trace = Trace::new(run.timeline);
         trace.note(0, || plan.describe());
+
         let ips = plan
             .spec
             .floating_ips
             .iter()
             .map(|ip| ip.name.clone())
             .collect();
+
         let liveness = LivenessChecker::of(&plan);
         Self {
             executor,
@@ -226,10 +233,12 @@ impl SimulationRun {
                 self.discard_lost_redis_data();
             }
         }
+
         if let Some(wrong) = wrong.filter(|_| self.oracle.has_no_violation()) {
             let detail = format!("did not converge in time: {wrong};{}", self.describe());
             self.oracle.report(Rule::Recovers, Executor::now(), detail);
         }
+
         // The rules must also hold in the quiet phase.
         self.run_with_requests(well_by);
         if let Some(detail) = self.watches.verdict() {
@@ -239,6 +248,7 @@ impl SimulationRun {
         self.count("addresses taken over", self.addresses.taken_over);
         self.count("elections", self.oracle.elections);
         self.count("dark addresses that were judged", self.liveness.judged);
+
         let (snapshots, in_a_move) = self.watches.snapshots();
         self.count("snapshots installed", snapshots);
         self.count("snapshots installed in the middle of a move", in_a_move);
@@ -247,12 +257,16 @@ impl SimulationRun {
             self.oracle.changed_during_a_call,
         );
         self.count_calls();
+
         if let Some(managed) = &self.managed {
-            let (late, appointed, lost) = (managed.late, managed.kept.appointed, managed.kept.lost);
+            let late = managed.late;
+            let appointed = managed.kept.appointed;
+            let lost = managed.kept.lost;
             self.count("primary Redis servers that were appointed", appointed);
             self.count("answers of a Redis that came after the permit", late);
             self.count("writes lost with the primary Redis", lost);
         }
+
         self.report()
     }
 
@@ -264,6 +278,7 @@ impl SimulationRun {
         else {
             return;
         };
+
         let voter = raft
             .status()
             .borrow()
@@ -274,6 +289,7 @@ impl SimulationRun {
         else {
             return;
         };
+
         drop(spawn(process, async move {
             drop(raft.begin_joint_promotion(voter).await)
         }));
@@ -303,7 +319,8 @@ impl SimulationRun {
         }
     }
 
-    /// Injects one fault and leaves it unrepaired until the time limit of the liveness rule has passed.
+    /// Injects one fault and leaves it unrepaired until the time limit of the liveness rule has
+    /// passed.
     fn inject_single_fault(&mut self, injected_fault: ClusterFault) {
         let settled = self.liveness.takeover() + 3_000 * MS;
         self.run_with_requests(settled);
@@ -318,6 +335,7 @@ impl SimulationRun {
             self.plan.lasting = None;
             return;
         }
+
         self.event(|incarnation, number| incarnation.inject_fault(number, injected_fault));
         let owner_runs = matches!(injected_fault, ClusterFault::Obstacle(_));
         self.run_with_requests(settled + self.liveness.longest(owner_runs) + 1_000 * MS);
@@ -343,6 +361,7 @@ impl SimulationRun {
                 .keys()
                 .next()
                 .map_or(until, |(at, _)| until.min(*at));
+
             let Self {
                 executor,
                 oracle,
@@ -354,6 +373,7 @@ impl SimulationRun {
                 trace,
                 ..
             } = self;
+
             let drift_ppm = plan.spec.timing().drift_ppm;
             executor.run_until(next, |polled| {
                 let now = Executor::now();
@@ -371,6 +391,7 @@ impl SimulationRun {
                     managed.check(active, drift_ppm, now, oracle);
                 }
             });
+
             self.collect_outcomes();
             self.read_announcements();
             self.check_rooms(Executor::now());
@@ -383,6 +404,7 @@ impl SimulationRun {
                 let (node, undo) = entry.remove();
                 self.undo(node, undo);
             }
+
             self.check_liveness();
             self.check_headline();
             self.check_withdrawals();
@@ -404,6 +426,7 @@ impl SimulationRun {
         ] {
             self.count(what, self.watches.provider_calls(end));
         }
+
         self.count("calls while another task worked", counts.conflicts);
         self.count(
             "answers of the provider that were lost",
@@ -417,6 +440,7 @@ impl SimulationRun {
     fn read_announcements(&mut self) {
         let (written, late) = self.files.take_written();
         let now = Executor::now();
+
         for written in &written {
             let WriteRecord {
                 upstream,
@@ -431,6 +455,7 @@ impl SimulationRun {
                     wanted.address, wanted.token
                 )
             });
+
             announced::check(
                 written,
                 &self.plan.spec,
@@ -440,12 +465,13 @@ impl SimulationRun {
                 &mut self.oracle,
             );
         }
+
         self.count("announcements written", written.len() as u64);
         self.count("announcements that came too late", late);
     }
 
-    /// Runs a fault or an operator request, unless it is disabled. Each event has its own random generator,
-    /// so that disabling it does not affect the others.
+    /// Runs a fault or an operator request, unless it is disabled. Each event has its own random
+    /// generator, so that disabling it does not affect the others.
     pub(super) fn event(&mut self, happens: impl FnOnce(&mut Self, u64)) {
         self.events += 1;
         let number = self.events;
@@ -457,6 +483,7 @@ impl SimulationRun {
         {
             return;
         }
+
         let everybodys = std::mem::replace(&mut self.random, own);
         happens(self, number);
         self.random = everybodys;
@@ -490,37 +517,40 @@ impl SimulationRun {
         }
         self.net.check_with(id, options.membership.clone());
         self.note(|| format!("{id} starts"));
-        let (sight, pace, mistake) = (self.sight.clone(), self.plan.pace, self.mistake);
-        let (watches, provider, meetings) = (
-            self.watches.clone(),
-            self.provider.clone(),
-            self.meetings.clone(),
-        );
+
+        let sight = self.sight.clone();
+        let pace = self.plan.pace;
+        let mistake = self.mistake;
+        let watches = self.watches.clone();
+        let provider = self.provider.clone();
+        let meetings = self.meetings.clone();
         let host_probes = self.plan.host_probes;
         let has_older_reports = self.has_older_reports(node);
         self.count(
             "starts of nodes with older reports",
             u64::from(has_older_reports),
         );
+
         let note = self
             .disaster
             .note
             .as_ref()
             .filter(|(survivor, _)| *survivor == node);
         let recovery = note.map(|(_, note)| note.clone());
-        let (site, files) = (spec.nodes[node].site.clone(), self.files.clone());
-        let (kernel, end) = (
-            self.nodes[node].kernel.clone(),
-            self.nodes[node].end.clone(),
-        );
+        let site = spec.nodes[node].site.clone();
+        let files = self.files.clone();
+        let kernel = self.nodes[node].kernel.clone();
+        let end = self.nodes[node].end.clone();
         let redis = self
             .managed
             .as_ref()
             .and_then(|managed| managed.on_host(node));
+
         let relay = self
             .clients
             .as_ref()
             .map(|clients| clients.start_process(id, kernel.clone()));
+
         self.nodes[node].relays.extend(relay.clone());
         self.nodes[node].start(mistake, |process, incarnation, guardian| ProcessStart {
             process,
@@ -585,6 +615,7 @@ impl SimulationRun {
                 self.oracle
                     .report(Rule::NoPanic, Executor::now(), format!("{id}: {why}"));
             }
+
             if self.nodes[node].has_ended() {
                 self.count("nodes that ended in good order", 1);
                 self.crash(node);
@@ -599,9 +630,11 @@ impl SimulationRun {
         }
     }
 
-    /// Checks that a node did not stop because it cannot decode a log entry. Only a member that a majority has preceded may have to.
+    /// Checks that a node did not stop because it cannot decode a log entry. Only a member that a
+    /// majority has preceded may have to.
     fn check_stop(&mut self, node: usize) {
-        let (id, node) = (self.nodes[node].id, &self.nodes[node]);
+        let id = self.nodes[node].id;
+        let node = &self.nodes[node];
         let stopped = node
             .peek(|raft| raft.status().borrow().stopped.clone())
             .flatten();
@@ -633,21 +666,25 @@ impl SimulationRun {
         }
         self.sight
             .change(|health| health.values_mut().for_each(|healthy| *healthy = true));
+
         for node in 0..self.nodes.len() {
             self.resume_machine(node);
             self.nodes[node].freeze(false);
             self.nodes[node].kernel.obstruct(None);
             self.net.renew(self.nodes[node].id);
             Executor::change_clock(self.nodes[node].machine, |clock, _| clock.set_wall_error(0));
+
             let health = self.plan.disk;
             self.nodes[node]
                 .disk
                 .set_health(|present| *present = health);
+
             let upgrades = self.nodes[node].runs_format < Format::NEWEST;
             self.nodes[node].format = Format::NEWEST;
             if upgrades || self.has_stopped(node) || self.nodes[node].has_ended() {
                 self.nodes[node].kill(Duration::ZERO);
             }
+
             if self.disaster.allows(node) {
                 if let Some(managed) = &mut self.managed {
                     managed.thaw(node);

@@ -33,7 +33,8 @@ pub enum SeededBug {
     ScriptForgetsMaximum,
     /// A recently emptied session store places rooms before the peers were asked.
     YoungStoreSkipsPeers,
-    /// An endpoint of the managed Redis checks its permit when it sends a command, not when the response arrives.
+    /// An endpoint of the managed Redis checks its permit when it sends a command, not when the
+    /// response arrives.
     AnswerAfterPermit,
     /// A connection is kept after a planned move, although its socket is not bound to the relay.
     KeptSocketNotBound,
@@ -123,6 +124,7 @@ impl SeededBug {
             Self::AnswerAfterPermit,
             Self::KeptSocketNotBound,
         ];
+
         let rules = DisabledRule::ALL
             .into_iter()
             .filter(|_| DisabledRules::AVAILABLE)

@@ -4,9 +4,10 @@ use super::report::Run;
 use crate::violation::Rule;
 use std::collections::BTreeSet;
 
-/// Disables faults and operator requests, in halves and then in smaller parts, while the same rule stays
-/// violated. See Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002. Returns
-/// `None` if the run violates no rule. The callback gets the number of remaining events after each attempt.
+/// Disables faults and operator requests, in halves and then in smaller parts, while the same rule
+/// stays violated. See Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing
+/// Input", 2002. Returns `None` if the run violates no rule. The callback gets the number of
+/// remaining events after each attempt.
 pub fn shrink(run: &Run, mut on_progress: impl FnMut(usize)) -> Option<Run> {
     let whole = Run {
         timeline: false,
@@ -18,6 +19,7 @@ pub fn shrink(run: &Run, mut on_progress: impl FnMut(usize)) -> Option<Run> {
         || (1..=whole.events).collect(),
         |only| only.into_iter().collect(),
     );
+
     let mut part = left.len().div_ceil(2).max(1);
     loop {
         let mut smaller = false;
@@ -33,6 +35,7 @@ pub fn shrink(run: &Run, mut on_progress: impl FnMut(usize)) -> Option<Run> {
             }
             on_progress(left.len());
         }
+
         if part == 1 && !smaller {
             return Some(Run {
                 only: Some(left.into_iter().collect()),

@@ -71,8 +71,8 @@ pub struct YearSample {
     pub revision: u64,
 }
 
-/// Simulates the first `duration` of the day, and passes a sample to `observe` every ten minutes. Fails if two nodes answer
-/// for the address, or a task of a node ends.
+/// Simulates the first `duration` of the day, and passes a sample to `observe` every ten minutes.
+/// Fails if two nodes answer for the address, or a task of a node ends.
 pub fn simulate_year(
     duration: Duration,
     mut observe: impl FnMut(&YearSample),
@@ -83,6 +83,7 @@ pub fn simulate_year(
             cluster: SimulationRun::calm(&run, three_nodes()),
             events: Arc::default(),
         };
+
         for second in 1..=duration.as_secs() {
             for (event, count) in YEAR {
                 let due = |second| count * second / SECONDS_PER_DAY;
@@ -126,6 +127,7 @@ impl Year {
         let upstream = spec.upstreams[(number / 2) as usize % spec.upstreams.len()]
             .name
             .clone();
+
         match event {
             YearEvent::Switchover => {
                 let ip = spec.floating_ips[0].name.clone();
@@ -159,10 +161,8 @@ impl Year {
                 self.counter(event)();
             }
             YearEvent::CertificateRenewal => {
-                let (hosts, certificate) = (
-                    HostNames::new([host(number)]),
-                    Arc::new(certificate(number)),
-                );
+                let hosts = HostNames::new([host(number)]);
+                let certificate = Arc::new(certificate(number));
                 self.operate(
                     event,
                     OperatorAction::Propose(Command::Acme(AcmeCommand::Import {
@@ -185,7 +185,9 @@ impl Year {
         let Some((_, controller, process)) = self.cluster.some_leader() else {
             return;
         };
-        let (by, count) = ("operator".to_owned(), self.counter(event));
+
+        let by = "operator".to_owned();
+        let count = self.counter(event);
         let request = OperatorRequest {
             by,
             request: None,
@@ -210,6 +212,7 @@ impl Year {
                 format!("extra-{number}-{place}:80"),
             )
         };
+
         let mut spec = base.clone();
         spec.upstreams.extend((0..REPLACED_UPSTREAMS).map(upstream));
         self.cluster.sight.change(|health| {
@@ -234,10 +237,9 @@ impl Year {
         else {
             return;
         };
-        let (room, count) = (
-            RoomKey(u128::from(number).to_le_bytes()),
-            self.counter(YearEvent::Room),
-        );
+
+        let room = RoomKey(u128::from(number).to_le_bytes());
+        let count = self.counter(YearEvent::Room);
         drop(spawn(process, async move {
             if let Ok(placed) = node.rooms.sessions.place(room, upstream, None).await {
                 node.rooms.sessions.observe_live([(room, placed.upstream)]);
@@ -271,6 +273,7 @@ impl Year {
             .some_leader()
             .map(|(raft, ..)| raft.state())
             .unwrap_or_default();
+
         YearSample {
             elapsed,
             disk_bytes: disks.max().unwrap_or_default(),
@@ -310,11 +313,10 @@ mod tests {
         let [first, _, last] = &samples[..] else {
             panic!("{samples:?}")
         };
+
         for (event, count) in YEAR {
-            let (planned, accepted) = (
-                count / 48,
-                last.events.get(&event).copied().unwrap_or_default(),
-            );
+            let planned = count / 48;
+            let accepted = last.events.get(&event).copied().unwrap_or_default();
             assert!(
                 accepted > 0 && accepted + 1 + planned / 100 >= planned,
                 "{event:?}: {accepted} of {planned}"

@@ -14,7 +14,8 @@ use twinsite_model::{BootTime, WallTime};
 
 /// Maximum number of polls at one instant. More indicate a livelock.
 const POLLS_AT_ONCE_MAX: u32 = 2_000_000;
-/// Initial value of every boot clock, in nanoseconds. It is large because code subtracts durations from it.
+/// Initial value of every boot clock, in nanoseconds. It is large because code subtracts durations
+/// from it.
 const BOOT_START: u64 = 1_000_000_000_000;
 
 /// The ID of a machine. Clocks belong to machines.
@@ -26,7 +27,8 @@ pub(crate) struct MachineId(pub(crate) u32);
 pub(crate) struct ProcessId(pub(crate) u32);
 
 impl ProcessId {
-    /// The simulation's own process, on a machine with an exact clock. It runs the network, the disks and the operators.
+    /// The simulation's own process, on a machine with an exact clock. It runs the network, the
+    /// disks and the operators.
     pub(crate) const WORLD: Self = Self(0);
 }
 
@@ -144,6 +146,7 @@ pub(super) fn add(process: ProcessId, work: Work) {
         if !state.processes.contains_key(&process) {
             return;
         }
+
         state.tasks.insert(Task {
             id,
             process,
@@ -190,6 +193,7 @@ impl State {
             if ready.is_empty() {
                 return None;
             }
+
             let at = if self.shuffles {
                 self.random.usize(..ready.len())
             } else {
@@ -199,10 +203,12 @@ impl State {
             let Some(&mut Task { process, .. }) = self.task(id) else {
                 continue;
             };
+
             if !self.runs(&self.processes[&process]) {
                 self.processes.get_mut(&process)?.parked.insert(id);
                 continue;
             }
+
             let (work, waker) = self.task(id)?.work.take()?;
             self.current = process;
             self.polls_at_once += 1;
@@ -224,6 +230,7 @@ impl State {
             }
             return false;
         };
+
         self.now = self.now.max(at);
         while let Some(entry) = self
             .timers
@@ -232,6 +239,7 @@ impl State {
         {
             entry.remove().wake();
         }
+
         true
     }
 
@@ -262,6 +270,7 @@ impl Executor {
             frozen: false,
             parked: BTreeSet::new(),
         };
+
         let state = State {
             now: 0,
             next: 0,
@@ -282,6 +291,7 @@ impl Executor {
         };
         let before = STATE.replace(Some(state));
         assert!(before.is_none(), "one simulation at a time on a thread");
+
         WOKEN.take();
         Self {
             ready: Vec::new(),
@@ -359,8 +369,8 @@ impl Executor {
         });
     }
 
-    /// Stops a whole machine. It is suspended (the boot clock keeps counting) or, with `with_clock`, paused
-    /// like a guest in live migration.
+    /// Stops a whole machine. It is suspended (the boot clock keeps counting) or, with
+    /// `with_clock`, paused like a guest in live migration.
     pub(crate) fn pause_machine(machine: MachineId, with_clock: bool) {
         with(|state| {
             let now = state.now;
@@ -412,8 +422,8 @@ impl Executor {
         with(|state| state.random.fork())
     }
 
-    /// Runs until true time `until`. At every instant with activity, calls `look` with the processes that
-    /// ran, after all tasks are idle.
+    /// Runs until true time `until`. At every instant with activity, calls `look` with the
+    /// processes that ran, after all tasks are idle.
     pub(crate) fn run_until(&mut self, until: TrueTime, mut look: impl FnMut(&[ProcessId])) {
         loop {
             self.run_ready();
@@ -436,11 +446,13 @@ impl Executor {
                 }
                 continue;
             };
+
             let poll = work.as_mut().poll(&mut Context::from_waker(&waker));
             let over = with(|state| {
                 if !self.polled.contains(&state.current) {
                     self.polled.push(state.current);
                 }
+
                 match state.task(id) {
                     Some(task) if poll.is_pending() => {
                         task.work = Some((work, waker));
@@ -449,6 +461,7 @@ impl Executor {
                     Some(_) => drop(state.tasks.remove(id.slot)),
                     None => {} // the task killed its own process
                 }
+
                 Some(work)
             });
             drop(over);
@@ -463,6 +476,7 @@ impl Executor {
                 self.0.store(true, Ordering::Relaxed);
             }
         }
+
         let mut future = pin!(future);
         let root = Arc::new(Root(AtomicBool::new(true)));
         let waker = Waker::from(Arc::clone(&root));
@@ -473,6 +487,7 @@ impl Executor {
                     return value;
                 }
             }
+
             self.run_ready();
             if !root.0.load(Ordering::Relaxed) {
                 assert!(

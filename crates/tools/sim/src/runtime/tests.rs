@@ -50,9 +50,11 @@ fn a_frozen_process_catches_up_and_its_clock_has_run() {
     ticks(process, 10, "tick", &notes);
     executor.run_until(25 * MS, |_| ());
     assert_eq!(noted(&notes), [(10, "tick"), (20, "tick")]);
+
     Executor::freeze(process, true);
     executor.run_until(95 * MS, |_| ());
     assert_eq!(noted(&notes), []);
+
     Executor::freeze(process, false);
     executor.run_until(110 * MS, |_| ());
     assert_eq!(noted(&notes), [(95, "tick"), (105, "tick")]);
@@ -75,7 +77,8 @@ fn a_paused_machine_misses_the_time() {
 #[test]
 fn a_fast_clock_ticks_sooner() {
     let mut executor = Executor::new(1);
-    let (right, fast) = (Executor::add_machine(0), Executor::add_machine(100_000));
+    let right = Executor::add_machine(0);
+    let fast = Executor::add_machine(100_000);
     let notes = Notes::default();
     ticks(Executor::add_process(right), 11, "right", &notes);
     ticks(Executor::add_process(fast), 11, "fast", &notes);
@@ -92,6 +95,7 @@ fn joining_a_task_of_a_killed_process_fails() {
     let process = Executor::add_process(Executor::add_machine(0));
     let notes = Notes::default();
     ticks(process, 10, "tick", &notes);
+
     let never = spawn(process, std::future::pending::<()>());
     executor.run_until(15 * MS, |_| ());
     Executor::kill(process);
@@ -117,6 +121,7 @@ fn the_seed_determines_the_task_order() {
     };
     let orders: std::collections::BTreeSet<_> = (0..20).map(order).collect();
     assert!(orders.len() > 5, "{} orders", orders.len());
+
     for seed in 0..20 {
         assert_eq!(order(seed), order(seed));
     }

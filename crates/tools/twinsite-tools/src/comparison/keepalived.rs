@@ -1,5 +1,6 @@
-//! keepalived on two hosts of a lab, for comparison. It manages the floating address with VRRP (RFC 5798)
-//! over the sites' shared network. The sample meeting server answers clients on both hosts.
+//! keepalived on two hosts of a lab, for comparison. It manages the floating address with VRRP
+//! (RFC 5798) over the sites' shared network. The sample meeting server answers clients on both
+//! hosts.
 //!
 //! Its processes share a group with a reaper, like those of a cluster, and end with the runner.
 
@@ -18,7 +19,8 @@ use twinsite_model::NodeName;
 
 /// Debian's program.
 const PROGRAM: &str = "keepalived";
-/// Priority of the first host. Each further host has one less, so that their timers are nearly the same.
+/// Priority of the first host. Each further host has one less, so that their timers are nearly the
+/// same.
 const PRIORITY: usize = 101;
 /// Priority of a host that must give up the address.
 const PRIORITY_LEAVING: usize = 50;
@@ -61,6 +63,7 @@ impl Keepalived {
             .serving_sites()
             .filter_map(|site| layout.nodes_at(site).next().cloned())
             .collect();
+
         let children = Children::new().map_err(ProcessError::Reaper)?;
         let layout = layout.clone();
         let mut keepalived = Self {
@@ -73,6 +76,7 @@ impl Keepalived {
             children,
             folder,
         };
+
         for number in 0..keepalived.hosts.len() {
             keepalived.start_server(number)?;
             keepalived.write_config(number, PRIORITY - number)?;
@@ -86,12 +90,14 @@ impl Keepalived {
         let Some(instance) = self.layout.instances_at(&host.site).next() else {
             return Ok(());
         };
+
         // Listen on all addresses of the host, including the floating one once it arrives.
         let address = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), HTTP_PORT);
         let place = InstanceLayout {
             address,
             ..instance.clone()
         };
+
         let folder = self.folder.path();
         let command = self.launcher.meeting(
             &place,
@@ -110,16 +116,19 @@ impl Keepalived {
         if self.children.runs(&process) {
             return Ok(());
         }
+
         let mut command = Command::new(PROGRAM);
         command
             .args(["--dont-fork", "--log-console", "--vrrp", "--use-file"])
             .arg(self.file(number, "conf"));
         for (option, extension) in [("--pid", "pid"), ("--vrrp_pid", "vrrp.pid")] {
             let path = self.file(number, extension);
-            // Remove the PID file of a killed daemon, or the new one would assume that it still runs.
+            // Remove the PID file of a killed daemon, or the new one would assume that it still
+            // runs.
             fs::remove_file(&path).ok();
             command.arg(option).arg(path);
         }
+
         let command = lab::on_host(self.hosts[number].name.as_str(), &command);
         let log = self.file(number, "log");
         self.children.spawn(&process, command, &log, false)
@@ -158,6 +167,7 @@ impl Keepalived {
         let Some((_, first)) = all.into_iter().find(|(name, _)| *name == process) else {
             return Vec::new();
         };
+
         let path = Path::new("/proc").join(format!("{first}/task/{first}/children"));
         let started = fs::read_to_string(path).unwrap_or_default();
         let started = started
@@ -180,8 +190,8 @@ impl Keepalived {
         Ok(())
     }
 
-    /// Sends SIGKILL to all keepalived processes on a host. They are frozen first, because a briefly
-    /// surviving one would run its graceful shutdown.
+    /// Sends SIGKILL to all keepalived processes on a host. They are frozen first, because a
+    /// briefly surviving one would run its graceful shutdown.
     pub async fn kill(&mut self, host: &NodeName) -> Result<(), ProcessError> {
         let number = self.number(host)?;
         self.signal(number, Signal::STOP)?;
@@ -211,6 +221,7 @@ impl Keepalived {
                 self.start_daemon(number)?;
             }
         }
+
         if let Some(number) = self.leaving.take() {
             self.write_config(number, PRIORITY - number)?;
             self.children.signal(&self.process(number), Signal::HUP)?;
@@ -224,8 +235,8 @@ impl Keepalived {
     }
 }
 
-/// Builds a host's configuration. The address is a /32, as with twinsite. The host with the highest priority
-/// takes it, which is keepalived's default.
+/// Builds a host's configuration. The address is a /32, as with twinsite. The host with the highest
+/// priority takes it, which is keepalived's default.
 fn config(layout: &Layout, host: &NodeName, priority: usize, advert: Duration) -> String {
     format!(
         "global_defs {{\n    router_id {host}\n    vrrp_version 3\n}}\n\
@@ -258,6 +269,7 @@ mod tests {
             101,
             Duration::from_millis(100),
         );
+
         for line in [
             "    priority 101",
             "    advert_int 0.1",

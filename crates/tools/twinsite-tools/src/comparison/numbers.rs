@@ -81,6 +81,7 @@ impl Comparison {
                 trials: trials.clone(),
             })
         });
+
         let apart = trials
             .values()
             .flatten()
@@ -125,6 +126,7 @@ mod tests {
                 max: 7
             })
         );
+
         assert_eq!(
             TrialStatistics::of((1..=20).rev()),
             Some(TrialStatistics {
@@ -133,6 +135,7 @@ mod tests {
                 max: 20
             })
         );
+
         assert_eq!(
             TrialStatistics::of(1..=200),
             Some(TrialStatistics {
@@ -157,6 +160,7 @@ mod tests {
             after: vec!["sbg-1".parse().unwrap()],
             probes_apart_max_ms: 3,
         };
+
         let key = (System::TwinsiteLan, Cause::Planned);
         let two = BTreeMap::from([(
             key,
@@ -168,6 +172,7 @@ mod tests {
                 },
             ],
         )]);
+
         let whole = Comparison::new(2, &two, Vec::new());
         assert!(whole.is_complete());
         assert_eq!(

@@ -65,6 +65,7 @@ pub(super) async fn start(
         System::TwinsiteRegion => Profile::Region,
         System::TwinsiteLan => Profile::Lan,
     };
+
     let options = ClusterOptions {
         launcher: launcher.clone(),
         directory: None,
@@ -75,6 +76,7 @@ pub(super) async fn start(
     };
     let cluster = Cluster::start(options, &mut |_| ()).await?;
     let api = connect(&cluster)?;
+
     if profile == Profile::Region {
         let loss = LossPercent::try_from(1).unwrap_or_default();
         shape_all_links(
@@ -110,7 +112,8 @@ impl SystemUnderTest for KeepalivedSystem {
     }
 
     fn ready(&mut self) -> BoxFuture<'_, Result<(), CompareError>> {
-        // keepalived reports no status. The trial waits for one steady host with every system anyway.
+        // keepalived reports no status. The trial waits for one steady host with every system
+        // anyway.
         Box::pin(async { Ok(()) })
     }
 
@@ -151,16 +154,18 @@ impl SystemUnderTest for TwinsiteSystem {
 
     fn ready(&mut self) -> BoxFuture<'_, Result<(), CompareError>> {
         Box::pin(async move {
-            // The cluster prefers this leader position anyway; the trial does not wait for the automatic transfer.
+            // The cluster prefers this leader position anyway; the trial does not wait for the
+            // automatic transfer.
             let leader = LeaderRequirement::AwayFromOwnerSite;
             let deadline = Instant::now() + READY_MAX;
             loop {
-                // Restart exited processes as the systemd units would, because on a busy machine a guardian
-                // may kill its node.
+                // Restart exited processes as the systemd units would, because on a busy machine a
+                // guardian may kill its node.
                 self.repair()?;
                 let left = deadline.saturating_duration_since(Instant::now());
                 match engine::make_ready(&mut self.cluster, self.api.as_ref(), leader, left).await {
-                    // Without the reset, three faults in a row count as a crash loop, and the third move waits.
+                    // Without the reset, three faults in a row count as a crash loop, and the third
+                    // move waits.
                     Ok(_) => return Ok(self.api.reset_breaker().await?),
                     Err(error) if left.is_zero() => return Err(error.into()),
                     Err(_) => sleep(READY_AGAIN).await,

@@ -119,8 +119,8 @@ pub(super) async fn perform(
     })
 }
 
-/// Waits until clients have had responses for a while. One answering host is not enough, because it may not
-/// have announced the address to the network yet.
+/// Waits until clients have had responses for a while. One answering host is not enough, because it
+/// may not have announced the address to the network yet.
 async fn wait_for_responses(recorder: &Recorder) -> Result<(), CompareError> {
     let deadline = Instant::now() + READY_MAX;
     let mut since = None;
@@ -136,6 +136,7 @@ async fn wait_for_responses(recorder: &Recorder) -> Result<(), CompareError> {
         if since.is_some_and(|since: Instant| since.elapsed() >= BEFORE) {
             return Ok(());
         }
+
         if Instant::now() >= deadline {
             return Err(CompareError::NoAnswers { timeout: READY_MAX });
         }
@@ -157,6 +158,7 @@ async fn steady(prober: &Prober) -> Result<NodeName, CompareError> {
         if let Some((host, _)) = only.as_ref().filter(|(_, since)| since.elapsed() >= STEADY) {
             return Ok(host.clone());
         }
+
         if Instant::now() >= deadline {
             return Err(CompareError::NotSteady {
                 timeout: READY_MAX,

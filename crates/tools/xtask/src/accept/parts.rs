@@ -190,7 +190,8 @@ const CORE: [&str; 14] = [
     "witness-lost",
 ];
 
-/// Scenarios that judge the liveness rule: a healthy standby takes over in time, and light loss moves nothing.
+/// Scenarios that judge the liveness rule: a healthy standby takes over in time, and light loss
+/// moves nothing.
 const AVAILABILITY: [&str; 10] = [
     "address-taken-out",
     "carrier-lost",
@@ -304,6 +305,7 @@ fn crate_tests(counts: Counts) -> Vec<Job> {
     netlink
         .command
         .env("TWINSITE_FREEZES", counts.pick("5", "100"));
+
     let filter = format!("all() - binary(e2e) - binary(netlink) - {SIMULATED} - test(fuzz_)");
     let mut others = strict_tests("the other crates", &filter, counts.pick(10, 40));
     others
@@ -329,8 +331,10 @@ fn fuzzing(counts: Counts) -> Vec<Job> {
     let item = format!("{cases} new inputs for every decoder");
     let mut decoders = strict_tests(&item, "test(fuzz_)", counts.pick(2, 180));
     decoders.command.env("PROPTEST_CASES", cases);
+
     let minutes = counts.pick(1, 10);
     let command = cargo(&["xtask", "fuzz", "--for", &format!("{minutes}m")]);
+
     // There are four readers, and they need a build of their own.
     let readers = other(
         &format!("four readers with `cargo fuzz`, {minutes} min each"),
@@ -342,7 +346,8 @@ fn fuzzing(counts: Counts) -> Vec<Job> {
 
 /// Returns the drills that can run on this machine.
 fn possible_drills(part: Part) -> Result<Vec<Drill>, TaskError> {
-    let (redis, lab) = (found("redis-server"), lab());
+    let redis = found("redis-server");
+    let lab = lab();
     if let Err(why) = &lab {
         anstream::println!(
             "{}: using loopback addresses, and skipping the drills of a lab: {why}",
@@ -354,7 +359,8 @@ fn possible_drills(part: Part) -> Result<Vec<Drill>, TaskError> {
     Ok(drills)
 }
 
-/// Runs each drill of a part as an operator would. A core drill also runs in the demo, without Redis if it can.
+/// Runs each drill of a part as an operator would. A core drill also runs in the demo, without
+/// Redis if it can.
 fn drill_jobs(part: Part, drills: Vec<Drill>, counts: Counts, program: &Path) -> Vec<Job> {
     let mut jobs = Vec::new();
     for drill in drills.into_iter().filter(|drill| part_of(drill) == part) {
@@ -370,6 +376,7 @@ fn drill_jobs(part: Part, drills: Vec<Drill>, counts: Counts, program: &Path) ->
             drill.as_operator(program, runs),
             runs,
         ));
+
         if part == Part::CoreDrills {
             let runs = counts.pick(1, runs);
             jobs.push(job(
@@ -451,6 +458,7 @@ mod tests {
             .filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
         let mut modules: Vec<_> = modules.collect();
         assert!(!modules.is_empty());
+
         modules.retain(|module| {
             !TEST_GROUPS
                 .iter()

@@ -1,4 +1,5 @@
-//! What each test needs besides Rust. A test whose tool is missing here is skipped, which fails under `CI`.
+//! What each test needs besides Rust. A test whose tool is missing here is skipped, which fails
+//! under `CI`.
 
 use crate::prerequisites::Need::{
     self, Debian, DebianRoot, MediaWorker, NodeJs, Npm, PythonGrpc, PythonRedis, SecondProgram,

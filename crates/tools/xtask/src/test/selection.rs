@@ -1,4 +1,5 @@
-//! Turns the arguments of `cargo xtask test` into the packages to build, and a filter for their tests.
+//! Turns the arguments of `cargo xtask test` into the packages to build, and a filter for their
+//! tests.
 
 use crate::error::TaskError;
 use crate::folders::root;
@@ -9,7 +10,8 @@ use std::path::PathBuf;
 
 /// The package of the end-to-end tests.
 const END_TO_END: &str = "twinsite-tests";
-/// Every selection builds this package. The dependencies then have the demo's features, and are not built again.
+/// Every selection builds this package. The dependencies then have the demo's features, and are not
+/// built again.
 const PROGRAM: &str = "twinsite";
 /// The sample leaves out the tests of the simulation itself, which compute for many minutes.
 const SIMULATION: &str = "twinsite-sim";
@@ -68,7 +70,8 @@ impl Selection {
         }
     }
 
-    /// Selects the crates that `cargo test` leaves out, and the modules `sample` of the end-to-end tests.
+    /// Selects the crates that `cargo test` leaves out, and the modules `sample` of the end-to-end
+    /// tests.
     pub fn sample(workspace: &Workspace) -> Self {
         let mut selection = Self::default();
         selection.add_end_to_end("*::sample");
@@ -106,8 +109,8 @@ impl Selection {
 
             if selection.filters.len() == filters_before {
                 return Err(TaskError::Failed(format!(
-                    "there is no area `{area}`: name a folder in crates/, a crate, or a module in tests/tests/; \
-                     for a single test, use `cargo xtask test AREA -- NAME`"
+                    "there is no area `{area}`: name a folder in crates/, a crate, or a module \
+                     in tests/tests/; for a single test, use `cargo xtask test AREA -- NAME`"
                 )));
             }
         }

@@ -28,21 +28,22 @@ fn response(id: u16, flags: PacketFlag, name: &str, answers: Vec<RData<'static>>
     packet.build_bytes_vec_compressed().unwrap()
 }
 
-/// Serves `example.org` at a socket. `values` gets the number of earlier TXT queries, and the result counts them.
+/// Serves `example.org` at a socket. `values` gets the number of earlier TXT queries, and the
+/// result counts them.
 fn serve(socket: UdpSocket, values: fn(usize) -> Vec<RData<'static>>) -> Arc<AtomicUsize> {
     let queries = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&queries);
+
     tokio::spawn(async move {
         let mut buffer = [0; RESPONSE_BYTES_MAX];
         loop {
             let (length, client) = socket.recv_from(&mut buffer).await.unwrap();
             let request = Packet::parse(&buffer[..length]).unwrap();
-            let (name, kind) = (
-                request.questions[0].qname.to_string(),
-                request.questions[0].qtype,
-            );
+            let name = request.questions[0].qname.to_string();
+            let kind = request.questions[0].qtype;
             let answers = match name.as_str() {
-                // Addresses in place of host names keep this host's resolver out of the test. The last one is closed.
+                // Addresses in place of host names keep this host's resolver out of the test. The
+                // last one is closed.
                 "example.org" if kind == TYPE::NS.into() => {
                     ["127.0.0.1", "127.0.0.2", "127.0.0.3"].map(ns).into()
                 }
@@ -50,6 +51,7 @@ fn serve(socket: UdpSocket, values: fn(usize) -> Vec<RData<'static>>) -> Arc<Ato
                 "acme.example.org" if kind == TYPE::TXT.into() => vec![txt("new")],
                 _ => Vec::new(),
             };
+
             let bytes = response(
                 request.id(),
                 PacketFlag::AUTHORITATIVE_ANSWER,
@@ -62,7 +64,8 @@ fn serve(socket: UdpSocket, values: fn(usize) -> Vec<RData<'static>>) -> Arc<Ato
     queries
 }
 
-/// Waits for the value `new`, which the first name server has immediately. Returns the number of queries at the second.
+/// Waits for the value `new`, which the first name server has immediately. Returns the number of
+/// queries at the second.
 async fn queries_until_done(second: fn(usize) -> Vec<RData<'static>>, limit: Duration) -> usize {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let first = socket.local_addr().unwrap();
@@ -71,6 +74,7 @@ async fn queries_until_done(second: fn(usize) -> Vec<RData<'static>>, limit: Dur
         UdpSocket::bind(("127.0.0.2", first.port())).await.unwrap(),
         second,
     );
+
     let closed = SocketAddr::from(([127, 0, 0, 3], first.port()));
     let record = TxtRecord {
         name: NAME.to_owned(),
@@ -128,7 +132,11 @@ fn only_a_whole_authoritative_response_shows_that_a_record_is_missing() {
 
 #[test]
 fn resolvers_are_read_from_their_lines() {
-    let text = "# nameserver 192.0.2.9\nsearch example.org\nnameserver 192.0.2.1 # first\nnameserver\t::1\nnameserver";
+    let text = "# nameserver 192.0.2.9\n\
+         search example.org\n\
+         nameserver 192.0.2.1 # first\n\
+         nameserver\t::1\n\
+         nameserver";
     assert_eq!(
         resolvers(text),
         ["192.0.2.1:53", "[::1]:53"].map(|it| it.parse().unwrap())

@@ -1,4 +1,5 @@
-//! A mock authority for the responses that Pebble never gives. It verifies no signature, and issues no certificate.
+//! A mock authority for the responses that Pebble never gives. It verifies no signature, and issues
+//! no certificate.
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -47,6 +48,7 @@ impl MockState {
         if let Some((_, response)) = self.overrides.iter().find(|(at, _)| *at == path) {
             return response.clone();
         }
+
         self.is_triggered =
             path.ends_with("/challenge") || (self.is_triggered && !path.ends_with("/new-order"));
         let (base, resource) = path.rsplit_once('/').unwrap();
@@ -56,6 +58,7 @@ impl MockState {
             "status": if self.is_triggered { "processing" } else { "pending" },
             "error": self.challenge_error.as_ref().filter(|_| self.is_triggered),
         });
+
         let body = match resource {
             "directory" => {
                 json!({ "newNonce": url("nonce"), "newAccount": url("new-account"), "newOrder": url("new-order"), "keyChange": url("key-change") })
@@ -73,6 +76,7 @@ impl MockState {
             "challenge" => challenge,
             _ => return problem(404, "malformed", "no such resource"),
         };
+
         (
             if resource.starts_with("new-") {
                 201
@@ -107,6 +111,7 @@ impl MockAuthority {
                 .with_single_cert(vec![own.cert.der().clone()], key)
                 .unwrap(),
         ));
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let origin = format!("https://{}", listener.local_addr().unwrap());
         let this = Self {
@@ -158,6 +163,7 @@ async fn serve(
         "location",
         format!("{origin}{}", path.replace("/new-", "/")),
     );
+
     // ZeroSSL sends this with successful responses.
     let response = if status == 200 {
         response.header("retry-after", "86400")

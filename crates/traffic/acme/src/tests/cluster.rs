@@ -28,6 +28,7 @@ impl MemoryCluster {
             spec: Arc::new(spec),
         })
         .unwrap();
+
         this.apply(Command::Acme(AcmeCommand::AppointIssuer {
             node: this.me(),
         }))

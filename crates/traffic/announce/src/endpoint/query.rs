@@ -35,7 +35,11 @@ pub(super) enum QueryError {
 
 impl AnnounceQuery {
     pub(super) fn parse(query: &str) -> Result<Self, QueryError> {
-        let (mut upstream, mut after, mut wait, mut announces) = (None, None, Duration::ZERO, None);
+        let mut upstream = None;
+        let mut after = None;
+        let mut wait = Duration::ZERO;
+
+        let mut announces = None;
         for (key, value) in form_urlencoded::parse(query.as_bytes()) {
             match &*key {
                 "upstream" => {
@@ -58,6 +62,7 @@ impl AnnounceQuery {
                 _ => {} // a parameter of a later version
             }
         }
+
         Ok(Self {
             upstream: upstream.ok_or(QueryError::Missing)?,
             after,
@@ -81,6 +86,7 @@ mod tests {
         assert_eq!(question.after.as_deref(), Some("192.0.2.1"));
         assert_eq!(question.wait, Duration::from_secs(30));
         assert_eq!(question.announces.as_deref(), Some("2001:db8::1"));
+
         let of = |query: &str| AnnounceQuery::parse(query);
         assert_eq!(of("upstream=a&wait=10h").unwrap().wait, WAIT_MAX);
         assert_eq!(

@@ -13,7 +13,8 @@ fn name(name: &str) -> UpstreamName {
 
 async fn serve(endpoint: &AnnounceEndpoint) -> (SocketAddr, tokio_util::sync::DropGuard) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
+    let address = listener.local_addr().unwrap();
+    let stop = CancellationToken::new();
     tokio::spawn(endpoint.clone().serve(listener, stop.clone()));
     (address, stop.drop_guard())
 }
@@ -21,8 +22,13 @@ async fn serve(endpoint: &AnnounceEndpoint) -> (SocketAddr, tokio_util::sync::Dr
 /// Sends one request and returns the whole response.
 async fn ask(address: SocketAddr, query: &str, accept: &str) -> String {
     let request = format!(
-        "GET {ANNOUNCED_PATH}?{query} HTTP/1.1\r\nhost: a\r\naccept: {accept}\r\nconnection: close\r\n\r\n"
+        "GET {ANNOUNCED_PATH}?{query} HTTP/1.1\r\n\
+         host: a\r\n\
+         accept: {accept}\r\n\
+         connection: close\r\n\
+         \r\n"
     );
+
     let exchange = move || {
         let mut stream = std::net::TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(SOON)).unwrap();
@@ -44,6 +50,7 @@ async fn serves_the_published_address_as_json_and_text() {
             .starts_with("HTTP/1.1 503"),
         "no address is known yet"
     );
+
     endpoint.publish(&name("one"), "192.0.2.1");
     let answer = ask(address, "upstream=one", "*/*").await;
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
@@ -51,6 +58,7 @@ async fn serves_the_published_address_as_json_and_text() {
         head.starts_with("HTTP/1.1 200") && head.contains("application/json"),
         "{head}"
     );
+
     let json: serde_json::Value = serde_json::from_str(body).unwrap();
     assert_eq!(
         json,
@@ -61,6 +69,7 @@ async fn serves_the_published_address_as_json_and_text() {
             .await
             .ends_with("\r\n\r\n192.0.2.1\n")
     );
+
     assert!(
         ask(address, "upstream=two", "*/*")
             .await
@@ -120,6 +129,7 @@ async fn connections_are_limited() {
     for _ in 0..CONNECTIONS_MAX {
         idle.push(TcpStream::connect(address).await.unwrap());
     }
+
     let refused = async {
         // Some accepted connections may not have been counted yet.
         loop {
@@ -137,6 +147,7 @@ async fn connections_are_limited() {
     };
     timeout(SOON, refused).await.unwrap();
     drop(idle);
+
     let served = async {
         loop {
             let mut stream = TcpStream::connect(address).await.unwrap();

@@ -1,5 +1,5 @@
-//! Admission control: limits connections by the configured maximum and the available descriptors. Some
-//! rejected clients get an overload response.
+//! Admission control: limits connections by the configured maximum and the available descriptors.
+//! Some rejected clients get an overload response.
 
 use super::fair_share::{Applicant, ClientKey, FairShare, SharePermit};
 use crate::observe::overload::{Limit, OverloadRecord};
@@ -23,7 +23,8 @@ pub(crate) struct Admission {
     descriptors: Descriptors,
     connections: Arc<FairShare>,
     goodbyes: Arc<FairShare>,
-    /// HTTP/2 requests in flight. One connection may carry many, and each needs its own upstream connection.
+    /// HTTP/2 requests in flight. One connection may carry many, and each needs its own upstream
+    /// connection.
     streams: Arc<FairShare>,
     /// The connection limit at the time of the last accepted connection.
     max: AtomicU32,
@@ -60,6 +61,7 @@ impl Admission {
             refusals(why).increment(0);
         }
         evictions().increment(0);
+
         Arc::new(Self {
             descriptors,
             connections: Arc::default(),
@@ -74,7 +76,8 @@ impl Admission {
         })
     }
 
-    /// Acquires a permit for a new connection. At the limit, it is provisional, for a node or for a client with few connections.
+    /// Acquires a permit for a new connection. At the limit, it is provisional, for a node or for a
+    /// client with few connections.
     ///
     /// For any other, the permit is only for an overload response, provided that the last argument
     /// allows one. `None` means that the connection must be closed without a response.
@@ -91,10 +94,12 @@ impl Admission {
             allowed.min(self.descriptors.connections_max()),
             Ordering::Relaxed,
         );
+
         let max = allowed.min(self.descriptors.connections_beside(self.streams.open()));
         let enough = self.descriptors.leaves_reserve(stream);
         let peer = peer.to_canonical();
         let by_specification = enough && max == allowed;
+
         let free = enough
             .then(|| self.connections.take(max, || Some(ClientKey::of(peer))))
             .flatten();
@@ -105,13 +110,12 @@ impl Admission {
                 .chain(&limits.proxy_protocol_from)
                 .any(|it| it.contains(peer));
             self.record_full(&self.connections, by_specification);
-            let (applicant, is_node) = (
-                Applicant {
-                    key: ClientKey::of(peer),
-                    is_proxy,
-                },
-                self.is_node(peer),
-            );
+
+            let applicant = Applicant {
+                key: ClientKey::of(peer),
+                is_proxy,
+            };
+            let is_node = self.is_node(peer);
             self.connections.take_provisional(
                 applicant,
                 is_node,
@@ -119,6 +123,7 @@ impl Admission {
                 self.descriptors.leaving_max(),
             )
         });
+
         let is_for_rejection = taken.is_none();
         let share = taken.or_else(|| {
             self.refused(allowed, by_specification);
@@ -156,7 +161,8 @@ impl Admission {
         })
     }
 
-    /// Returns whether a permit may serve a request. For a provisional one, another connection gives way.
+    /// Returns whether a permit may serve a request. For a provisional one, another connection
+    /// gives way.
     #[inline]
     pub(crate) fn confirm(&self, permit: &SharePermit) -> bool {
         if !permit.is_provisional() {
@@ -216,11 +222,13 @@ impl Admission {
         if !self.full.should_log() {
             return;
         }
+
         let open = self.connections.open();
         if by_specification {
             tracing::warn!(
                 open,
-                "the node is full: rejecting new clients; if the upstreams can take more, raise proxy.connections_max"
+                "the node is full: rejecting new clients; if the upstreams can take more, raise \
+                 proxy.connections_max"
             );
         } else {
             let advice = self.descriptors.shortage(allowed).unwrap_or_default();
@@ -236,7 +244,10 @@ impl Admission {
     pub(crate) fn cannot_accept(&self, error: &io::Error) {
         metrics::counter!("twinsite_accept_failures_total", "at" => "proxy").increment(1);
         if self.exhausted.should_log() {
-            tracing::warn!(%error, "cannot accept; if too many files are open, raise LimitNOFILE of the node's unit");
+            tracing::warn!(
+                %error,
+                "cannot accept; if too many files are open, raise LimitNOFILE of the node's unit"
+            );
         }
     }
 }
@@ -271,10 +282,8 @@ impl LogThrottle {
     }
 
     pub(crate) fn should_log(&self) -> bool {
-        let (now, next) = (
-            self.born.elapsed().as_secs(),
-            self.next.load(Ordering::Relaxed),
-        );
+        let now = self.born.elapsed().as_secs();
+        let next = self.next.load(Ordering::Relaxed);
         let later = now + WARN_EVERY;
         now >= next
             && self

@@ -31,7 +31,8 @@ pub(crate) enum HelloError {
     #[error("the ClientHello is larger than 32 KiB")]
     TooLarge,
     #[error(
-        "no whole ClientHello within `proxy.head_timeout`; a server that speaks first needs a port that is not in `tls_ports`"
+        "no whole ClientHello within `proxy.head_timeout`; a server that speaks first needs a \
+         port that is not in `tls_ports`"
     )]
     Late,
 }
@@ -43,9 +44,11 @@ pub(crate) async fn read(
 ) -> Result<Hello, HelloError> {
     static LOGS: LazyLock<[LogThrottle; 4]> =
         LazyLock::new(|| [(); 4].map(|()| LogThrottle::new()));
+
     let result = timeout_at(deadline, parse(io))
         .await
         .unwrap_or(Err(HelloError::Late));
+
     // Probes and port scans leave without sending data.
     if let Err(error) = result
         && error != HelloError::Left
@@ -55,11 +58,14 @@ pub(crate) async fn read(
             tracing::info!(%client, %error, "connection to a TLS port closed");
         }
     }
+
     result
 }
 
 async fn parse(io: &mut ClientIo) -> Result<Hello, HelloError> {
-    let (mut acceptor, mut total) = (Acceptor::default(), 0);
+    let mut acceptor = Acceptor::default();
+    let mut total = 0;
+
     loop {
         let mut bytes = io
             .read_ahead()
@@ -70,6 +76,7 @@ async fn parse(io: &mut ClientIo) -> Result<Hello, HelloError> {
         if total == 0 && bytes[0] != HANDSHAKE {
             return Err(HelloError::NoTls);
         }
+
         while !bytes.is_empty() {
             total += acceptor
                 .read_tls(&mut bytes)
@@ -90,7 +97,8 @@ async fn parse(io: &mut ClientIo) -> Result<Hello, HelloError> {
                         protocols,
                     });
                 }
-                // An upstream may understand it. Otherwise the handshake fails with the right alert.
+                // An upstream may understand it. Otherwise the handshake fails with the right
+                // alert.
                 Err(_) => return Ok(Hello::default()),
             }
         }

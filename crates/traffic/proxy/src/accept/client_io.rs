@@ -27,34 +27,41 @@ pub(crate) struct ClientTimeouts {
     /// Timeout for a request head. `idle` is the timeout between requests.
     head: Duration,
     idle: Duration,
-    /// Start of the current state in milliseconds since `born`, shifted left by two. The low two bits hold the state.
+    /// Start of the current state in milliseconds since `born`, shifted left by two. The low two
+    /// bits hold the state.
     since: AtomicU64,
     /// Requests in flight; HTTP/2 allows several.
     requests: AtomicU32,
-    /// Whether the protocol is HTTP/2, where incoming bytes need not start a request head. A connection
-    /// without requests then keeps the idle timeout.
+    /// Whether the protocol is HTTP/2, where incoming bytes need not start a request head. A
+    /// connection without requests then keeps the idle timeout.
     is_framed: AtomicBool,
     /// Whether the last request has got the head of a response that is no upgrade.
     has_response: AtomicBool,
     /// Whether the proxy has sent anything.
     has_written: AtomicBool,
-    /// Time at which writes began to block, in milliseconds since `born`; [`FLOWING`] if they do not block.
+    /// Time at which writes began to block, in milliseconds since `born`; [`FLOWING`] if they do
+    /// not block.
     stalled_since: AtomicU64,
-    /// How long writes may block, in milliseconds. The request's route sets it, and it is at least `stall_min`.
+    /// How long writes may block, in milliseconds. The request's route sets it, and it is at least
+    /// `stall_min`.
     stall: AtomicU64,
     stall_min: Duration,
-    /// Output that bypasses hyper. It is kept here, so that a connection needs only one shared allocation.
+    /// Output that bypasses hyper. It is kept here, so that a connection needs only one shared
+    /// allocation.
     pub(crate) outbox: Outbox,
     pub(crate) memory: Arc<MemoryAccount>,
     /// Bytes of responses that wait above the socket. A tunnel counts its own.
     pub(crate) unflushed: AtomicUsize,
 }
 
-/// Vectored writes up to this size are coalesced, because one buffer is cheaper for the kernel than several.
+/// Vectored writes up to this size are coalesced, because one buffer is cheaper for the kernel than
+/// several.
 const SMALL: usize = 1024;
-/// Output that waits above the socket of HTTP/2, whose streams count their own: a frame, and half the buffer of TLS.
+/// Output that waits above the socket of HTTP/2, whose streams count their own: a frame, and half
+/// the buffer of TLS.
 const HTTP2_UNFLUSHED_BYTES: usize = 40 * 1024;
-/// The most output that waits above a socket whose writes block: the buffers of hyper and of TLS, and one more read.
+/// The most output that waits above a socket whose writes block: the buffers of hyper and of TLS,
+/// and one more read.
 const STALLED_BYTES: usize = 2 * READ_BYTES + DOWNLOAD_READ_BYTES;
 
 const KIND_HEAD: u64 = 0;
@@ -124,7 +131,8 @@ impl ClientTimeouts {
             .store(HTTP2_UNFLUSHED_BYTES, Ordering::Relaxed);
     }
 
-    /// Starts the head timeout on an idle connection. `at` is evaluated lazily, because a tunnel reads constantly.
+    /// Starts the head timeout on an idle connection. `at` is evaluated lazily, because a tunnel
+    /// reads constantly.
     fn on_read(&self, at: impl FnOnce() -> Duration) {
         if self.is_idle() && !self.is_framed.load(Ordering::Relaxed) {
             self.set(KIND_HEAD, at());
@@ -179,7 +187,8 @@ impl ClientTimeouts {
             .is_some_and(|over| self.born.elapsed() >= over)
     }
 
-    /// Returns the time of the next check: the current deadline, or the earliest deadline that could be set meanwhile.
+    /// Returns the time of the next check: the current deadline, or the earliest deadline that
+    /// could be set meanwhile.
     pub(crate) fn next_check(&self) -> Instant {
         let now = self.born.elapsed();
         let soonest = now + self.head.min(self.idle).min(self.stall_min);
@@ -277,7 +286,8 @@ impl ClientIo {
 }
 
 impl Drop for ClientIo {
-    /// Resets the connection if the lease is lost or the client has stalled, so that the kernel discards unsent data.
+    /// Resets the connection if the lease is lost or the client has stalled, so that the kernel
+    /// discards unsent data.
     fn drop(&mut self) {
         let silenced =
             !self.group.holds() || self.group.phase() == Phase::Closed(CloseMode::Involuntary);
@@ -298,6 +308,7 @@ impl AsyncRead for ClientIo {
             let count = self.unread.len().min(buf.remaining());
             buf.put_slice(&self.unread.split_to(count));
         }
+
         self.check()?;
         if buf.filled().len() > before {
             self.waiting.on_read(|| self.waiting.born.elapsed());
@@ -323,7 +334,8 @@ impl AsyncWrite for ClientIo {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // A handover cannot bind a closed socket, so a slow client would lose the data that the kernel still has.
+        // A handover cannot bind a closed socket, so a slow client would lose the data that the
+        // kernel still has.
         while self.group.is_in_handover() && self.socket.is_unbound() {
             std::task::ready!(
                 self.bind_poll
@@ -374,7 +386,8 @@ mod tests {
     fn connect(group: &Arc<Group>) -> (ClientIo, std::net::TcpStream) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (accepted, limit) = (listener.accept().unwrap().0, Duration::from_mins(1));
+        let accepted = listener.accept().unwrap().0;
+        let limit = Duration::from_mins(1);
         accepted.set_nonblocking(true).unwrap();
         (
             ClientIo::new(
@@ -391,11 +404,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_close_waits_for_a_handover_only_while_that_can_bind_the_socket() {
         let delay_ms = async |has_handover, after_18_ms: fn(&ClientSocket, &Group)| {
-            let (group, began) = (Group::new(None), Instant::now());
+            let group = Group::new(None);
+            let began = Instant::now();
             let (mut io, _client) = connect(&group);
             if has_handover {
                 group.unbound_sockets();
             }
+
             let socket = io.socket.clone();
             let closing =
                 tokio::spawn(async move { io.shutdown().await.map(|()| began.elapsed()) });
@@ -408,6 +423,7 @@ mod tests {
             delay_ms(true, |socket, _| assert!(socket.bind(|_| Ok(())).unwrap())).await,
             20
         );
+
         assert_eq!(
             delay_ms(true, |_, group| group
                 .set_phase(Phase::Closed(CloseMode::Planned)))
@@ -436,11 +452,13 @@ mod tests {
             |waiting: &ClientTimeouts, now| waiting.deadline().is_some_and(|over| at(now) >= over);
         assert!(!is_over(&waiting, 9));
         assert!(is_over(&waiting, 10), "a new connection must send a head");
+
         waiting.set(KIND_BUSY, at(10));
         assert!(!is_over(&waiting, 1_010), "a request takes its time");
         waiting.set(KIND_IDLE, at(1_010));
         assert!(!is_over(&waiting, 1_084));
         assert!(is_over(&waiting, 1_085));
+
         waiting.on_read(|| at(1_080));
         assert!(!is_over(&waiting, 1_089));
         waiting.on_read(|| at(1_089));
@@ -456,6 +474,7 @@ mod tests {
         waiting.busy(Instant::now());
         waiting.idle(Instant::now());
         assert_eq!(waiting.deadline(), None, "one is under way");
+
         waiting.idle(Instant::now());
         let over = waiting.deadline();
         assert!(over.is_some_and(|over| over >= at(75)));
@@ -474,9 +493,11 @@ mod tests {
             waiting.next_check() <= Instant::now() + at(3),
             "a shorter stall may begin immediately"
         );
+
         waiting.wrote(true);
         let over = waiting.deadline().unwrap();
         assert!(over <= waiting.born.elapsed() + at(5));
+
         waiting.stalled_since.store(0, Ordering::Relaxed);
         waiting.wrote(true);
         assert_eq!(

@@ -15,7 +15,8 @@ use tokio::net::TcpStream;
 pub struct ClientSocket(Arc<Mutex<Option<OpenSocket>>>);
 
 struct OpenSocket {
-    /// Set once the socket is bound to the relay. It is dropped first, so that a closed socket never counts as bound.
+    /// Set once the socket is bound to the relay. It is dropped first, so that a closed socket
+    /// never counts as bound.
     bound: Option<CountGuard>,
     stream: TcpStream,
     group: Arc<Group>,
@@ -59,7 +60,8 @@ impl ClientSocket {
             .is_some_and(|open| open.bound.is_none())
     }
 
-    /// Calls `bind` with the socket, which then counts as bound. Returns false if it has closed, or was reset.
+    /// Calls `bind` with the socket, which then counts as bound. Returns false if it has closed, or
+    /// was reset.
     pub fn bind(&self, bind: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>) -> io::Result<bool> {
         let Some(open) = &mut *self.0.lock() else {
             return Ok(false);
@@ -70,7 +72,8 @@ impl ClientSocket {
         Ok(open.stream.peer_addr().is_ok())
     }
 
-    /// Calls `call` with the socket if it is open. The connection neither reads nor writes meanwhile.
+    /// Calls `call` with the socket if it is open. The connection neither reads nor writes
+    /// meanwhile.
     pub fn with_socket<T>(&self, call: impl FnOnce(BorrowedFd<'_>) -> T) -> Option<T> {
         self.0.lock().as_ref().map(|open| call(open.stream.as_fd()))
     }
@@ -78,7 +81,8 @@ impl ClientSocket {
     /// Resets the connection, so that its next read or write fails.
     pub fn abort(&self) {
         if let Some(open) = &*self.0.lock() {
-            rustix::net::connect_unspec(&open.stream).ok(); // fails only if the socket is already broken
+            // fails only if the socket is already broken
+            rustix::net::connect_unspec(&open.stream).ok();
         }
     }
 }

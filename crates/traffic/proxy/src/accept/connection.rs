@@ -66,9 +66,12 @@ async fn serve_admitted(
     place: &Rc<ConnectionGuard>,
 ) {
     let table = core.table();
-    let (limits, stall_min) = (table.limits.clone(), table.silence_min);
+    let limits = table.limits.clone();
+    let stall_min = table.silence_min;
     drop(table); // a connection must not keep an old table alive
-    let (head_timeout, idle_timeout) = (limits.head_timeout.0, limits.keep_alive_timeout.0);
+
+    let head_timeout = limits.head_timeout.0;
+    let idle_timeout = limits.keep_alive_timeout.0;
     let io = ClientIo::new(
         stream,
         Arc::clone(&group),
@@ -76,6 +79,7 @@ async fn serve_admitted(
         idle_timeout,
         stall_min,
     );
+
     if group.authority.is_some() {
         group.register(FloatingSocket {
             socket: io.socket.clone(),
@@ -83,10 +87,12 @@ async fn serve_admitted(
             server: local,
         });
     }
+
     let waiting = Arc::clone(&io.waiting);
     let mut phases = group.phases();
     phases.mark_changed(); // also see a phase that was set before subscribing
     let deadline = Instant::now() + head_timeout;
+
     // Boxed, so that the handshake state is not kept for the whole connection.
     let greeting = Box::pin(handshake(
         &core,
@@ -102,6 +108,7 @@ async fn serve_admitted(
         () = is_closed(&mut phases) => return,
         () = place.permit.share.revoked() => return,
     };
+
     let NegotiatedConnection {
         edge,
         client,
@@ -114,6 +121,7 @@ async fn serve_admitted(
         }
         Err(_too_late) => return,
     };
+
     phases.mark_changed();
     if client != peer {
         place.permit.share.assign(ClientKey::of(client.ip()));
@@ -121,6 +129,7 @@ async fn serve_admitted(
     waiting
         .memory
         .assign(&core.admission, ClientKey::of(client.ip()), &limits);
+
     let context = Rc::new(Context {
         client,
         address: headers::address(client.ip().to_canonical()),
@@ -134,6 +143,7 @@ async fn serve_admitted(
     if let Protocol::Tcp(route) = protocol {
         return Box::pin(tcp::serve(core, &context, edge, &route)).await;
     }
+
     let admission = Arc::clone(&core.admission);
     if matches!(protocol, Protocol::Http2) {
         waiting.set_framed();
@@ -155,11 +165,13 @@ async fn serve_admitted(
         let buffer_bytes = (limits.head_bytes_max as usize).max(8 * 1024);
         let io = Http1ClientIo::new(edge, Arc::clone(&waiting), buffer_bytes);
         let connection = http1::Builder::new()
-            // The watchdog distinguishes a slow head from an idle connection, and needs no timer per request.
+            // The watchdog distinguishes a slow head from an idle connection, and needs no timer
+            // per request.
             .header_read_timeout(None)
             .max_buf_size(buffer_bytes)
             .serve_connection(TokioIo::new(io), service)
             .with_upgrades();
+
         let ended = drive(
             connection,
             http1::UpgradeableConnection::graceful_shutdown,
@@ -179,10 +191,11 @@ async fn serve_admitted(
 /// When a connection is shut down gracefully.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ShutdownPolicy {
-    /// As soon as its group drains. HTTP/2's GOAWAY cannot race with a request (RFC 9113 section 6.8).
+    /// As soon as its group drains. HTTP/2's GOAWAY cannot race with a request (RFC 9113 section
+    /// 6.8).
     WhenDraining,
-    /// Only when its group closes. During a drain, each response asks the client to reconnect. An idle
-    /// connection stays open, because closing it could race with a request in transit.
+    /// Only when its group closes. During a drain, each response asks the client to reconnect. An
+    /// idle connection stays open, because closing it could race with a request in transit.
     WhenClosed,
 }
 
@@ -195,8 +208,8 @@ enum Event {
     Revoked,
 }
 
-/// Drives a connection until it ends, its group closes, or it times out. `leave` starts a graceful shutdown.
-/// Returns the connection's result unless a timeout or its group ended it.
+/// Drives a connection until it ends, its group closes, or it times out. `leave` starts a graceful
+/// shutdown. Returns the connection's result unless a timeout or its group ended it.
 async fn drive<C: Future>(
     connection: C,
     leave: impl Fn(Pin<&mut C>),
@@ -224,6 +237,7 @@ async fn drive<C: Future>(
                 event = poll_on_wake(event) => event,
             }
         };
+
         match event {
             Event::Phase(Phase::Open) => {}
             Event::Phase(Phase::Draining(_)) => {
@@ -232,7 +246,8 @@ async fn drive<C: Future>(
                 }
             }
             Event::Phase(Phase::Kept) => {
-                // A later response asks for the close itself. hyper's shutdown would spoil an upgrade.
+                // A later response asks for the close itself. hyper's shutdown would spoil an
+                // upgrade.
                 if leaves == ShutdownPolicy::WhenDraining
                     || waiting.is_idle()
                     || waiting.is_responding()
@@ -250,7 +265,8 @@ async fn drive<C: Future>(
             }
             Event::Phase(Phase::Closed(CloseMode::Involuntary)) | Event::Revoked => break,
             Event::Look => {
-                // When the node is nearly full, close idle connections to make room for new clients.
+                // When the node is nearly full, close idle connections to make room for new
+                // clients.
                 if waiting.has_expired()
                     || (admission.is_nearly_full() && waiting.is_idle_for(IDLE_WHEN_CROWDED))
                 {

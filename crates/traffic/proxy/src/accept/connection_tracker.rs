@@ -1,8 +1,8 @@
-//! Tracks the open connections of floating IPs, for replication to other nodes. Updated when a connection
-//! opens or closes, never per request.
+//! Tracks the open connections of floating IPs, for replication to other nodes. Updated when a
+//! connection opens or closes, never per request.
 //!
-//! Only changes are stored. A connection that opens and closes between two polls leaves no entry, so short
-//! connections are never replicated.
+//! Only changes are stored. A connection that opens and closes between two polls leaves no entry,
+//! so short connections are never replicated.
 
 use super::group::{Group, Phase};
 use parking_lot::{Mutex, MutexGuard};
@@ -76,19 +76,23 @@ impl TrackedConnection {
         let Some(authority) = &self.group.authority else {
             return false;
         };
-        let (ip, token) = (authority.ip(), authority.token());
+
+        let ip = authority.ip();
+        let token = authority.token();
         let mut changes = self.all.changes();
         let connections = changes
             .entry(ip.clone())
             .or_default()
             .entry(token)
             .or_default();
+
         // An open and a close between two polls cancel out.
         if connections.get(&self.ends) == Some(&!is_open) {
             connections.remove(&self.ends);
         } else {
             connections.insert(self.ends, is_open);
         }
+
         true
     }
 }
@@ -96,8 +100,8 @@ impl TrackedConnection {
 impl Drop for TrackedConnection {
     /// Records the close only if this node could still notify the client.
     ///
-    /// After a close for a move, the final packets may be lost and never retransmitted. Without the lease, no
-    /// packets are sent. Such a connection stays recorded as open for the next owner.
+    /// After a close for a move, the final packets may be lost and never retransmitted. Without the
+    /// lease, no packets are sent. Such a connection stays recorded as open for the next owner.
     fn drop(&mut self) {
         if self.group.holds() && !matches!(self.group.phase(), Phase::Closed(_)) {
             self.record(false);
@@ -190,6 +194,7 @@ mod tests {
             drop(moved);
             assert_eq!(fixture.changed(), BTreeMap::new(), "{closing:?}");
         }
+
         let fixture = Fixture::new();
         let (lost, _) = fixture.accept();
         fixture.changed();

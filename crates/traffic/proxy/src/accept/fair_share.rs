@@ -1,7 +1,8 @@
-//! Shares a limited number of permits among clients. At the limit, the largest holder gives way to a smaller one.
+//! Shares a limited number of permits among clients. At the limit, the largest holder gives way to
+//! a smaller one.
 //!
-//! A newcomer first gets a provisional permit from a reserve, which costs nobody a connection. Only its first request
-//! makes another connection give way, by the [rule](crate::closing).
+//! A newcomer first gets a provisional permit from a reserve, which costs nobody a connection. Only
+//! its first request makes another connection give way, by the [rule](crate::closing).
 
 mod ledger;
 #[cfg(test)]
@@ -16,7 +17,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use tokio_util::sync::CancellationToken;
 
-/// The first permits, up to this fraction of the limit, belong to no client. An ordinary load therefore takes no lock.
+/// The first permits, up to this fraction of the limit, belong to no client. An ordinary load
+/// therefore takes no lock.
 const UNTRACKED_FRACTION: u32 = 16;
 /// A holder gives way only if it has a quarter and this many permits more than the applicant.
 /// A browser thus never does, and equal clients do not break each other's requests.
@@ -68,7 +70,8 @@ struct Holders {
     permits: BTreeMap<u64, (ClientKey, Arc<Usage>)>,
     provisional: Ledger,
     confirmed: Ledger,
-    /// The confirmed permits that may have no work. A search removes the others, so that a request needs no lock.
+    /// The confirmed permits that may have no work. A search removes the others, so that a request
+    /// needs no lock.
     idle: Ledger,
     /// Number of permits that are revoked and not yet dropped.
     leaving: u32,
@@ -212,6 +215,7 @@ impl FairShare {
             is_listed_as_idle: AtomicBool::new(false),
         });
         holders.insert(client, Arc::clone(&usage));
+
         SharePermit {
             share: Arc::clone(self),
             tracked: Some(usage),
@@ -236,8 +240,8 @@ impl FairShare {
         )
     }
 
-    /// Takes one of `reserve` provisional permits, if the applicant is a node or a larger client could give way.
-    /// If none is free, the client with the most of them loses its oldest.
+    /// Takes one of `reserve` provisional permits, if the applicant is a node or a larger client
+    /// could give way. If none is free, the client with the most of them loses its oldest.
     pub(crate) fn take_provisional(
         self: &Arc<Self>,
         applicant: Applicant,
@@ -249,6 +253,7 @@ impl FairShare {
         if !is_node {
             holders.larger_than(applicant)?;
         }
+
         if holders.provisional.len() >= reserve as usize {
             let (_, largest) = holders
                 .provisional
@@ -257,6 +262,7 @@ impl FairShare {
             let oldest = holders.provisional.of(largest).next()?;
             holders.revoke(oldest, reserve)?;
         }
+
         Some(self.track(&mut holders, applicant.key, max, true))
     }
 
@@ -283,9 +289,11 @@ impl SharePermit {
             .is_some_and(|usage| usage.is_provisional.load(Ordering::Relaxed))
     }
 
-    /// Makes a provisional permit a real one. Returns whether another had to give way, or `None` if none can.
+    /// Makes a provisional permit a real one. Returns whether another had to give way, or `None` if
+    /// none can.
     pub(crate) fn confirm(&self, leaving_max: u32) -> Option<bool> {
-        let (usage, mut holders) = (self.tracked.as_ref()?, self.share.holders.lock());
+        let usage = self.tracked.as_ref()?;
+        let mut holders = self.share.holders.lock();
         let key = holders.permits.get(&usage.id)?.0;
         let is_full = self.share.count_below(usage.max).is_none();
         if is_full {
@@ -296,6 +304,7 @@ impl SharePermit {
             holders.revoke(victim, leaving_max)?;
             self.share.open.fetch_add(1, Ordering::AcqRel);
         }
+
         holders.remove(usage.id);
         usage.is_provisional.store(false, Ordering::Relaxed);
         holders.insert(key, Arc::clone(usage));

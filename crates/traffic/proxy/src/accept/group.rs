@@ -30,7 +30,8 @@ pub struct ConnectionCounts {
     pub requests: u32,
     /// WebSocket tunnels.
     pub tunnels: u32,
-    /// The requests whose response is an event stream. A drain does not wait for them, because they need not end.
+    /// The requests whose response is an event stream. A drain does not wait for them, because they
+    /// need not end.
     pub event_streams: u32,
 }
 
@@ -50,9 +51,11 @@ impl std::iter::Sum for ConnectionCounts {
 pub(crate) enum Phase {
     /// Serving normally.
     Open,
-    /// Finishing running requests. Existing tunnels are closed one by one over this time, if there is one.
+    /// Finishing running requests. Existing tunnels are closed one by one over this time, if there
+    /// is one.
     Draining(Option<Duration>),
-    /// The connections outlive the address or the node. Requests and tunnels continue, and no connection gets a further request.
+    /// The connections outlive the address or the node. Requests and tunnels continue, and no
+    /// connection gets a further request.
     Kept,
     /// Closing now.
     Closed(CloseMode),
@@ -63,7 +66,8 @@ pub(crate) struct Group {
     /// The lease check; `None` at a node's own addresses.
     pub(crate) authority: Option<Arc<dyn LeaseCheck>>,
     phase: watch::Sender<Phase>,
-    /// Whether responses ask clients to reconnect. It duplicates the phase, because reading the phase takes a lock.
+    /// Whether responses ask clients to reconnect. It duplicates the phase, because reading the
+    /// phase takes a lock.
     leaving: AtomicBool,
     /// Whether all sockets are bound to the relay. The owner's lease then covers their packets.
     is_detached: AtomicBool,
@@ -133,7 +137,8 @@ impl Group {
             && !matches!(self.phase(), Phase::Closed(_))
     }
 
-    /// Ends the lease check, if every connection's socket is bound. No connection may join the group meanwhile.
+    /// Ends the lease check, if every connection's socket is bound. No connection may join the
+    /// group meanwhile.
     pub(crate) fn detach(&self) -> bool {
         // In this order, a connection that ends in between cannot hide an unbound one.
         let connections = self.connections.load(Ordering::Acquire);
@@ -238,8 +243,8 @@ impl Drop for CountGuard {
     }
 }
 
-/// Waits until a connection that is still starting must close. A planned close allows a short grace period,
-/// because the request may be in transit.
+/// Waits until a connection that is still starting must close. A planned close allows a short grace
+/// period, because the request may be in transit.
 pub(crate) async fn is_closed(phases: &mut watch::Receiver<Phase>) {
     let closed = phases
         .wait_for(|phase| matches!(phase, Phase::Closed(_)))

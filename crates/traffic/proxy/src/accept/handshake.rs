@@ -1,4 +1,5 @@
-//! The first steps on a connection: the PROXY protocol header from a load balancer, the choice of a TCP route, and TLS.
+//! The first steps on a connection: the PROXY protocol header from a load balancer, the choice of a
+//! TCP route, and TLS.
 
 use super::client_hello::{self, Hello, HelloError};
 use super::client_io::{ClientIo, ClientTimeouts};
@@ -63,7 +64,8 @@ pub(crate) enum HandshakeError {
     NoRoute,
 }
 
-/// Reads the PROXY protocol header if the peer is a load balancer, then does what the port's role needs.
+/// Reads the PROXY protocol header if the peer is a load balancer, then does what the port's role
+/// needs.
 pub(crate) async fn handshake(
     core: &Core,
     mut io: ClientIo,
@@ -85,6 +87,7 @@ pub(crate) async fn handshake(
             .inspect_err(|_| count_failure("proxy_protocol"))?;
         client = named.unwrap_or(peer);
     }
+
     let http = |is_http2| {
         if is_http2 {
             Protocol::Http2
@@ -92,6 +95,7 @@ pub(crate) async fn handshake(
             Protocol::Http1
         }
     };
+
     let hello = match role {
         PortRole::Http => {
             let protocol = http(
@@ -112,11 +116,13 @@ pub(crate) async fn handshake(
         PortRole::Tcp => Some(Hello::default()),
         PortRole::SharedTls => Some(client_hello::read(&mut io, client, deadline).await?),
     };
+
     let route = hello.and_then(|hello| {
         Some(Arc::clone(
             &core.table().tcp_route(server.port(), &hello)?.spec,
         ))
     });
+
     let (edge, protocol) = match route {
         None if role == PortRole::Tcp => return Err(HandshakeError::NoRoute),
         None => {
@@ -139,6 +145,7 @@ pub(crate) async fn handshake(
         }
         Some(route) => (ClientStream::Left(io), Protocol::Tcp(route.name.clone())),
     };
+
     Ok(NegotiatedConnection {
         edge,
         client,
@@ -146,7 +153,8 @@ pub(crate) async fn handshake(
     })
 }
 
-/// Recognises the probes of a port. They must not reach an upstream: MySQL blocks a host after many empty connections.
+/// Recognises the probes of a port. They must not reach an upstream: MySQL blocks a host after many
+/// empty connections.
 async fn closes_at_once(io: &mut ClientIo) -> bool {
     timeout(PROBE_CLOSE, io.read_ahead())
         .await
@@ -169,6 +177,7 @@ async fn accept_tls(
         connection: Some(Arc::clone(&io.waiting)),
     };
     let accepted = acceptor.accept(io).await;
+
     // A protocol error or an alert is a scanner's usual result.
     if accepted
         .as_ref()
@@ -177,6 +186,7 @@ async fn accept_tls(
     {
         stall.connection = None;
     }
+
     let stream = accepted.map_err(|error| {
         count_failure("tls");
         HandshakeError::Tls(error)
@@ -185,6 +195,7 @@ async fn accept_tls(
     if session.alpn_protocol() == Some(ACME_TLS) {
         return Err(HandshakeError::Challenge);
     }
+
     outcomes.record(key, Outcome::Served);
     let kind = if session.handshake_kind() == Some(HandshakeKind::Resumed) {
         "resumed"
@@ -195,7 +206,8 @@ async fn accept_tls(
     Ok(Box::new(stream))
 }
 
-/// Counts a TLS handshake that ends after a long wait for the client's reply. The proxy's large packets may be lost.
+/// Counts a TLS handshake that ends after a long wait for the client's reply. The proxy's large
+/// packets may be lost.
 struct StallGuard<'a> {
     outcomes: &'a OutcomeCounters,
     key: OutcomeKey,

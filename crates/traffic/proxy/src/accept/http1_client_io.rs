@@ -1,5 +1,5 @@
-//! The stream on which hyper serves HTTP/1.1. It adds what hyper lacks: lenient request targets, interim
-//! responses, and notice of a completed flush.
+//! The stream on which hyper serves HTTP/1.1. It adds what hyper lacks: lenient request targets,
+//! interim responses, and notice of a completed flush.
 
 use super::client_io::ClientTimeouts;
 use super::client_stream::ClientStream;
@@ -18,7 +18,8 @@ use tokio::time::{Sleep, sleep};
 
 /// Time for which the rest of a refused upload is discarded.
 const LINGER: Duration = Duration::from_secs(5);
-/// Number of copies of its input that a connection can hold: hyper's buffer, and those on the way to an upstream.
+/// Number of copies of its input that a connection can hold: hyper's buffer, and those on the way
+/// to an upstream.
 const INPUT_COPIES: usize = 4;
 
 /// A client's stream while it carries HTTP/1.1.
@@ -59,7 +60,8 @@ impl Http1ClientIo {
         }
     }
 
-    /// Returns the stream of an upgraded connection and its unread input, which begins with `buffered`.
+    /// Returns the stream of an upgraded connection and its unread input, which begins with
+    /// `buffered`.
     pub(crate) fn into_parts(self, buffered: Bytes) -> (ClientStream, Bytes) {
         self.shared.unflushed.store(0, Ordering::Relaxed);
         let unread = if self.unread.is_empty() {
@@ -87,11 +89,13 @@ impl AsyncRead for Http1ClientIo {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (this, before) = (self.get_mut(), buf.filled().len());
+        let this = self.get_mut();
+        let before = buf.filled().len();
         if this.shared.is_idle() {
             this.received = 0;
             this.input.set(this.buffer_used);
         }
+
         let is_body = this.encoder.is_within_body();
         if this.unread.is_empty() {
             match (buf.remaining() > SLOW_READ_BYTES)
@@ -104,14 +108,17 @@ impl AsyncRead for Http1ClientIo {
                     Poll::Ready(Ok(()))
                 }))?,
             }
+
             if let Some(encoded) = this.encoder.encode(&buf.filled()[before..]) {
                 this.unread = encoded.into();
                 buf.set_filled(before);
             }
         }
+
         if !this.unread.is_empty() {
             buf.put_slice(&this.unread.split_to(this.unread.len().min(buf.remaining())));
         }
+
         // A head collects in the buffer, and a body passes through it.
         let count = buf.filled().len() - before;
         this.received = if is_body {
@@ -149,7 +156,8 @@ impl AsyncWrite for Http1ClientIo {
         self.stream.is_write_vectored()
     }
 
-    /// Writes the outbox. hyper flushes only with an empty buffer, so the bytes never land inside a message.
+    /// Writes the outbox. hyper flushes only with an empty buffer, so the bytes never land inside a
+    /// message.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.shared.outbox.poll_flushed().is_ready() {
@@ -157,6 +165,7 @@ impl AsyncWrite for Http1ClientIo {
             this.shared.unflushed.store(0, Ordering::Relaxed);
             return Poll::Ready(Ok(()));
         }
+
         ready!(this.poll_unwritten(cx))?;
         let queued = std::mem::take(&mut *this.shared.outbox.bytes.lock());
         this.unwritten = queued.into();
@@ -171,13 +180,14 @@ impl AsyncWrite for Http1ClientIo {
         Poll::Ready(Ok(()))
     }
 
-    /// Discards the rest of a refused upload. Closing with unread data resets the connection, and the client may lose
-    /// the response (RFC 9112 section 9.6).
+    /// Discards the rest of a refused upload. Closing with unread data resets the connection, and
+    /// the client may lose the response (RFC 9112 section 9.6).
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.linger.is_none() {
             ready!(Pin::new(&mut this.stream).poll_shutdown(cx))?;
         }
+
         if this.encoder.is_within_body() {
             let linger = this.linger.get_or_insert_with(|| Box::pin(sleep(LINGER)));
             while linger.as_mut().poll(cx).is_pending()
@@ -186,6 +196,7 @@ impl AsyncWrite for Http1ClientIo {
                 )))?
             {}
         }
+
         Poll::Ready(Ok(()))
     }
 }

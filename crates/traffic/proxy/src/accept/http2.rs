@@ -1,4 +1,5 @@
-//! HTTP/2 (RFC 9113): per-connection limits, and protection against clients that cause work at no cost to themselves.
+//! HTTP/2 (RFC 9113): per-connection limits, and protection against clients that cause work at no
+//! cost to themselves.
 
 mod buffers;
 mod flood;

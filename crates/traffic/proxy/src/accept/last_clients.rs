@@ -1,4 +1,5 @@
-//! Time of the newest client at each port of a floating IP. Updated per connection, never per request.
+//! Time of the newest client at each port of a floating IP. Updated per connection, never per
+//! request.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,10 +8,12 @@ use std::time::{Duration, Instant};
 use twinsite_model::FloatingIpName;
 use twinsite_model::spec::Cidr;
 
-/// The addresses that distinguish the cluster's own probes and the clients on this host's segments from other clients.
+/// The addresses that distinguish the cluster's own probes and the clients on this host's segments
+/// from other clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OwnNetworks {
-    /// All addresses of the cluster, the floating ones included. A connection from one of them is no client.
+    /// All addresses of the cluster, the floating ones included. A connection from one of them is
+    /// no client.
     pub cluster: BTreeSet<IpAddr>,
     /// The networks that this host reaches without a router.
     pub segments: Vec<Cidr>,
@@ -59,10 +62,12 @@ impl LastClients {
 
     /// Records a connection whose handshake has completed.
     pub(crate) fn note(&self, ip: &FloatingIpName, port: u16, client: IpAddr) {
-        let (mut clients, client) = (self.clients(), client.to_canonical());
+        let mut clients = self.clients();
+        let client = client.to_canonical();
         if clients.networks.cluster.contains(&client) {
             return;
         }
+
         let now = Instant::now();
         let routed = (!clients
             .networks
@@ -75,6 +80,7 @@ impl LastClients {
             clients.came.insert(ip.clone(), [(port, arrivals)].into());
             return;
         };
+
         let known = ports.entry(port).or_insert(arrivals);
         *known = Arrivals {
             any: now,
@@ -106,10 +112,8 @@ mod tests {
 
     #[test]
     fn clients_are_told_from_the_cluster_and_by_their_distance() {
-        let (clients, ip) = (
-            LastClients::default(),
-            FloatingIpName::new("public").unwrap(),
-        );
+        let clients = LastClients::default();
+        let ip = FloatingIpName::new("public").unwrap();
         let cluster = ["10.1.0.1".parse().unwrap()].into();
         clients.set_networks(OwnNetworks {
             cluster,
@@ -120,6 +124,7 @@ mod tests {
         clients.note(&ip, 80, "192.0.2.7".parse().unwrap());
         clients.note(&ip, 8080, "198.51.100.7".parse().unwrap());
         clients.note(&ip, 8080, "192.0.2.7".parse().unwrap());
+
         let ages = clients.ages(&ip);
         assert_eq!(ages.any.into_keys().collect::<Vec<_>>(), [80, 8080]);
         assert_eq!(ages.routed.into_keys().collect::<Vec<_>>(), [8080]);

@@ -2,7 +2,8 @@
 
 use twinsite_model::{FloatingIpName, Token};
 
-/// Checks the lease before every read from and write to a client of a floating IP. A lost lease is never regained.
+/// Checks the lease before every read from and write to a client of a floating IP. A lost lease is
+/// never regained.
 pub trait LeaseCheck: Send + Sync + 'static {
     fn ip(&self) -> &FloatingIpName;
     fn token(&self) -> Token;

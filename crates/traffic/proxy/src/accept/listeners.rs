@@ -10,8 +10,9 @@ use twinsite_model::spec::Scheme;
 
 /// Length of the accept queue of each listener.
 pub(crate) const BACKLOG: i32 = 1_024;
-/// Unsent bytes that the kernel keeps for a client. By default it keeps 4 MiB, and a few hundred clients that stop
-/// reading would use up the TCP memory of the host. All its connections would then lose packets.
+/// Unsent bytes that the kernel keeps for a client. By default it keeps 4 MiB, and a few hundred
+/// clients that stop reading would use up the TCP memory of the host. All its connections would
+/// then lose packets.
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 /// Silence after which the kernel checks whether a client has vanished.
 const KEEPALIVE_AFTER: Duration = Duration::from_mins(5);
@@ -42,13 +43,14 @@ pub fn configure_listener(listener: impl AsFd) -> io::Result<()> {
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER))
 }
 
-/// Binds one set of listeners per core on the node's own addresses. The kernel spreads connections over them.
+/// Binds one set of listeners per core on the node's own addresses. The kernel spreads connections
+/// over them.
 pub(crate) fn listeners(
     own: &[(Scheme, SocketAddr)],
     cores: usize,
 ) -> Result<Vec<Vec<(Scheme, TcpListener)>>, ProxyError> {
-    // Bind exclusively first. With `SO_REUSEPORT` from the start, an address held by another twinsite process
-    // would be shared.
+    // Bind exclusively first. With `SO_REUSEPORT` from the start, an address held by another
+    // twinsite process would be shared.
     for (_, address) in own {
         drop(listener(*address, false)?);
     }

@@ -15,11 +15,12 @@ const V1_BYTES_MAX: usize = 107;
 /// The signature of a version 2 header (section 2.2), and the length of its fixed part.
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 const V2_FIXED: usize = 16;
-/// The longest version 2 header that is read. Addresses take 36 bytes, and the rest are extensions that twinsite ignores.
+/// The longest version 2 header that is read. Addresses take 36 bytes, and the rest are extensions
+/// that twinsite ignores.
 const V2_BYTES_MAX: usize = 4 * 1024;
 
-/// Reasons for which a connection has no usable header. The connection is closed, because its client would be
-/// misidentified.
+/// Reasons for which a connection has no usable header. The connection is closed, because its
+/// client would be misidentified.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProxyProtocolError {
     /// The connection ended or failed.
@@ -53,7 +54,8 @@ pub(crate) async fn read(
         header.resize(length, 0);
         stream.read_exact(&mut header[V2_FIXED..]).await?;
     } else if header.starts_with(b"PROXY ") {
-        // Read byte by byte, so that the data after the line stays unread. This happens once per connection.
+        // Read byte by byte, so that the data after the line stays unread. This happens once per
+        // connection.
         while !header.ends_with(b"\r\n") {
             if header.len() == V1_BYTES_MAX {
                 return Err(ProxyProtocolError::TooLong(V1_BYTES_MAX));
@@ -123,6 +125,7 @@ mod tests {
             &443_u16.to_be_bytes(),
         ]
         .concat();
+
         for (header, source) in [
             (
                 b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\n".to_vec(),
@@ -167,6 +170,7 @@ mod tests {
             error(b"PROXY TCP4 192.0.2.7"),
             ProxyProtocolError::Io(_)
         ));
+
         assert!(matches!(
             error(&[b"PROXY ".as_slice(), &[b'x'; 200]].concat()),
             ProxyProtocolError::TooLong(107)
@@ -191,7 +195,8 @@ mod tests {
     proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// For any input, at most a header's maximum length is read, and those bytes alone parse to the same result.
+        /// For any input, at most a header's maximum length is read, and those bytes alone parse to
+        /// the same result.
         #[test]
         fn fuzz_proxy_protocol(bytes in twinsite_fuzz::mutated(vec![
             b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\nGET /".to_vec(),

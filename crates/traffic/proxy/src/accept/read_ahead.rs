@@ -10,10 +10,11 @@ use tokio_util::io::poll_read_buf;
 
 /// Maximum number of bytes per read, except in a download.
 pub(crate) const READ_BYTES: usize = 64 * 1024;
-/// Maximum number of bytes per read of a download. The kernel sends them as two offloaded segments, which hold
-/// slightly less than 64 KiB each.
+/// Maximum number of bytes per read of a download. The kernel sends them as two offloaded segments,
+/// which hold slightly less than 64 KiB each.
 pub(crate) const DOWNLOAD_READ_BYTES: usize = 124 * 1024;
-/// Remaining length from which a body is a download. The many smaller files of a page keep smaller buffers.
+/// Remaining length from which a body is a download. The many smaller files of a page keep smaller
+/// buffers.
 const DOWNLOAD: u64 = 1 << 20;
 /// From this expected size on, bytes are read directly into their final buffer to avoid a copy.
 const LARGE: u64 = 8 * 1024;
@@ -38,8 +39,8 @@ pub(crate) fn read_and<R: AsyncRead + Unpin, T>(
     })
 }
 
-/// Reads once and appends to `read`. Returns the number of bytes, which is zero at end of stream. `expected`
-/// is the remaining length, if known. `limit` is that of a client that is slowed down.
+/// Reads once and appends to `read`. Returns the number of bytes, which is zero at end of stream.
+/// `expected` is the remaining length, if known. `limit` is that of a client that is slowed down.
 pub(crate) fn read_some<R: AsyncRead + Unpin>(
     cx: &mut Context<'_>,
     reader: &mut R,
@@ -53,6 +54,7 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
             Poll::Ready(Ok(more.len()))
         });
     }
+
     if let Some(expected) = expected.filter(|expected| read.is_empty() && *expected >= LARGE) {
         let capacity = if expected >= DOWNLOAD {
             DOWNLOAD_READ_BYTES
@@ -68,6 +70,7 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
         };
         return Poll::Ready(Ok(count));
     }
+
     SPARE.with_borrow_mut(|spare| {
         spare.clear();
         spare.reserve(READ_BYTES);
@@ -83,7 +86,8 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
     })
 }
 
-/// Whether a read must be copied, so that it does not keep its whole buffer while it waits for a slow client.
+/// Whether a read must be copied, so that it does not keep its whole buffer while it waits for a
+/// slow client.
 const fn is_short(count: usize, capacity: usize) -> bool {
     4 * count < 3 * capacity
 }
@@ -100,7 +104,8 @@ mod tests {
             (DOWNLOAD, READ_BYTES, READ_BYTES),
             (DOWNLOAD - 1, 3 * READ_BYTES, READ_BYTES),
         ] {
-            let (sent, mut read) = (vec![7; arrived], Bytes::new());
+            let sent = vec![7; arrived];
+            let mut read = Bytes::new();
             let count =
                 poll_fn(|cx| read_some(cx, &mut &sent[..], &mut read, Some(expected), None))
                     .await
@@ -113,13 +118,16 @@ mod tests {
     async fn reads_append_to_the_buffer() {
         let sent = vec![7; 3 * READ_BYTES];
         for expected in [None, Some(10), Some(sent.len() as u64)] {
-            let (mut reader, mut read, mut all) = (&sent[..], Bytes::new(), Vec::new());
+            let mut reader = &sent[..];
+            let mut read = Bytes::new();
+            let mut all = Vec::new();
             assert_eq!(
                 poll_fn(|cx| read_some(cx, &mut reader, &mut read, expected, None))
                     .await
                     .unwrap(),
                 READ_BYTES
             );
+
             all.extend_from_slice(&read.split_to(READ_BYTES - 1));
             while poll_fn(|cx| read_some(cx, &mut reader, &mut read, expected, None))
                 .await

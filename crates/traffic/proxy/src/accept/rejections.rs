@@ -15,7 +15,8 @@ fn counter(status: StatusCode) -> metrics::Counter {
     metrics::counter!("twinsite_proxy_requests_malformed_total", "status" => status.as_str().to_owned())
 }
 
-/// Starts the counters at zero, because Prometheus sees no increase in a series that has just appeared.
+/// Starts the counters at zero, because Prometheus sees no increase in a series that has just
+/// appeared.
 pub(crate) fn register() {
     for status in STATUSES {
         counter(status).increment(0);

@@ -1,7 +1,9 @@
-//! Percent-encodes the characters of an HTTP/1.1 request target that scripts send raw and hyper rejects.
+//! Percent-encodes the characters of an HTTP/1.1 request target that scripts send raw and hyper
+//! rejects.
 //!
-//! Only targets may change, so the encoder follows the framing of the requests (RFC 9112 section 6). It has to agree
-//! with hyper only on valid requests, because hyper closes the connection after any other. In doubt it stops encoding.
+//! Only targets may change, so the encoder follows the framing of the requests (RFC 9112 section
+//! 6). It has to agree with hyper only on valid requests, because hyper closes the connection after
+//! any other. In doubt it stops encoding.
 
 use std::io::BufRead;
 
@@ -38,7 +40,10 @@ pub(crate) struct TargetEncoder {
 impl TargetEncoder {
     /// Consumes the next bytes from the client. Returns their replacement, if they need one.
     pub(crate) fn encode(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
-        let (mut encoded, mut copied, mut at) = (Vec::new(), 0, 0);
+        let mut encoded = Vec::new();
+        let mut copied = 0;
+
+        let mut at = 0;
         while at < bytes.len() {
             let rest = &bytes[at..];
             match self.position {
@@ -49,6 +54,7 @@ impl TargetEncoder {
                     let Some(offset) = rest.iter().position(is_special) else {
                         break;
                     };
+
                     at += offset + 1;
                     if self.needs_encoding(rest[offset]) {
                         encoded.extend_from_slice(&bytes[copied..at - 1]);
@@ -166,9 +172,33 @@ mod tests {
     use std::cell::RefCell;
 
     const REQUESTS: [&str; 3] = [
-        "POST /a HTTP/1.1\r\nContent-Length: 17\r\nX: <a> \"b\"\r\n\r\nGET /<> HTTP/1.1\nGET /b HTTP/1.1\nA: b <\n\n",
-        "PUT /a HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n8;a=b\r\n\r\n\r\nA /<\r\n0\r\nX: <\r\n\r\nGET /b HTTP/1.1\r\nX: <\r\n\r\n",
-        "\r\nGET /a HTTP/1.1\r\nUpgrade: h2c\r\n\r\nPUT /b HTTP/1.1\r\ncontent-length:4\r\n\r\n <> ",
+        "POST /a HTTP/1.1\r\n\
+         Content-Length: 17\r\n\
+         X: <a> \"b\"\r\n\
+         \r\n\
+         GET /<> HTTP/1.1\n\
+         GET /b HTTP/1.1\n\
+         A: b <\n\n",
+        "PUT /a HTTP/1.1\r\n\
+         Transfer-Encoding: chunked\r\n\
+         \r\n\
+         8;a=b\r\n\
+         \r\n\
+         \r\n\
+         A /<\r\n\
+         0\r\n\
+         X: <\r\n\
+         \r\n\
+         GET /b HTTP/1.1\r\n\
+         X: <\r\n\
+         \r\n",
+        "\r\n\
+         GET /a HTTP/1.1\r\n\
+         Upgrade: h2c\r\n\
+         \r\n\
+         PUT /b HTTP/1.1\r\n\
+         content-length:4\r\n\
+         \r\n <> ",
     ];
 
     fn encoded(bytes: &[u8], piece: usize) -> Vec<u8> {
@@ -188,6 +218,7 @@ mod tests {
             requests.borrow_mut().push((head.headers, body));
             Ok::<_, hyper::Error>(http::Response::new(Empty::<bytes::Bytes>::new()))
         });
+
         let io = hyper_util::rt::TokioIo::new(tokio::io::join(bytes, tokio::io::sink()));
         let connection = hyper::server::conn::http1::Builder::new()
             .half_close(true)

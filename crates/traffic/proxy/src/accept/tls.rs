@@ -1,4 +1,5 @@
-//! TLS towards clients: certificates by name, and session tickets that every node of the cluster accepts.
+//! TLS towards clients: certificates by name, and session tickets that every node of the cluster
+//! accepts.
 
 mod certificates;
 mod challenges;
@@ -38,10 +39,12 @@ pub(crate) struct Tls {
 }
 
 impl Tls {
-    /// Sets up TLS 1.3 and 1.2 with the safe defaults of rustls. There are no certificates until a table names some.
+    /// Sets up TLS 1.3 and 1.2 with the safe defaults of rustls. There are no certificates until a
+    /// table names some.
     pub(crate) fn start(key_directory: PathBuf) -> io::Result<Self> {
         let provider = Arc::new(twinsite_connector::crypto_provider());
-        let (resolver, tickets) = (Arc::new(Resolver::default()), Tickets::default());
+        let resolver = Arc::new(Resolver::default());
+        let tickets = Tickets::default();
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
         let builder = builder
             .with_safe_default_protocol_versions()
@@ -50,6 +53,7 @@ impl Tls {
             .with_no_client_auth()
             .with_cert_resolver(Arc::clone(&resolver) as _);
         config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
+
         // Resume only by tickets, because other nodes cannot read this node's session cache.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.ticketer = Arc::new(tickets.clone());

@@ -1,4 +1,5 @@
-//! Tracks this node's tunnels by room. Requests for a known room on a healthy upstream never touch this table.
+//! Tracks this node's tunnels by room. Requests for a known room on a healthy upstream never touch
+//! this table.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -62,7 +63,8 @@ impl RoomTunnels {
         (!self.0.is_empty()).then_some(self)
     }
 
-    /// Closes the tunnels at the transport level. Clients treat that as a network failure and reconnect.
+    /// Closes the tunnels at the transport level. Clients treat that as a network failure and
+    /// reconnect.
     pub fn end(self) {
         for (_, tunnel) in self.0 {
             tunnel.send(CloseReason::AnnouncedChanged);
@@ -217,20 +219,22 @@ mod tests {
     #[test]
     fn a_move_closes_only_that_rooms_misplaced_tunnels() {
         let name = |name: &str| UpstreamName::new(name).unwrap();
-        let (here, there) = (name("here"), name("there"));
-        let (room, other) = (RoomKey([1; 16]), RoomKey([2; 16]));
+        let here = name("here");
+        let there = name("there");
+        let room = RoomKey([1; 16]);
+        let other = RoomKey([2; 16]);
         let rooms = Arc::new(LiveRooms::default());
-        let (left, met, apart) = (
-            rooms.register(room, &here, None),
-            rooms.register(room, &there, None),
-            rooms.register(other, &here, None),
-        );
+        let left = rooms.register(room, &here, None);
+        let met = rooms.register(room, &there, None);
+        let apart = rooms.register(other, &here, None);
         rooms.moved(room, &there);
+
         let close_reason = |tunnel: &LiveRoom| tunnel.close_signal.why.get().copied();
         assert_eq!(
             [&left, &met, &apart].map(close_reason),
             [Some(CloseReason::RoomMoved), None, None]
         );
+
         drop(left);
         assert_eq!(rooms.all(), [(room, there), (other, here)]);
         drop((met, apart));
@@ -243,8 +247,10 @@ mod tests {
     #[tokio::test]
     async fn tunnels_opened_after_an_address_change_stay() {
         let name = |name: &str| UpstreamName::new(name).unwrap();
-        let (changed, other) = (name("changed"), name("other"));
-        let (one, two) = (RoomKey([1; 16]), RoomKey([2; 16]));
+        let changed = name("changed");
+        let other = name("other");
+        let one = RoomKey([1; 16]);
+        let two = RoomKey([2; 16]);
         let rooms = Arc::new(LiveRooms::default());
         let before = [
             rooms.register(one, &changed, None),
@@ -254,6 +260,7 @@ mod tests {
         let elsewhere = rooms.register(two, &other, None);
         let concerned = rooms.at(&changed);
         assert_eq!(concerned.len(), 2, "room by room");
+
         let after = rooms.register(one, &changed, None);
         concerned.into_iter().for_each(RoomTunnels::end);
         for tunnel in &before {
@@ -262,6 +269,7 @@ mod tests {
                 CloseReason::AnnouncedChanged
             );
         }
+
         assert!(
             [&elsewhere, &after]
                 .iter()

@@ -1,7 +1,7 @@
 //! Decides whether an unhealthy upstream is lost. Only the tunnels to a lost upstream are closed.
 //!
-//! A full accept queue looks like a dead host to a new connection. So while probes cannot connect, the kernel sends
-//! keep-alives on the open ones. The node reads whether they are acknowledged.
+//! A full accept queue looks like a dead host to a new connection. So while probes cannot connect,
+//! the kernel sends keep-alives on the open ones. The node reads whether they are acknowledged.
 
 use crate::exchange::streams::watch_closely;
 use crate::route::table::UpstreamLoad;
@@ -16,10 +16,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_connector::Stream;
 
-/// Time without any activity after which an upstream counts as hung. Socket.IO 4 clients give up after 45 s.
+/// Time without any activity after which an upstream counts as hung. Socket.IO 4 clients give up
+/// after 45 s.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
-/// Resolution of the last-byte time, in milliseconds. It keeps the cores from writing a shared cache line for
-/// every message.
+/// Resolution of the last-byte time, in milliseconds. It keeps the cores from writing a shared
+/// cache line for every message.
 const RESOLUTION_MS: u64 = 100;
 
 /// This node's probe results for an upstream.
@@ -37,7 +38,8 @@ pub(crate) struct LossDetector {
     /// Time of the last byte from it on any tunnel, in milliseconds of [`coarse_now`].
     last_byte: AtomicU64,
     lost: AtomicBool,
-    /// While probes cannot connect: the local and the remote address of each connection that sends keep-alives.
+    /// While probes cannot connect: the local and the remote address of each connection that sends
+    /// keep-alives.
     doubt: Mutex<Option<Vec<(SocketAddr, SocketAddr)>>>,
 }
 
@@ -69,7 +71,8 @@ async fn next_change(mut changes: watch::Receiver<bool>) -> watch::Receiver<bool
 }
 
 impl LossDetector {
-    /// Begins or ends a doubt. Returns whether that is a change, which the open connections must then follow.
+    /// Begins or ends a doubt. Returns whether that is a change, which the open connections must
+    /// then follow.
     pub(crate) fn set_doubt(&self, is_doubted: bool) -> bool {
         let mut doubt = self.doubt.lock();
         let is_change = doubt.is_some() != is_doubted;
@@ -89,7 +92,8 @@ impl LossDetector {
         }
     }
 
-    /// Returns some of the connections that send keep-alives. Each call returns others, because some may have ended.
+    /// Returns some of the connections that send keep-alives. Each call returns others, because
+    /// some may have ended.
     pub(crate) fn watched(&self, count: usize) -> Vec<(SocketAddr, SocketAddr)> {
         self.doubt.lock().as_ref().map_or_else(Vec::new, |watched| {
             fastrand::choose_multiple(watched.iter().copied(), count)

@@ -1,4 +1,5 @@
-//! This node's own state of an upstream, in addition to the cluster's verdict: ejection after failures, and slow start.
+//! This node's own state of an upstream, in addition to the cluster's verdict: ejection after
+//! failures, and slow start.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -31,10 +32,12 @@ impl OutlierDetector {
         if health.eject_after == 0 {
             return false;
         }
+
         let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
         if failures < health.eject_after || self.is_ejected() {
             return false;
         }
+
         self.failures.store(0, Ordering::Relaxed);
         let before = self.ejections.fetch_add(1, Ordering::Relaxed);
         let factor = 1_u32
@@ -83,10 +86,8 @@ impl SlowStart {
 
     /// Returns the fraction of its share that the upstream gets; `None` outside slow start.
     pub(crate) fn share(&self) -> Option<f64> {
-        let (since, lasts) = (
-            self.since.load(Ordering::Relaxed),
-            self.lasts.load(Ordering::Relaxed),
-        );
+        let since = self.since.load(Ordering::Relaxed);
+        let lasts = self.lasts.load(Ordering::Relaxed);
         if since == 0 || lasts == 0 {
             return None;
         }
@@ -118,6 +119,7 @@ mod tests {
             );
             outlier_detector.record_success();
         }
+
         assert!(!outlier_detector.is_ejected());
         assert!(
             !outlier_detector.record_failure(&health())

@@ -1,4 +1,5 @@
-//! Finds the upstream of a room. A room leaves an unhealthy upstream only if it has no tunnels there, or the upstream is given up.
+//! Finds the upstream of a room. A room leaves an unhealthy upstream only if it has no tunnels
+//! there, or the upstream is given up.
 
 use super::rooms::RoomPlacementError;
 use super::upstream_for_room;
@@ -35,6 +36,7 @@ impl<'t> RoomLookup<'_, 't> {
         {
             return Ok(upstream);
         }
+
         let moved = self.place(None, Some(current)).await?;
         self.table
             .of_route(self.route, &moved)
@@ -65,6 +67,7 @@ impl<'t> RoomLookup<'_, 't> {
                     .clone(),
             )
         };
+
         let proposal = proposal.or_else(by_hash).ok_or(RequestError::NoUpstream)?;
         self.core
             .rooms

@@ -19,17 +19,20 @@ pub trait RoomDirectory: Send + Sync + 'static {
     /// Returns the upstream of a room, if it is known without waiting.
     fn remembered(&self, room: RoomKey) -> Option<UpstreamName>;
 
-    /// Returns the last known upstream of a room, even if it needs confirmation. Does not count as use of the room.
+    /// Returns the last known upstream of a room, even if it needs confirmation. Does not count as
+    /// use of the room.
     fn last_known(&self, room: RoomKey) -> Option<UpstreamName>;
 
-    /// Asks the other nodes for [`Proxy::upstream_in_use`](crate::Proxy::upstream_in_use), for a bounded time.
+    /// Asks the other nodes for [`Proxy::upstream_in_use`](crate::Proxy::upstream_in_use), for a
+    /// bounded time.
     fn find_at_peers(
         &self,
         key: RoomKey,
     ) -> Pin<Box<dyn Future<Output = Option<UpstreamName>> + Send + '_>>;
 
-    /// Assigns `proposal` to a room unless it already has an upstream. `replace` is an upstream that is no
-    /// longer usable. May wait for a store, for a bounded time. A new room counts towards the share of `client`.
+    /// Assigns `proposal` to a room unless it already has an upstream. `replace` is an upstream
+    /// that is no longer usable. May wait for a store, for a bounded time. A new room counts
+    /// towards the share of `client`.
     fn place<'a>(
         &'a self,
         client: std::net::IpAddr,

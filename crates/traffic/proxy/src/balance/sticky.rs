@@ -1,7 +1,8 @@
-//! Client affinity (`sticky` of a route): sends a client's requests to one upstream, even if the client's address changes.
+//! Client affinity (`sticky` of a route): sends a client's requests to one upstream, even if the
+//! client's address changes.
 //!
-//! Affinity is a preference. A request that names a room goes to the room. A request whose preferred upstream is unusable is
-//! balanced like any other.
+//! Affinity is a preference. A request that names a room goes to the room. A request whose
+//! preferred upstream is unusable is balanced like any other.
 
 mod cookie;
 mod sid;
@@ -73,12 +74,15 @@ impl Affinity {
         {
             return Some(issuer);
         }
+
         if self.mode == Sticky::Sid {
             return None;
         }
+
         let mut entries = self.cookie.entries();
         let (entry, upstream) =
             entries.find_map(|entry| Some((entry, resolve(core, table, route, entry)?)))?;
+
         // An open session exists on no other upstream.
         let has_session = || match entry {
             Entry::Room(room) => core.live.upstream_of(room).is_some(),
@@ -89,7 +93,8 @@ impl Affinity {
         is_usable.then_some(upstream)
     }
 
-    /// Sets the cookie on a response of `upstream`, if the client's affinity has changed. Returns whether it has.
+    /// Sets the cookie on a response of `upstream`, if the client's affinity has changed. Returns
+    /// whether it has.
     pub(crate) fn set_cookie(
         &self,
         core: &Core,
@@ -126,7 +131,8 @@ impl Affinity {
     }
 }
 
-/// Removes the affinity cookie from a response for shared caches, which would give it to all their clients.
+/// Removes the affinity cookie from a response for shared caches, which would give it to all their
+/// clients.
 pub(crate) fn withhold_if_public(headers: &mut HeaderMap) {
     let is_shared =
         |token: &str| token.eq_ignore_ascii_case("public") || token.starts_with("s-maxage=");
@@ -138,6 +144,7 @@ pub(crate) fn withhold_if_public(headers: &mut HeaderMap) {
     {
         return;
     }
+
     let cookies: Vec<_> = headers
         .get_all(header::SET_COOKIE)
         .iter()
@@ -152,7 +159,8 @@ pub(crate) fn withhold_if_public(headers: &mut HeaderMap) {
     }
 }
 
-/// The upstream of the route that a cookie entry names. A forged entry creates no room and reaches no other upstream.
+/// The upstream of the route that a cookie entry names. A forged entry creates no room and reaches
+/// no other upstream.
 fn resolve<'t>(
     core: &Core,
     table: &'t RoutingTable,

@@ -51,6 +51,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
             .filter(|name| is_hop_by_hop(name.as_str()))
             .cloned(),
     );
+
     let trailers = lists(headers, &header::TE, "trailers");
     for name in names {
         headers.remove(name);
@@ -157,6 +158,7 @@ pub(crate) mod tests {
             ("accept", "*/*"),
         ]);
         strip_hop_by_hop(&mut map);
+
         let left = headers(&[
             ("host", "meet.example.org"),
             ("content-length", "5"),
@@ -177,6 +179,7 @@ pub(crate) mod tests {
             ("upgrade", "h2c"),
             ("connection", "upgrade")
         ])));
+
         let mut map = headers(&[
             ("upgrade", "websocket"),
             ("connection", "upgrade"),

@@ -1,8 +1,9 @@
 //! An HTTP/1.1 client for upstreams (RFC 9112) that runs in the request's own task.
 //!
-//! hyper's client runs a task per connection and passes requests and responses through channels. For a small
-//! request, that costs more than the protocol itself. Here a request holds its connection until the response
-//! has been read. hyper parses client requests. Upstream responses are parsed with `httparse`, as in hyper.
+//! hyper's client runs a task per connection and passes requests and responses through channels.
+//! For a small request, that costs more than the protocol itself. Here a request holds its
+//! connection until the response has been read. hyper parses client requests. Upstream responses
+//! are parsed with `httparse`, as in hyper.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -38,8 +39,8 @@ use twinsite_connector::Stream;
 
 /// Maximum number of interim responses (RFC 9110 section 15.2). No legitimate upstream sends many.
 const INTERIM_MAX: u8 = 16;
-/// The default time for which an idle connection is reused. Most servers close after five seconds (Node's default) or
-/// more, and a request that races with the close is lost.
+/// The default time for which an idle connection is reused. Most servers close after five seconds
+/// (Node's default) or more, and a request that races with the close is lost.
 pub(crate) const IDLE_MAX: Duration = Duration::from_secs(4);
 
 /// A connection to an upstream.
@@ -103,10 +104,11 @@ impl Http1Connection {
         })
     }
 
-    /// Whether the upstream has neither closed the connection nor sent unsolicited data. Makes a system call
-    /// only if the socket is readable.
+    /// Whether the upstream has neither closed the connection nor sent unsolicited data. Makes a
+    /// system call only if the socket is readable.
     pub(crate) fn is_open(&mut self) -> bool {
-        let (mut byte, mut nobody) = ([0], Context::from_waker(Waker::noop()));
+        let mut byte = [0];
+        let mut nobody = Context::from_waker(Waker::noop());
         Pin::new(&mut self.stream)
             .poll_read(&mut nobody, &mut ReadBuf::new(&mut byte))
             .is_pending()
@@ -114,8 +116,8 @@ impl Http1Connection {
 
     /// Sends a request and waits for the response head.
     ///
-    /// An upload may exceed the limits as long as it makes progress. `on_interim` receives the interim responses.
-    /// `on_overdue` is called at most once.
+    /// An upload may exceed the limits as long as it makes progress. `on_interim` receives the
+    /// interim responses. `on_overdue` is called at most once.
     pub(crate) fn ask<'a, F: Fn(&Context<'_>, Response<()>), G: Fn()>(
         &'a mut self,
         request: &RequestHead<'_>,
@@ -131,8 +133,10 @@ impl Http1Connection {
     ) -> impl Future<Output = Result<Response<()>, UpstreamError>> + use<'a, F, G> {
         self.sending.begin(request, body);
         self.limit = timeout;
+
         let mut limit = overdue_after.min(timeout);
         let asked_for_head = *request.method == http::Method::HEAD;
+
         let mut interim = 0;
         poll_fn(move |cx| {
             loop {
@@ -153,10 +157,12 @@ impl Http1Connection {
                         }
                         continue;
                     }
+
                     (self.framing, self.keeps_alive) = (head.framing, head.keeps_alive);
                     self.idle_max = self.idle_max.min(head.idle_max.unwrap_or(Duration::MAX));
                     return Poll::Ready(Ok(head.response));
                 }
+
                 // An upstream that does not read the whole request may still have responded.
                 match self.sending.poll(cx, &mut self.stream) {
                     Poll::Ready(Err(sending::SendError::Body(error))) => {
@@ -167,9 +173,11 @@ impl Http1Connection {
                     }
                     Poll::Ready(Ok(())) | Poll::Pending => {}
                 }
+
                 if self.poll_more(cx)?.is_ready() {
                     continue;
                 }
+
                 let over = self.sending.upstreams_turn_since(begun) + limit;
                 ready!(self.head_timer.poll_until(cx, over));
                 if limit == timeout {
@@ -209,7 +217,8 @@ impl Http1Connection {
         Poll::Ready(Ok(()))
     }
 
-    /// Polls the next frame of the response body; `None` at its end. Keeps sending the rest of the request meanwhile.
+    /// Polls the next frame of the response body; `None` at its end. Keeps sending the rest of the
+    /// request meanwhile.
     pub(crate) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
@@ -224,6 +233,7 @@ impl Http1Connection {
                 BodyItem::End => return Poll::Ready(None),
                 BodyItem::More => {}
             }
+
             // The upstream has already responded, so a send error no longer matters.
             let _sent = self.sending.poll(cx, &mut self.stream);
             match ready!(self.poll_more(cx)) {
@@ -263,7 +273,8 @@ impl Http1Connection {
             && self.sending.is_done()
     }
 
-    /// Sends the rest of a request after an early response. Some servers respond with success first and keep reading.
+    /// Sends the rest of a request after an early response. Some servers respond with success first
+    /// and keep reading.
     pub(crate) async fn finish_sending(&mut self) {
         let begun = Instant::now();
         poll_fn(|cx| {
@@ -281,8 +292,9 @@ impl Http1Connection {
         !self.sending.is_over()
     }
 
-    /// Returns the stream of an upgraded connection, and the bytes already read from it. The new protocol
-    /// begins after the request body, so that is sent first. Returns `None` if it cannot be sent.
+    /// Returns the stream of an upgraded connection, and the bytes already read from it. The new
+    /// protocol begins after the request body, so that is sent first. Returns `None` if it cannot
+    /// be sent.
     pub(crate) async fn into_upgraded(mut self: Box<Self>) -> Option<(Stream, Bytes)> {
         self.finish_sending().await;
         self.sending.is_done().then_some((self.stream, self.read))
@@ -320,10 +332,8 @@ mod tests {
         method: Method,
         limit: Duration,
     ) -> Result<Response<()>, UpstreamError> {
-        let (target, passed) = (
-            PathAndQuery::from_static("/x?y"),
-            UpstreamHeaders::Edited(headers(&[("host", "a")])),
-        );
+        let target = PathAndQuery::from_static("/x?y");
+        let passed = UpstreamHeaders::Edited(headers(&[("host", "a")]));
         let request = RequestHead {
             method: &method,
             target: &target,
@@ -360,8 +370,15 @@ mod tests {
                 let mut request = vec![0; wanted.len()];
                 there.read_exact(&mut request).await.unwrap();
                 assert_eq!(String::from_utf8(request).unwrap(), wanted);
+
                 there
-                    .write_all(b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n")
+                    .write_all(
+                        b"HTTP/1.1 100 Continue\r\n\
+                         \r\n\
+                         HTTP/1.1 200 OK\r\n\
+                         Content-Length: 2\r\n\
+                         \r\n",
+                    )
                     .await
                     .unwrap();
                 there.write_all(b"ok").await.unwrap();
@@ -372,6 +389,7 @@ mod tests {
             assert_eq!(body(&mut connection).await, b"ok");
             assert!(connection.is_reusable() && connection.is_open());
         }
+
         there
             .write_all(b"HTTP/1.1 408 Too slow\r\n\r\n")
             .await
@@ -395,6 +413,7 @@ mod tests {
             Err(UpstreamError::Late(_))
         ));
         assert!(begun.elapsed() >= limit);
+
         for (response, is_malformed) in [
             (&b"HTTP/1.1 200 OK\r\n"[..], false),
             (b"", false),

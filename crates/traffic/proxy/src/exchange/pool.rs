@@ -18,14 +18,15 @@ use twinsite_connector::{
 };
 use twinsite_model::dial::DialMap;
 
-/// Factor by which a burst of responses may exceed the limit on idle connections, until the next sweep. The
-/// next burst of requests usually follows immediately, and would otherwise open new connections.
+/// Factor by which a burst of responses may exceed the limit on idle connections, until the next
+/// sweep. The next burst of requests usually follows immediately, and would otherwise open new
+/// connections.
 const BURST_FACTOR: usize = 4;
-/// Number of requests on one HTTP/2 connection before another is opened. Servers allow 100 or more (RFC 9113
-/// section 6.5.2).
+/// Number of requests on one HTTP/2 connection before another is opened. Servers allow 100 or more
+/// (RFC 9113 section 6.5.2).
 const STREAMS_MAX: u32 = 100;
-/// Receive window of each of these requests. The connection's window is their sum, so that a client that stops reading
-/// blocks no response for another.
+/// Receive window of each of these requests. The connection's window is their sum, so that a client
+/// that stops reading blocks no response for another.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// Bytes of a request body that may wait for an HTTP/2 upstream.
 const SEND_BUFFER_BYTES: usize = 32 * 1024;
@@ -101,7 +102,8 @@ impl Http2Sender {
 /// A connection to an upstream, for one request.
 pub(crate) struct Connection {
     pub(crate) sender: Sender,
-    /// Whether the connection came from the pool. A failure may then only mean that the upstream has closed it.
+    /// Whether the connection came from the pool. A failure may then only mean that the upstream
+    /// has closed it.
     pub(crate) reused: bool,
 }
 
@@ -134,7 +136,9 @@ impl ConnectError {
 impl Pool {
     pub(crate) fn new(dial: DialMap) -> Rc<Self> {
         let connector = Connector::new(dial);
-        let (idle, lines, making) = (RefCell::default(), RefCell::default(), RefCell::default());
+        let idle = RefCell::default();
+        let lines = RefCell::default();
+        let making = RefCell::default();
         Rc::new(Self {
             connector,
             idle,
@@ -177,7 +181,9 @@ impl Pool {
             );
             let begun = Instant::now();
             let late = |_| NotConnected::Late(timeout);
-            // Without this timeout, each request would wait for all earlier attempts to an unresponsive upstream.
+
+            // Without this timeout, each request would wait for all earlier attempts to an
+            // unresponsive upstream.
             let _turn = tokio::time::timeout(timeout, making.lock())
                 .await
                 .map_err(late)?;
@@ -187,11 +193,13 @@ impl Pool {
                     reused: true,
                 });
             }
+
             let left = timeout.saturating_sub(begun.elapsed());
             return self
                 .fresh(None, target, Purpose::Requests, left, head_bytes_max)
                 .await;
         }
+
         self.fresh(None, target, Purpose::Requests, timeout, head_bytes_max)
             .await
     }
@@ -210,6 +218,7 @@ impl Pool {
             .connect_for(client, target, purpose, timeout)
             .await?;
         super::streams::watch_upstream(&stream, spoken);
+
         let sender = match spoken {
             HttpVersion::Http1 => Sender::Http1(Http1Connection::new(stream)),
             HttpVersion::Http2 => {
@@ -219,10 +228,12 @@ impl Pool {
                     .initial_stream_window_size(STREAM_WINDOW_BYTES)
                     .initial_connection_window_size(STREAMS_MAX * STREAM_WINDOW_BYTES)
                     .max_send_buf_size(SEND_BUFFER_BYTES);
+
                 let shaken = builder.handshake(TokioIo::new(stream)).await;
                 let (sender, connection) =
                     shaken.inspect_err(|_| self.connector.invalidate(target))?;
                 tokio::task::spawn_local(async move { drop(connection.await) });
+
                 let line = Http2Connection {
                     sender,
                     streams: Rc::default(),
@@ -235,9 +246,11 @@ impl Pool {
                         .or_default()
                         .push(line);
                 }
+
                 Sender::Http2(shared)
             }
         };
+
         Ok(Connection {
             sender,
             reused: false,
@@ -262,6 +275,7 @@ impl Pool {
                 return Some(Sender::Http2(Http2Sender::of(line)));
             }
         }
+
         let mut idle = self.idle.borrow_mut();
         let kept = idle.get_mut(target)?;
         while let Some(mut entry) = kept.pop() {
@@ -271,6 +285,7 @@ impl Pool {
                 return Some(Sender::Http1(entry.connection));
             }
         }
+
         None
     }
 
@@ -291,6 +306,7 @@ impl Pool {
             });
             !kept.is_empty()
         });
+
         let is_idle = |streams: &Streams| {
             let for_long = |since: Instant| since.elapsed() >= LINE_IDLE_MAX;
             streams.open.get() == 0 && streams.idle_since.get().is_some_and(for_long)
@@ -315,6 +331,7 @@ impl PoolReturn {
         if !connection.is_reusable() || self.target.proxy_protocol.is_some() {
             return;
         }
+
         let mut idle = self.pool.idle.borrow_mut();
         let kept = idle.entry(self.target).or_default();
         if kept.len() < self.max.saturating_mul(BURST_FACTOR) {
@@ -359,12 +376,14 @@ mod tests {
                     });
                 }
             });
+
             let pool = Pool::new(DialMap::default());
             let made = pool
                 .connection(&target, SOON, 1024, Instant::now())
                 .await
                 .unwrap();
             assert!(!made.reused);
+
             give_back(&pool, &target, made.sender);
             assert!(pool.take_pooled(&other, Instant::now()).is_none());
             let kept = pool
@@ -372,6 +391,7 @@ mod tests {
                 .await
                 .unwrap();
             assert!(kept.reused && pool.idle.borrow()[&target].is_empty());
+
             give_back(&pool, &target, kept.sender);
             for entry in pool.idle.borrow_mut().values_mut().flatten() {
                 entry.since = Instant::now().checked_sub(IDLE_MAX).unwrap();

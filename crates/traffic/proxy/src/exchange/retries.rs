@@ -1,4 +1,5 @@
-//! Retry budget of one core. Without a budget, retries would double the load when all upstreams are down.
+//! Retry budget of one core. Without a budget, retries would double the load when all upstreams are
+//! down.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -13,8 +14,8 @@ const WINDOW: Duration = Duration::from_secs(1);
 
 /// Each request deposits a part of a token, and each retry withdraws a whole one.
 ///
-/// Deposits expire instead of having a maximum. The budget thus grows with the request rate, as does the burst of failures
-/// after the loss of an upstream.
+/// Deposits expire instead of having a maximum. The budget thus grows with the request rate, as
+/// does the burst of failures after the loss of an upstream.
 #[derive(Debug)]
 pub(crate) struct RetryBudget {
     /// Start of the current window.
@@ -28,7 +29,8 @@ pub(crate) struct RetryBudget {
 
 impl Default for RetryBudget {
     fn default() -> Self {
-        let (current, previous) = (Cell::new(0.0), Cell::new(0.0));
+        let current = Cell::new(0.0);
+        let previous = Cell::new(0.0);
         Self {
             window: Cell::new(Instant::now()),
             current,
@@ -60,7 +62,8 @@ impl RetryBudget {
         if now < self.window.get() + WINDOW {
             return;
         }
-        let (elapsed, tokens) = (now - self.window.replace(now), self.current.take());
+        let elapsed = now - self.window.replace(now);
+        let tokens = self.current.take();
         self.previous
             .set(if elapsed < 2 * WINDOW { tokens } else { 0.0 });
         self.reserve.set(

@@ -37,6 +37,7 @@ impl Exchange {
             target,
             headers,
         };
+
         let this = &*self;
         let on_interim = move |cx: &std::task::Context<'_>, response| {
             // HTTP/1.0 has no interim responses (RFC 9110 section 15.2).
@@ -44,11 +45,13 @@ impl Exchange {
                 this.attached.send_interim(cx, response);
             }
         };
+
         let limits = HeadLimits {
             begun: asked_at,
             overdue_after: route.overdue_after,
             timeout: route.response_timeout,
         };
+
         let on_overdue = move || this.record_overdue(route, upstream);
         let response = connection
             .ask(
@@ -60,6 +63,7 @@ impl Exchange {
                 on_overdue,
             )
             .await?;
+
         let max = self.table.limits.idle_per_upstream_max;
         let returning = self
             .finish
@@ -84,6 +88,7 @@ impl Exchange {
         if is_grpc {
             request.body_mut().make_stream();
         }
+
         let upload = request.body().upload();
         let unanswered = async {
             let begun = Instant::now();
@@ -97,6 +102,7 @@ impl Exchange {
                     upload.response_timeout(begun, route.overdue_after).await;
                     self.record_overdue(route, upstream);
                 }
+
                 loop {
                     tokio::time::sleep(super::streams::CHECK_AFTER).await;
                     if upstream.load.is_lost() {
@@ -104,12 +110,14 @@ impl Exchange {
                     }
                 }
             }
+
             if route.overdue_after < route.response_timeout {
                 upload.response_timeout(begun, route.overdue_after).await;
                 self.record_overdue(route, upstream);
             }
             upload.response_timeout(begun, route.response_timeout).await;
         };
+
         let sent = tokio::select! {
             biased;
             sent = sender.try_send_request(request) => sent,
@@ -131,10 +139,12 @@ impl Exchange {
                 self.request.has_body.then(|| unsent.into_body()),
             ));
         }
+
         // An error in the client's body surfaces as a stream reset.
         if let Some(problem) = upload.fault() {
             return Err(UpstreamError::Body(problem));
         }
+
         let error = error.into_error();
         let cause = error
             .source()
@@ -144,21 +154,24 @@ impl Exchange {
         }) {
             return Err(ProtocolViolation::Http2.into());
         }
+
         Err(UpstreamError::Lost(io::Error::other(error)))
     }
 
-    /// Builds the HTTP/2 request, with the host in `:authority` and no connection headers (RFC 9113 sections
-    /// 8.2.2 and 8.3.1).
+    /// Builds the HTTP/2 request, with the host in `:authority` and no connection headers (RFC 9113
+    /// sections 8.2.2 and 8.3.1).
     fn for_http2(&mut self) -> Request<RequestBody> {
         let mut request = Request::new(self.request.body.take().unwrap_or_else(RequestBody::none));
         *request.method_mut() = self.request.method.clone();
         *request.version_mut() = Version::HTTP_2;
         let mut headers = self.request.headers.to_map();
         headers::strip_hop_by_hop(&mut headers);
+
         let host = headers.remove(header::HOST);
         let authority = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
         let mut parts = Parts::default();
         parts.scheme = Some(Scheme::HTTP);
+
         // HTTP/2 needs an authority, so a request without a host gets a placeholder.
         parts.authority = Some(authority.unwrap_or_else(|| Authority::from_static("localhost")));
         parts.path_and_query = Some(self.request.target.clone());

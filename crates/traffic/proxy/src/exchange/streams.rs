@@ -1,4 +1,5 @@
-//! Streams that may be quiet for any time: gRPC and server-sent events. TCP keep-alive detects a peer that has vanished.
+//! Streams that may be quiet for any time: gRPC and server-sent events. TCP keep-alive detects a
+//! peer that has vanished.
 
 use http::{HeaderMap, header};
 use socket2::{SockRef, TcpKeepalive};
@@ -7,9 +8,11 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use twinsite_connector::{HttpVersion, Socket, Stream};
 
-/// The default of `response_timeout` and `body_idle_timeout`. Only another value applies to a quiet stream.
+/// The default of `response_timeout` and `body_idle_timeout`. Only another value applies to a quiet
+/// stream.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
-/// Silence after which a stream ends if its upstream is lost, and after which the kernel probes an upstream's host.
+/// Silence after which a stream ends if its upstream is lost, and after which the kernel probes an
+/// upstream's host.
 pub(crate) const CHECK_AFTER: Duration = Duration::from_secs(5);
 
 fn has_type(headers: &HeaderMap, start: &[u8]) -> bool {
@@ -42,12 +45,15 @@ fn tcp_socket(stream: &Stream) -> Option<&TcpStream> {
 
 /// Makes the close of a connection a reset.
 pub(crate) fn reset_on_close(stream: &Stream) {
-    drop(tcp_socket(stream).map(TcpStream::set_zero_linger)); // fails only if the socket is already broken
+    // fails only if the socket is already broken
+    drop(tcp_socket(stream).map(TcpStream::set_zero_linger));
 }
 
-/// Makes the kernel send a keep-alive each second, or returns to its default. Returns the local and the remote address.
+/// Makes the kernel send a keep-alive each second, or returns to its default. Returns the local and
+/// the remote address.
 pub(crate) fn watch_closely(stream: &Stream, is_close: bool) -> Option<(SocketAddr, SocketAddr)> {
     const SECOND: Duration = Duration::from_secs(1);
+
     // So many may fail that the kernel closes nothing before the probes have decided.
     let (time, interval, retries) = if is_close {
         (SECOND, SECOND, 120)
@@ -63,11 +69,13 @@ pub(crate) fn watch_closely(stream: &Stream, is_close: bool) -> Option<(SocketAd
     socket.local_addr().ok().zip(socket.peer_addr().ok())
 }
 
-/// Makes the kernel end a connection to a host that has vanished. gRPC servers would close it after a few pings.
+/// Makes the kernel end a connection to a host that has vanished. gRPC servers would close it after
+/// a few pings.
 pub(crate) fn watch_upstream(stream: &Stream, version: HttpVersion) {
     let Some(socket) = tcp_socket(stream) else {
         return;
     };
+
     let socket = SockRef::from(socket);
     // These calls fail only if the socket is already broken.
     if version == HttpVersion::Http2 {

@@ -1,4 +1,5 @@
-//! The request body that is sent to an upstream, with a size limit, an idle timeout and a minimum rate.
+//! The request body that is sent to an upstream, with a size limit, an idle timeout and a minimum
+//! rate.
 
 use super::streams::DEFAULT_TIMEOUT;
 use crate::accept::client_body::{BodyError, ClientBody};
@@ -45,8 +46,8 @@ impl Upload {
         self.0.bytes.get()
     }
 
-    /// Returns the time since which the request has been waiting for the upstream. While it waits for the
-    /// client, returns the current time.
+    /// Returns the time since which the request has been waiting for the upstream. While it waits
+    /// for the client, returns the current time.
     pub(crate) fn upstreams_turn_since(&self, begun: Instant) -> Instant {
         match self.0.turn.get() {
             // The upstream's wait cannot start before now. A failed body ends the request anyway.
@@ -55,8 +56,8 @@ impl Upload {
         }
     }
 
-    /// Completes once the request has waited `limit` for the upstream. An upload may take longer as long as
-    /// it makes progress.
+    /// Completes once the request has waited `limit` for the upstream. An upload may take longer as
+    /// long as it makes progress.
     pub(crate) async fn response_timeout(&self, begun: Instant, limit: Duration) {
         loop {
             let since = self.upstreams_turn_since(begun);
@@ -190,6 +191,7 @@ impl Body for RequestBody {
                 Err(this.fail(BodyError::Silent(this.silence.limit()))),
             ));
         };
+
         this.turn(UploadState::Upstreams(Instant::now()));
         let waited = this.silence.elapsed();
         this.silence.reset();
@@ -198,6 +200,7 @@ impl Body for RequestBody {
             this.inner = None;
             return Poll::Ready(None);
         };
+
         let size = frame.data_ref().map_or(0, |data| data.len() as u64);
         this.upload.0.bytes.set(this.upload.bytes() + size);
         let period = this.silence.limit().max(DEFAULT_TIMEOUT);
@@ -209,6 +212,7 @@ impl Body for RequestBody {
         {
             return Poll::Ready(Some(Err(this.fail(BodyError::Slow))));
         }
+
         match this.left.checked_sub(size) {
             Some(left) => this.left = left,
             None => return Poll::Ready(Some(Err(this.fail(BodyError::TooLarge(this.max))))),

@@ -1,7 +1,7 @@
 //! The request headers that are sent to an upstream.
 //!
-//! They are generated while being written and the originals stay unchanged, because a request may be retried
-//! on another upstream.
+//! They are generated while being written and the originals stay unchanged, because a request may
+//! be retried on another upstream.
 
 use super::headers::{
     self, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP,
@@ -14,7 +14,8 @@ use crate::tunnel::upgrade::UpgradeKind;
 use http::Version;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
-/// The headers for an upstream request. The body length is excluded, because the sender of the body sets it.
+/// The headers for an upstream request. The body length is excluded, because the sender of the body
+/// sets it.
 pub(crate) enum UpstreamHeaders {
     /// The original headers, and the forwarding information to add.
     AsTheyCame(HeaderMap, ForwardedInfo),
@@ -22,8 +23,8 @@ pub(crate) enum UpstreamHeaders {
     Edited(HeaderMap),
 }
 
-/// The values for the forwarding headers. A client's own forwarding headers are ignored. A trusted proxy may
-/// supply the scheme, host and port that the client used.
+/// The values for the forwarding headers. A client's own forwarding headers are ignored. A trusted
+/// proxy may supply the scheme, host and port that the client used.
 pub(crate) struct ForwardedInfo {
     pub(crate) origin: Origin,
     /// The client's address as a header value.
@@ -66,7 +67,8 @@ fn source_of(name: &HeaderName) -> HeaderSource {
     }
 }
 
-/// Whether a name is that of a forwarding header with underscores for dashes. CGI and WSGI servers merge the two.
+/// Whether a name is that of a forwarding header with underscores for dashes. CGI and WSGI servers
+/// merge the two.
 fn imitates_forwarding_header(name: &str) -> bool {
     let begins_with = |prefix: &str| {
         let dashed = name
@@ -127,14 +129,18 @@ impl ForwardedInfo {
         if let Some(host) = host {
             give(&header::HOST, host);
         }
+
         // A trusted proxy's value is used only if it is single and valid.
-        let (mut forwarded_host, mut forwarded_port) = (None, None);
-        let (mut takes_trailers, mut cookies) = (false, 0);
+        let mut forwarded_host = None;
+        let mut forwarded_port = None;
+        let mut takes_trailers = false;
+        let mut cookies = 0;
         for (name, value) in headers {
             // A correct client lists `TE` in `Connection`.
             if !named.is_empty() && named.contains(name) && name != header::TE {
                 continue;
             }
+
             match source_of(name) {
                 HeaderSource::Cookie if self.version == Version::HTTP_2 => cookies += 1,
                 HeaderSource::Clients | HeaderSource::Cookie => give(name, value),
@@ -146,9 +152,11 @@ impl ForwardedInfo {
                 HeaderSource::Host | HeaderSource::Ours => {}
             }
         }
+
         if cookies > 0 {
             give(&header::COOKIE, &joined_cookies(headers));
         }
+
         if takes_trailers {
             give(&header::TE, &HeaderValue::from_static("trailers"));
             // RFC 9110 section 10.1.4. An HTTP/2 connection drops this header.
@@ -156,6 +164,7 @@ impl ForwardedInfo {
                 give(&header::CONNECTION, &HeaderValue::from_static("TE"));
             }
         }
+
         if let Some(kind) = self.upgrade {
             give(
                 &header::CONNECTION,
@@ -173,12 +182,14 @@ impl ForwardedInfo {
                 None => give(&header::UPGRADE, &HeaderValue::from_static("websocket")),
             }
         }
+
         give(&FORWARDED_FOR, &self.address);
         give(&REAL_IP, &self.address);
         give(
             &FORWARDED_PROTO,
             &HeaderValue::from_static(scheme_name(self.origin.scheme)),
         );
+
         let is_believed = |value: &HeaderValue, name: HeaderName| {
             self.origin.is_trusted
                 && !value.is_empty()
@@ -188,6 +199,7 @@ impl ForwardedInfo {
         if let Some(host) = forwarded_host.or(host) {
             give(&FORWARDED_HOST, host);
         }
+
         let is_port =
             |value: &HeaderValue| value.to_str().is_ok_and(|port| port.parse::<u16>().is_ok());
         let forwarded_port =
@@ -196,6 +208,7 @@ impl ForwardedInfo {
             Some(port) => give(&FORWARDED_PORT, port),
             None => give(&FORWARDED_PORT, &self.port()),
         }
+
         let via = if self.version == Version::HTTP_2 {
             "2.0 twinsite"
         } else {
@@ -214,7 +227,8 @@ impl ForwardedInfo {
     }
 }
 
-/// Joins cookie lines. HTTP/2 may send each cookie separately, but HTTP/1.1 allows only one line (RFC 9113 section 8.2.3).
+/// Joins cookie lines. HTTP/2 may send each cookie separately, but HTTP/1.1 allows only one line
+/// (RFC 9113 section 8.2.3).
 fn joined_cookies(headers: &HeaderMap) -> HeaderValue {
     let crumbs: Vec<_> = headers
         .get_all(header::COOKIE)
@@ -243,6 +257,7 @@ mod tests {
             is_trusted,
             scheme,
         };
+
         ForwardedInfo {
             origin,
             address: headers::address(client),
@@ -278,6 +293,7 @@ mod tests {
             ],
             forwarded_info(false, Version::HTTP_11),
         );
+
         let expected = [
             ("host", vec!["meet.example.org"]),
             ("accept", vec!["*/*"]),
@@ -289,6 +305,7 @@ mod tests {
             ("via", vec!["1.0 somebody", "1.1 twinsite"]),
         ];
         assert_eq!(map.keys_len(), expected.len(), "{map:?}");
+
         for (name, values) in expected {
             assert_eq!(all(&map, name), values, "{name}");
         }
@@ -317,6 +334,7 @@ mod tests {
             (vec!["meet.example.org"], vec!["trailers"])
         );
         assert_eq!(all(&map, "connection"), ["TE"]);
+
         for gone in [
             "x-secret",
             "keep-alive",
@@ -345,9 +363,11 @@ mod tests {
             "the client was identified before"
         );
         assert_eq!(all(&map, "x-forwarded-proto"), ["https"]);
+
         for (name, value) in forwarded_headers {
             assert_eq!(all(&map, name), [value]);
         }
+
         for nonsense in [&["99999"][..], &[""], &["80", "81"]] {
             let ports = nonsense.iter().map(|port| ("x-forwarded-port", *port));
             let map = passed(
@@ -370,6 +390,7 @@ mod tests {
             (all(&map, "cookie"), all(&map, "via")),
             (vec!["a=1; b=2; c=3"], vec!["2.0 twinsite"])
         );
+
         assert_eq!(
             all(
                 &passed(&cookies, forwarded_info(false, Version::HTTP_11)),

@@ -1,4 +1,5 @@
-//! Counts the requests that wait too long for a response head, and those that their clients abandon.
+//! Counts the requests that wait too long for a response head, and those that their clients
+//! abandon.
 
 use super::{Exchange, UpstreamRequest};
 use crate::balance::room_name::parameter;
@@ -23,7 +24,8 @@ impl Drop for AbandonGuard<'_> {
 }
 
 impl Exchange {
-    /// Returns how long the request has been waiting for the upstream. A slow upload does not count.
+    /// Returns how long the request has been waiting for the upstream. A slow upload does not
+    /// count.
     pub(super) fn waited(&self, since: Instant, now: Instant) -> Duration {
         let upload = self
             .attached
@@ -35,7 +37,8 @@ impl Exchange {
         )
     }
 
-    /// Counts the request when its limit passes, because the response may never come. The request continues.
+    /// Counts the request when its limit passes, because the response may never come. The request
+    /// continues.
     #[cold]
     pub(super) fn record_overdue(&self, route: &Route, upstream: &Upstream) {
         if route
@@ -75,7 +78,8 @@ impl Exchange {
 }
 
 impl UpstreamRequest {
-    /// Whether the request asks the upstream to wait for an event: Socket.IO's polls, event streams, and common parameters.
+    /// Whether the request asks the upstream to wait for an event: Socket.IO's polls, event
+    /// streams, and common parameters.
     fn is_long_poll(&self) -> bool {
         let has = |name| parameter(self.target.query().unwrap_or_default(), name).is_some();
         let mut wants_events = false;

@@ -1,6 +1,7 @@
 //! The access log: one line of JSON per request, for troubleshooting.
 //!
-//! Paths and queries may contain room names, so they are not logged. A hash of the path is logged instead.
+//! Paths and queries may contain room names, so they are not logged. A hash of the path is logged
+//! instead.
 
 use crate::route::client_address::Origin;
 use crate::route::match_input::scheme_name;
@@ -179,6 +180,7 @@ impl LogFile {
     fn run(mut self, inbox: &Receiver<Vec<u8>>) {
         let mut looked = std::time::Instant::now();
         let mut complained = false;
+
         loop {
             let written = match inbox.recv_timeout(FLUSH_EVERY) {
                 Ok(line) => self.file.write_all(&line),
@@ -188,11 +190,17 @@ impl LogFile {
                     return;
                 }
             };
+
             if let Err(error) = &written
                 && !complained
             {
-                tracing::warn!(path = %self.path.display(), %error, "access log write failed; requests are not affected");
+                tracing::warn!(
+                    path = %self.path.display(),
+                    %error,
+                    "access log write failed; requests are not affected"
+                );
             }
+
             complained = written.is_err();
             if looked.elapsed() >= LOOK_EVERY {
                 looked = std::time::Instant::now();
@@ -226,6 +234,7 @@ mod tests {
             is_trusted: false,
             scheme: Scheme::Https,
         };
+
         Record::new(
             origin,
             Version::HTTP_2,
@@ -259,11 +268,13 @@ mod tests {
             0,
             "other users cannot read it"
         );
+
         let mut one = record("/secret-room");
         (one.status, one.upstream) = (200, Some("one".parse().unwrap()));
         log.write(&one);
         log.write(&record("/secret-room"));
         log.write(&record("/other"));
+
         let lines = lines(&path, 3);
         let parsed: Vec<serde_json::Value> = lines
             .iter()
@@ -287,6 +298,7 @@ mod tests {
         log.write(&record("/a"));
         lines(&path, 1);
         std::fs::rename(&path, folder.path().join("access.log.1")).unwrap();
+
         let deadline = Instant::now() + Duration::from_secs(10);
         while !path.exists() {
             assert!(Instant::now() < deadline, "no new file");

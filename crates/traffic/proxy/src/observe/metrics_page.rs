@@ -1,4 +1,5 @@
-//! The Prometheus text format, for values that are read at the time of a scrape. Events are counted by the crate `metrics`.
+//! The Prometheus text format, for values that are read at the time of a scrape. Events are counted
+//! by the crate `metrics`.
 
 use std::fmt::Display;
 

@@ -21,7 +21,8 @@ use std::net::IpAddr;
 use std::ops::{AddAssign, Index, IndexMut};
 use std::time::Duration;
 
-/// Shortest wait after which a client that leaves counts as a failure. Browsers cancel many requests sooner.
+/// Shortest wait after which a client that leaves counts as a failure. Browsers cancel many
+/// requests sooner.
 pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 
 /// The result of a request or a TLS handshake.
@@ -34,7 +35,8 @@ pub(crate) enum Outcome {
     Unavailable,
     /// `response_timeout` or `eject_latency` passed, or a handshake stalled.
     Late,
-    /// The client left without a response head, or has long been waiting for it. A long poll looks the same.
+    /// The client left without a response head, or has long been waiting for it. A long poll looks
+    /// the same.
     Unanswered,
 }
 
@@ -67,7 +69,8 @@ impl Outcome {
 /// The part of the proxy that an outcome belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum OutcomeScope {
-    /// The requests of a route at one upstream, or at none. Both are given by their ids, which outlive tables.
+    /// The requests of a route at one upstream, or at none. Both are given by their ids, which
+    /// outlive tables.
     Requests {
         route: u64,
         upstream: Option<u64>,

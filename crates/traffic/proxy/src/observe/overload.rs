@@ -30,7 +30,8 @@ struct Overload {
 pub(crate) struct OverloadRecord(Mutex<Option<Overload>>);
 
 impl OverloadRecord {
-    /// Records a rejection. `client` returns the client that uses much of the limit, if there is one.
+    /// Records a rejection. `client` returns the client that uses much of the limit, if there is
+    /// one.
     pub(crate) fn record(&self, limit: Limit, client: impl FnOnce() -> Option<ClientKey>) {
         let now = Instant::now();
         match &mut *self.0.lock() {
@@ -57,9 +58,11 @@ impl OverloadRecord {
             Limit::Memory => ("memory for one client", "raise proxy.connections_max"),
             Limit::NewRooms => ("new rooms", "let it create rooms more slowly"),
         };
+
         Some(match client {
             Some(client) => format!(
-                "the limit of {what} is reached, and {client} exceeds its share; block that client, or {remedy}"
+                "the limit of {what} is reached, and {client} exceeds its share; block that \
+                 client, or {remedy}"
             ),
             None => format!("the limit of {what} is reached by many clients; {remedy}"),
         })

@@ -1,6 +1,8 @@
-//! Request statistics by route and by upstream. Each core has its own counters, which are summed when read.
+//! Request statistics by route and by upstream. Each core has its own counters, which are summed
+//! when read.
 //!
-//! A core writes only its own counters, so counting is a plain addition and no cache line moves between cores.
+//! A core writes only its own counters, so counting is a plain addition and no cache line moves
+//! between cores.
 
 use super::metrics_page::MetricsPage;
 use parking_lot::{Mutex, MutexGuard};
@@ -71,6 +73,7 @@ impl RequestStats {
         let Some(slot) = self.cores.get(core) else {
             return;
         };
+
         // No response means that the client left or the lease ended.
         let status = if counts.status == 0 {
             499
@@ -79,6 +82,7 @@ impl RequestStats {
         };
         let class = usize::from(status / 100).clamp(1, CLASSES.len()) - 1;
         add(&slot.answers[class], 1);
+
         let microseconds = u64::try_from(counts.duration.as_micros()).unwrap_or(u64::MAX);
         add(
             &slot.durations[BUCKETS.partition_point(|end| *end < microseconds)],
@@ -143,7 +147,8 @@ impl StatsRegistry {
         Arc::clone(tally)
     }
 
-    /// Drops the statistics of names that no longer exist, so that frequent renaming does not leak memory.
+    /// Drops the statistics of names that no longer exist, so that frequent renaming does not leak
+    /// memory.
     pub(crate) fn keep(&self, exists: impl Fn(&str) -> bool) {
         self.all().retain(|name, _| exists(name));
     }
@@ -178,6 +183,7 @@ impl StatsRegistry {
                 page.line(&name, &[(kind, label), ("class", class)], count);
             }
         }
+
         let name = format!("twinsite_{kind}_seconds");
         page.begin(&name, "histogram");
         for (label, tally) in &all {
@@ -189,6 +195,7 @@ impl StatsRegistry {
                     count,
                 );
             }
+
             let sum = Duration::from_micros(tally.sum(|slot| &slot.microseconds)).as_secs_f64();
             page.line(&format!("{name}_sum"), &[(kind, label)], sum);
             page.line(
@@ -197,9 +204,11 @@ impl StatsRegistry {
                 counts[BUCKETS.len()],
             );
         }
+
         if kind == "upstream" {
             return; // bodies are counted once, with their route
         }
+
         let name = format!("twinsite_{kind}_bytes_total");
         page.begin(&name, "counter");
         for (label, tally) in &all {
@@ -240,10 +249,12 @@ mod tests {
         tally.count(0, took(60_000, 101));
         tally.count(9, took(0, 200)); // there is no such core
         assert!(Arc::ptr_eq(&tally, &tallies.of("web", 2)));
+
         tallies.of("gone", 2);
         tallies.keep(|name| name == "web");
         let mut page = MetricsPage::default();
         tallies.render("route", &mut page);
+
         let text = page.text();
         for line in [
             "# TYPE twinsite_route_seconds histogram",

@@ -1,17 +1,19 @@
-//! The faults that real traffic shows on this node. None of them changes a verdict, an address or a room.
+//! The faults that real traffic shows on this node. None of them changes a verdict, an address or a
+//! room.
 
 use super::Proxy;
 use std::collections::BTreeSet;
 use twinsite_model::UpstreamName;
 
 impl Proxy {
-    /// Judges the outcomes of recent requests. Returns one line with cause and remedy while a high share of clients fails.
-    /// Call it once a second.
+    /// Judges the outcomes of recent requests. Returns one line with cause and remedy while a high
+    /// share of clients fails. Call it once a second.
     pub fn review_requests(&self) -> Option<String> {
         self.inner.outcomes.review(&self.inner.table.load())
     }
 
-    /// Returns one line with cause and remedy while the node rejects clients at one of its limits, or clients guess passwords.
+    /// Returns one line with cause and remedy while the node rejects clients at one of its limits,
+    /// or clients guess passwords.
     pub fn overload(&self) -> Option<String> {
         self.inner
             .admission

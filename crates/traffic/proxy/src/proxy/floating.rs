@@ -22,7 +22,8 @@ const DRAIN_POLL: Duration = Duration::from_millis(10);
 pub(super) struct AddressGroups {
     /// The connections that a handover takes.
     pub(super) keepable: Arc<Group>,
-    /// Rejected clients, and clients on this host or in its containers. They close when the address leaves.
+    /// Rejected clients, and clients on this host or in its containers. They close when the address
+    /// leaves.
     transient: Arc<Group>,
 }
 
@@ -39,13 +40,14 @@ impl AddressGroups {
 }
 
 impl Proxy {
-    /// Returns the runtime of the core on which a new listener of a floating IP should accept; `None` until that core runs.
+    /// Returns the runtime of the core on which a new listener of a floating IP should accept;
+    /// `None` until that core runs.
     pub fn runtime_for_listener(&self) -> Option<Handle> {
         self.inner.cores.least_busy()?.runtime.get().cloned()
     }
 
-    /// Serves a non-blocking connection to a floating IP for as long as the lease is held. Its listener needs
-    /// [`crate::configure_listener`].
+    /// Serves a non-blocking connection to a floating IP for as long as the lease is held. Its
+    /// listener needs [`crate::configure_listener`].
     pub fn accept_floating(
         &self,
         stream: TcpStream,
@@ -57,6 +59,7 @@ impl Proxy {
         let Some(core) = self.inner.cores.least_busy() else {
             return;
         };
+
         let ends = Endpoints { client, server };
         let role = table.port_role(
             table.scheme_at(authority.ip(), server.port()),
@@ -65,6 +68,7 @@ impl Proxy {
         self.inner
             .clients
             .note(authority.ip(), server.port(), client.ip());
+
         let is_clear = role == PortRole::Http;
         let Some(permit) = self.inner.admission.acquire(
             &core.taken,
@@ -75,6 +79,7 @@ impl Proxy {
         ) else {
             return;
         };
+
         let is_remote = server.ip() != client.ip() && !self.inner.clients.is_inner(client.ip());
         let (group, counted) = self.join_group(authority, is_remote && !permit.is_for_rejection());
         let open = self
@@ -106,6 +111,7 @@ impl Proxy {
             };
             (Arc::clone(group), group.count(CounterKind::Connection))
         };
+
         let mut floating = self.floating();
         if let Some(groups) = floating.groups.get(authority.ip()) {
             let same = groups
@@ -118,6 +124,7 @@ impl Proxy {
             }
             groups.set_phase(Phase::Closed(CloseMode::Involuntary));
         }
+
         let [keepable, transient] = [(); 2].map(|()| Group::new(Some(Arc::clone(authority))));
         let groups = AddressGroups {
             keepable,
@@ -126,6 +133,7 @@ impl Proxy {
         if floating.drains.contains(authority.ip()) {
             groups.set_phase(Phase::Draining(None));
         }
+
         let joined = join(&groups);
         floating.groups.insert(authority.ip().clone(), groups);
         joined
@@ -135,8 +143,9 @@ impl Proxy {
         self.floating().groups.get(ip).cloned()
     }
 
-    /// Drains a floating IP until the drain is cancelled. Responses ask clients to reconnect. Tunnels stay until
-    /// the address closes, because their clients would otherwise return to this node and be closed again.
+    /// Drains a floating IP until the drain is cancelled. Responses ask clients to reconnect.
+    /// Tunnels stay until the address closes, because their clients would otherwise return to this
+    /// node and be closed again.
     pub fn drain_floating(&self, ip: &FloatingIpName) {
         let mut floating = self.floating();
         floating.drains.insert(ip.clone());
@@ -149,8 +158,8 @@ impl Proxy {
         }
     }
 
-    /// Waits until a floating IP has no request other than event streams. With `keeps`, the requests that a handover
-    /// takes do not count.
+    /// Waits until a floating IP has no request other than event streams. With `keeps`, the
+    /// requests that a handover takes do not count.
     pub async fn drained(&self, ip: &FloatingIpName, keeps: bool) {
         let load = || {
             if keeps {
@@ -186,15 +195,16 @@ impl Proxy {
             .sum()
     }
 
-    /// Closes all connections of a floating IP, except kept ones. Aborts those that have not closed gracefully within `timeout`,
-    /// or at most half a second.
+    /// Closes all connections of a floating IP, except kept ones. Aborts those that have not closed
+    /// gracefully within `timeout`, or at most half a second.
     ///
-    /// Returns only when no socket is left, however long that takes. Reporting an open socket as closed would
-    /// let two nodes respond.
+    /// Returns only when no socket is left, however long that takes. Reporting an open socket as
+    /// closed would let two nodes respond.
     pub async fn close_floating(&self, ip: &FloatingIpName, closing: CloseMode, timeout: Duration) {
         let Some(groups) = self.groups(ip) else {
             return;
         };
+
         close_groups(&groups.both(), closing, timeout).await;
         let mut floating = self.floating();
         if floating
@@ -217,6 +227,7 @@ pub(super) async fn close_groups(groups: &[&Arc<Group>], closing: CloseMode, tim
             group.empty().await;
         }
     };
+
     if tokio::time::timeout(timeout.min(CLOSE_TIMEOUT), close(closing))
         .await
         .is_err()

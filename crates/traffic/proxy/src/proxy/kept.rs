@@ -1,4 +1,5 @@
-//! Connections that outlive their floating IP or their node: after a planned move, and after a reload.
+//! Connections that outlive their floating IP or their node: after a planned move, and after a
+//! reload.
 
 use super::Proxy;
 use super::floating::{CLOSE_TIMEOUT, close_groups};
@@ -42,15 +43,16 @@ impl AdoptedTunnel {
 }
 
 impl Proxy {
-    /// Returns the sockets that a handover of this floating IP still has to bind. While the calls repeat, no connection
-    /// closes before its socket is bound.
+    /// Returns the sockets that a handover of this floating IP still has to bind. While the calls
+    /// repeat, no connection closes before its socket is bound.
     pub fn unbound_sockets(&self, ip: &FloatingIpName) -> Vec<FloatingSocket> {
         self.groups(ip)
             .map(|groups| groups.keepable.unbound_sockets())
             .unwrap_or_default()
     }
 
-    /// Lets the connections of a floating IP outlive its lease, if all their sockets are bound. Returns whether it did.
+    /// Lets the connections of a floating IP outlive its lease, if all their sockets are bound.
+    /// Returns whether it did.
     pub fn keep_floating(&self, ip: &FloatingIpName) -> bool {
         let floating = &mut *self.floating();
         let Some(current) = floating
@@ -63,14 +65,15 @@ impl Proxy {
         if matches!(current.phase(), Phase::Closed(_)) || !current.detach() {
             return false;
         }
+
         let next = Group::new(current.authority.clone());
         next.set_phase(current.phase());
-        let (group, ip, since) = (
-            std::mem::replace(current, next),
-            Some(ip.clone()),
-            Instant::now(),
-        );
-        // Idle connections stay for now. Their close would wait for the next owner, and cross requests on its way.
+        let group = std::mem::replace(current, next);
+        let ip = Some(ip.clone());
+        let since = Instant::now();
+
+        // Idle connections stay for now. Their close would wait for the next owner, and cross
+        // requests on its way.
         group.set_phase(Phase::Draining(None));
         floating
             .kept
@@ -90,7 +93,8 @@ impl Proxy {
         }
     }
 
-    /// Stops accepting at the node's own addresses, so that a new process can listen there. Their connections are kept.
+    /// Stops accepting at the node's own addresses, so that a new process can listen there. Their
+    /// connections are kept.
     pub async fn retire(&self) {
         self.stop_accepting().await;
         let group = Arc::clone(&self.inner.own);
@@ -103,7 +107,8 @@ impl Proxy {
         self.close_kept_idle(Duration::ZERO);
     }
 
-    /// Returns the counts of the kept connections. `is_own` selects those at the node's own addresses.
+    /// Returns the counts of the kept connections. `is_own` selects those at the node's own
+    /// addresses.
     pub fn kept(&self, is_own: bool) -> ConnectionCounts {
         self.floating()
             .kept
@@ -113,7 +118,8 @@ impl Proxy {
             .sum()
     }
 
-    /// Closes the kept connections that `is_due` selects by their floating IP, and by the time since it left.
+    /// Closes the kept connections that `is_due` selects by their floating IP, and by the time
+    /// since it left.
     pub async fn close_kept(&self, is_due: impl Fn(Option<&FloatingIpName>, Duration) -> bool) {
         let is_over = |kept: &mut KeptGroup| {
             kept.group.load().connections == 0 || is_due(kept.ip.as_ref(), kept.since.elapsed())
@@ -158,7 +164,8 @@ impl Proxy {
             .sum()
     }
 
-    /// Returns the upstreams with a request or a tunnel, each with the time since a tunnel last got data from it.
+    /// Returns the upstreams with a request or a tunnel, each with the time since a tunnel last got
+    /// data from it.
     pub fn upstream_silences(&self) -> Vec<(UpstreamName, Duration)> {
         let table = self.inner.table.load();
         let used = table
@@ -174,7 +181,8 @@ impl Proxy {
         .collect()
     }
 
-    /// Counts the data that an earlier process has got from an upstream. Returns whether that upstream is lost or removed.
+    /// Counts the data that an earlier process has got from an upstream. Returns whether that
+    /// upstream is lost or removed.
     pub fn adopt_activity(&self, name: &UpstreamName, silence: Duration) -> bool {
         self.inner
             .table

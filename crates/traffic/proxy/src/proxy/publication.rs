@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use twinsite_model::{State, UpstreamName};
 
-/// Number of unhealthy upstreams that one review checks without a change. A hung upstream is lost by time alone.
+/// Number of unhealthy upstreams that one review checks without a change. A hung upstream is lost
+/// by time alone.
 const REVIEWED_IN_TURN: usize = 100;
 
 /// The unhealthy upstreams that the next review checks, as indices into the current table.
@@ -26,8 +27,8 @@ impl Proxy {
         self.inner.reviews.lock()
     }
 
-    /// Routes by this state from now on. Closes the tunnels to upstreams that are given up, so that their clients
-    /// reconnect and rejoin their rooms.
+    /// Routes by this state from now on. Closes the tunnels to upstreams that are given up, so that
+    /// their clients reconnect and rejoin their rooms.
     pub fn publish(&self, state: &State) {
         let mut reviews = self.reviews();
         let former = self.inner.table.load_full();
@@ -40,6 +41,7 @@ impl Proxy {
         if affects_tls {
             self.inner.tls.follow(&table);
         }
+
         let upstreams = || affected.iter().map(|index| &table.upstreams[*index]);
         for upstream in upstreams() {
             upstream
@@ -48,6 +50,7 @@ impl Proxy {
         }
         self.inner.table.store(Arc::new(table.clone()));
         upstreams().for_each(|upstream| upstream.load.set_given_up(table.gives_up(upstream)));
+
         if is_rebuilt {
             let removed = former
                 .upstreams
@@ -59,8 +62,8 @@ impl Proxy {
         reviews.changed.extend(affected);
     }
 
-    /// Says whether the probes of an upstream fail to connect. While they do, its tunnels and quiet streams send keep-alives.
-    /// Returns the local and the remote address of a few of those.
+    /// Says whether the probes of an upstream fail to connect. While they do, its tunnels and quiet
+    /// streams send keep-alives. Returns the local and the remote address of a few of those.
     pub fn doubt_upstream(
         &self,
         name: &UpstreamName,
@@ -76,8 +79,9 @@ impl Proxy {
         load.loss.watched(SAMPLE)
     }
 
-    /// Checks unhealthy upstreams against this node's probe results, and closes the tunnels to those that are gone or hung.
-    /// Call it several times a second, with the upstreams that were `probed` meanwhile.
+    /// Checks unhealthy upstreams against this node's probe results, and closes the tunnels to
+    /// those that are gone or hung. Call it several times a second, with the upstreams that were
+    /// `probed` meanwhile.
     pub fn review_upstreams<'a>(
         &self,
         probed: impl Iterator<Item = &'a UpstreamName>,
@@ -87,6 +91,7 @@ impl Proxy {
         let table = self.inner.table.load();
         let mut due = std::mem::take(&mut reviews.changed);
         due.extend(probed.filter_map(|name| Some(table.upstream(name)?.index)));
+
         let in_turn = table
             .unhealthy
             .range(reviews.next..)
@@ -95,6 +100,7 @@ impl Proxy {
             due.insert(*index);
             reviews.next = index + 1;
         }
+
         for index in due
             .into_iter()
             .filter(|index| table.unhealthy.contains_key(index))

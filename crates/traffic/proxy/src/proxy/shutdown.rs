@@ -10,7 +10,8 @@ use tokio::time::timeout;
 
 /// An interface index that does not exist, because the kernel counts up from one.
 const NO_INTERFACE: Option<NonZeroU32> = NonZeroU32::new(i32::MAX.unsigned_abs());
-/// Time for TCP handshakes in progress to complete. A more distant client fails to connect and retries.
+/// Time for TCP handshakes in progress to complete. A more distant client fails to connect and
+/// retries.
 const HANDSHAKES_END: Duration = Duration::from_millis(2);
 
 impl Proxy {
@@ -24,18 +25,22 @@ impl Proxy {
         self.inner.own.set_phase(phase);
     }
 
-    /// Makes the kernel refuse new connections at the node's own addresses. Queued connections can still be
-    /// accepted, whereas closing the listeners would reset them.
+    /// Makes the kernel refuse new connections at the node's own addresses. Queued connections can
+    /// still be accepted, whereas closing the listeners would reset them.
     ///
-    /// The listeners are bound to a non-existent interface, so a SYN matches none (`compute_score` in
-    /// `net/ipv4/inet_hashtables.c`). All cores' listeners change together, because the kernel picks one
-    /// listener of an address before it checks the interface.
+    /// The listeners are bound to a non-existent interface, so a SYN matches none (`compute_score`
+    /// in `net/ipv4/inet_hashtables.c`). All cores' listeners change together, because the kernel
+    /// picks one listener of an address before it checks the interface.
     async fn refuse(&self) {
         let address_listeners = std::mem::take(&mut *self.inner.address_listeners.lock());
         for fixture in &address_listeners {
             if let Err(error) = SockRef::from(fixture).bind_device_by_index_v4(NO_INTERFACE) {
-                // Before Linux 5.7 this needs CAP_NET_RAW. Without it, only connections in the next microseconds are reset.
-                tracing::debug!(%error, "cannot make the listener refuse connections before it closes");
+                // Before Linux 5.7 this needs CAP_NET_RAW. Without it, only connections in the next
+                // microseconds are reset.
+                tracing::debug!(
+                    %error,
+                    "cannot make the listener refuse connections before it closes"
+                );
             }
         }
         drop(address_listeners);

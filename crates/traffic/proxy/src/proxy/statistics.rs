@@ -54,11 +54,10 @@ impl Proxy {
         page.gauge("twinsite_proxy_open_requests", load.requests);
         page.gauge("twinsite_proxy_open_tunnels", load.tunnels);
         page.begin("twinsite_upstream_open", "gauge");
+
         for upstream in self.inner.table.load().upstreams.iter() {
-            let (name, tunnels) = (
-                &upstream.name,
-                upstream.load.tunnels.load(Ordering::Relaxed),
-            );
+            let name = &upstream.name;
+            let tunnels = upstream.load.tunnels.load(Ordering::Relaxed);
             let requests = upstream
                 .load
                 .open

@@ -24,8 +24,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The work for which a request needs a blocking thread.
 pub(crate) enum BlockingWork {
-    /// Looks up files, then routes the request again. Each round learns at least one file, of the finitely many that
-    /// the table can name for this request.
+    /// Looks up files, then routes the request again. Each round learns at least one file, of the
+    /// finitely many that the table can name for this request.
     Lookup(Box<(Request<ClientBody>, RequestMemo)>),
     /// Serves a file for the route at this index.
     Serve(usize, Box<FileRequest>),
@@ -66,6 +66,7 @@ impl BlockingTask {
             mut attached,
             finish,
         } = *self;
+
         let response = match work {
             BlockingWork::Lookup(waiting) => {
                 let (request, mut memo) = *waiting;

@@ -52,7 +52,8 @@ impl RequestAccounting {
     fn count(self, now: Instant) {
         let bytes_in = self.upload.as_ref().map_or(0, Upload::bytes);
         let duration = now.saturating_duration_since(self.began);
-        let (status, bytes_out) = (self.status, self.bytes_out);
+        let status = self.status;
+        let bytes_out = self.bytes_out;
         self.tally.count(
             self.core,
             RequestSample {
@@ -62,6 +63,7 @@ impl RequestAccounting {
                 bytes_out,
             },
         );
+
         if let Some(logged) = self.logged {
             let (mut record, log) = *logged;
             record.duration_us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
@@ -94,10 +96,12 @@ impl ResponseGuards {
         }
     }
 
-    /// Returns the limit of the next read. A client that is slowed down must first take the earlier data.
+    /// Returns the limit of the next read. A client that is slowed down must first take the earlier
+    /// data.
     #[inline]
     fn poll_read_limit(&self, cx: &Context<'_>) -> Poll<Option<usize>> {
-        let (waiting, limit) = (&self.waiting, self.waiting.memory.read_limit());
+        let waiting = &self.waiting;
+        let limit = self.waiting.memory.read_limit();
         if limit.is_some() && self.stream.is_none() && waiting.unflushed.load(Ordering::Relaxed) > 0
         {
             ready!(waiting.outbox.poll_flushed());
@@ -123,7 +127,8 @@ impl Drop for ResponseGuards {
     fn drop(&mut self) {
         let now = Instant::now();
         self.waiting.idle(now);
-        // Both fields are only guards. Drop them explicitly: first the upstream, then the request that waited for it.
+        // Both fields are only guards. Drop them explicitly: first the upstream, then the request
+        // that waited for it.
         drop(self.upstream.take());
         drop(self.request.take());
         if let Some(counting) = self.counting.take() {
@@ -157,13 +162,15 @@ enum Source {
         quiet: Option<Box<StreamWatcher>>,
         backlog: Option<Charge>,
     },
-    /// The upstream's body has failed. The error is held back until the earlier data has been written.
+    /// The upstream's body has failed. The error is held back until the earlier data has been
+    /// written.
     Failed(Option<ResponseBodyError>),
 }
 
 /// The source of a streamed response body.
 pub(crate) enum UpstreamBody {
-    /// A connection that this request holds until the body ends; `None` once it is back in the pool.
+    /// A connection that this request holds until the body ends; `None` once it is back in the
+    /// pool.
     Http1(Option<(Box<Http1Connection>, PoolReturn)>),
     /// An HTTP/2 body, and the guard that counts its stream on the connection.
     Http2(
@@ -205,6 +212,7 @@ impl UpstreamBody {
             ),
             Self::File(file) => 2 * within(file.left, file.read_bytes),
         };
+
         match backlog {
             Some(charge) if matches!(self, Self::File(_)) => charge.raise(bytes),
             Some(charge) => charge.set(bytes),
@@ -265,7 +273,8 @@ impl ResponseBody {
         attached: ResponseGuards,
     ) -> Self {
         from.give_back_at_end();
-        let (silence, mut backlog) = (IdleTimeout::new(silence), None);
+        let silence = IdleTimeout::new(silence);
+        let mut backlog = None;
         from.charge_backlog(&mut backlog, &attached);
         Self {
             source: Source::Upstream {
@@ -350,6 +359,7 @@ impl ResponseBody {
                         quiet.poll(cx, connection.stream());
                     }
                     ready!(silence.poll_expired(cx));
+
                     while quiet.is_some()
                         && self
                             .attached
@@ -362,6 +372,7 @@ impl ResponseBody {
                     }
                     Some(Err(BodyError::Silent(silence.limit()).into()))
                 };
+
                 silence.reset();
                 match frame {
                     Some(Err(error)) => return self.fail(cx, error),
@@ -372,6 +383,7 @@ impl ResponseBody {
                     }
                     None => {}
                 }
+
                 from.give_back_at_end();
                 from.charge_backlog(backlog, &self.attached);
                 Poll::Ready(frame)
@@ -383,7 +395,8 @@ impl ResponseBody {
         }
     }
 
-    /// Holds an error back. The pause makes the encoder flush, and hyper too, which discards its buffer on an error.
+    /// Holds an error back. The pause makes the encoder flush, and hyper too, which discards its
+    /// buffer on an error.
     #[cold]
     fn fail<T>(&mut self, cx: &Context<'_>, error: ResponseBodyError) -> Poll<T> {
         self.attached.log_error(&error);
@@ -395,8 +408,8 @@ impl ResponseBody {
         Poll::Pending
     }
 
-    /// Polls the source and compresses its data. Flushes when the source is pending, so that the client never
-    /// waits for data that has already arrived.
+    /// Polls the source and compresses its data. Flushes when the source is pending, so that the
+    /// client never waits for data that has already arrived.
     fn poll_encoded(
         &mut self,
         cx: &mut Context<'_>,
@@ -413,6 +426,7 @@ impl ResponseBody {
                     .and_then(|encoding| encoding.trailers.take());
                 return Poll::Ready(trailers.map(Ok));
             }
+
             let polled = self.poll_source(cx);
             let Some(encoding) = self.encoding.as_mut() else {
                 return polled;
@@ -420,6 +434,7 @@ impl ResponseBody {
             let Some(encoder) = encoding.encoder.as_mut() else {
                 return polled;
             };
+
             let out = match polled {
                 Poll::Pending => match encoder.flush()? {
                     Some(out) => out,
@@ -463,11 +478,13 @@ impl Body for ResponseBody {
         if let Some(stream) = &this.attached.stream {
             stream.stop();
         }
+
         let frame = if this.encoding.is_some() {
             this.poll_encoded(cx)
         } else {
             this.poll_source(cx)
         };
+
         if let Poll::Ready(Some(Ok(frame))) = &frame {
             if let (Some(counting), Some(data)) = (&mut this.attached.counting, frame.data_ref()) {
                 counting.bytes_out += data.len() as u64;
@@ -481,6 +498,7 @@ impl Body for ResponseBody {
                     .fetch_add(frame.data_ref().map_or(0, Bytes::len), Ordering::Relaxed);
             }
         }
+
         frame
     }
 

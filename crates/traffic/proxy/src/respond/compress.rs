@@ -12,7 +12,8 @@ use twinsite_model::spec::Compression;
 const BYTES_MIN: u64 = 512;
 /// Amount of compressed output that is sent without waiting for a flush.
 const CHUNK: usize = 16 * 1024;
-/// A compromise between speed and ratio. The zstd level is its default; releases leave out higher ones.
+/// A compromise between speed and ratio. The zstd level is its default; releases leave out higher
+/// ones.
 const GZIP_LEVEL: u32 = 5;
 const ZSTD_LEVEL: i32 = 3;
 
@@ -41,7 +42,8 @@ impl EncodingPreference {
         }
     }
 
-    /// Adjusts the head for a compressed response and returns the encoder; `None` if the body stays uncompressed.
+    /// Adjusts the head for a compressed response and returns the encoder; `None` if the body stays
+    /// uncompressed.
     pub(crate) fn apply(
         self,
         head: &mut Parts,
@@ -50,14 +52,17 @@ impl EncodingPreference {
         if !may_be_compressed(head, length) {
             return Ok(None);
         }
+
         // Uncompressed responses need `Vary` too, so that a cache does not mix up the two forms.
         if !crate::exchange::headers::lists(&head.headers, &header::VARY, "accept-encoding") {
             head.headers
                 .append(header::VARY, HeaderValue::from_static("accept-encoding"));
         }
+
         let Some(encoding) = self.encoding.filter(|_| !self.is_head) else {
             return Ok(None);
         };
+
         let encoder = Encoder::new(encoding)?;
         let headers = &mut head.headers;
         headers.insert(
@@ -65,6 +70,7 @@ impl EncodingPreference {
             HeaderValue::from_static(name(encoding)),
         );
         headers.remove(header::CONTENT_LENGTH);
+
         // Byte ranges would refer to the uncompressed body.
         headers.remove(header::ACCEPT_RANGES);
         weaken_etag(headers);
@@ -99,7 +105,8 @@ pub(crate) fn ranked<T: Copy>(
     all.into_iter().map(|(encoding, _)| encoding).collect()
 }
 
-/// Returns each offered encoding that the client likes at least as well as `identity`, with its quality value.
+/// Returns each offered encoding that the client likes at least as well as `identity`, with its
+/// quality value.
 fn qualities<T: Copy>(
     headers: &HeaderMap,
     offered: &[T],
@@ -113,13 +120,15 @@ fn qualities<T: Copy>(
         .flat_map(|line| line.split(','))
         .filter_map(parse_preference)
         .collect();
+
     let of = move |name: &str| {
         preferences
             .iter()
             .find(|(coding, _)| coding.eq_ignore_ascii_case(name))
             .map(|(_, q)| *q)
     };
-    let (any, identity) = (of("*"), of("identity").unwrap_or(0.0));
+    let any = of("*");
+    let identity = of("identity").unwrap_or(0.0);
     offered
         .iter()
         .filter_map(move |encoding| Some((*encoding, of(name(*encoding)).or(any)?)))
@@ -136,6 +145,7 @@ fn parse_preference(item: &str) -> Option<(&str, f64)> {
             .trim_start()
             .strip_prefix('=')
     });
+
     let quality = match weight {
         None => 1.0,
         Some(weight) => weight
@@ -147,7 +157,8 @@ fn parse_preference(item: &str) -> Option<(&str, f64)> {
     (!name.is_empty()).then_some((name, quality))
 }
 
-/// Whether a response may be compressed: complete, textual, not yet encoded, and without `no-transform`.
+/// Whether a response may be compressed: complete, textual, not yet encoded, and without
+/// `no-transform`.
 fn may_be_compressed(head: &Parts, length: Option<u64>) -> bool {
     let headers = &head.headers;
     let text = |name| {
@@ -155,6 +166,7 @@ fn may_be_compressed(head: &Parts, length: Option<u64>) -> bool {
             .get(name)
             .and_then(|value: &HeaderValue| value.to_str().ok())
     };
+
     let is_whole = head.status.is_success() && head.status != StatusCode::PARTIAL_CONTENT
         || head.status.is_client_error()
         || head.status.is_server_error();
@@ -166,6 +178,7 @@ fn may_be_compressed(head: &Parts, length: Option<u64>) -> bool {
             .split(',')
             .any(|directive| directive.trim().eq_ignore_ascii_case("no-transform"))
     });
+
     is_whole
         && has_body
         && is_plain
@@ -173,7 +186,8 @@ fn may_be_compressed(head: &Parts, length: Option<u64>) -> bool {
         && text(header::CONTENT_TYPE).is_some_and(is_text)
 }
 
-/// Whether a content type compresses well. Event streams are excluded, because each event must be sent immediately.
+/// Whether a content type compresses well. Event streams are excluded, because each event must be
+/// sent immediately.
 fn is_text(content_type: &str) -> bool {
     let kind = content_type
         .split(';')
@@ -181,6 +195,7 @@ fn is_text(content_type: &str) -> bool {
         .unwrap_or_default()
         .trim()
         .to_ascii_lowercase();
+
     match kind.split_once('/') {
         Some(("text", kind)) => kind != "event-stream",
         Some(("application", kind)) => {
@@ -202,7 +217,8 @@ fn is_text(content_type: &str) -> bool {
     }
 }
 
-/// Makes the `ETag` weak, because the compressed body has the same meaning but different bytes (RFC 9110 section 8.8.1).
+/// Makes the `ETag` weak, because the compressed body has the same meaning but different bytes (RFC
+/// 9110 section 8.8.1).
 fn weaken_etag(headers: &mut HeaderMap) {
     let Some(strong) = headers
         .get(header::ETAG)
@@ -244,7 +260,8 @@ impl Encoder {
         Ok(Self { kind, holds: false })
     }
 
-    /// Returns an estimate of the memory that a body of this length needs. zstd's window fills with the body.
+    /// Returns an estimate of the memory that a body of this length needs. zstd's window fills with
+    /// the body.
     pub(crate) fn memory_bytes(&self, length: Option<u64>) -> usize {
         const WINDOW_BYTES: u64 = 2_304 * 1024;
         match self.kind {
@@ -315,6 +332,7 @@ mod tests {
     #[test]
     fn the_highest_quality_encoding_is_chosen() {
         use Compression::{Gzip, Zstd};
+
         for (line, wanted) in [
             ("gzip, deflate, br, zstd", Some(Zstd)),
             ("gzip, deflate, br", Some(Gzip)),
@@ -356,6 +374,7 @@ mod tests {
             &[("content-type", "application/problem+json")],
             None
         ));
+
         assert!(may(200, &[("content-type", "image/svg+xml")], None));
         assert!(!may(200, &[text], Some(511)));
         assert!(
@@ -370,6 +389,7 @@ mod tests {
             &[text, ("cache-control", "public, No-Transform")],
             None
         ));
+
         for kind in [
             "text/event-stream",
             "image/png",
@@ -391,6 +411,7 @@ mod tests {
             ("accept-ranges", "bytes"),
             ("vary", "origin"),
         ];
+
         let prefer = |encoding| EncodingPreference {
             encoding,
             is_head: false,
@@ -402,6 +423,7 @@ mod tests {
                 .unwrap()
                 .is_some()
         );
+
         let all = |head: &Parts, name: &str| {
             head.headers
                 .get_all(name)
@@ -416,6 +438,7 @@ mod tests {
             all(&compressed, "content-length").is_empty()
                 && all(&compressed, "accept-ranges").is_empty()
         );
+
         for other in [
             prefer(None),
             EncodingPreference {
@@ -474,7 +497,8 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// For any `Accept-Encoding`, the chosen encoding was requested, and is also chosen if it is the only offer.
+        /// For any `Accept-Encoding`, the chosen encoding was requested, and is also chosen if it
+        /// is the only offer.
         #[test]
         fn fuzz_accept_encoding(bytes in twinsite_fuzz::mutated(
             ["gzip, deflate, br, zstd", "gzip;q=0.5, zstd;q=0.4, identity; q=0.1", "*;q=0.3,zstd;Q=0"].map(Vec::from).into()

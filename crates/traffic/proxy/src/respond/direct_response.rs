@@ -138,7 +138,8 @@ impl RequestError {
     }
 }
 
-/// Builds a route's direct response. Returns `None` if values from the request make the response invalid.
+/// Builds a route's direct response. Returns `None` if values from the request make the response
+/// invalid.
 pub(crate) fn from_route(
     answer: &DirectResponse,
     facts: &MatchInput<'_>,
@@ -150,6 +151,7 @@ pub(crate) fn from_route(
     let has_text = !body.is_empty();
     let mut response = Response::new(Bytes::from(body));
     *response.status_mut() = StatusCode::from_u16(status).ok()?;
+
     let headers = response.headers_mut();
     if let DirectResponse::Redirect(redirect) = answer {
         headers.insert(
@@ -157,6 +159,7 @@ pub(crate) fn from_route(
             super::redirect::location(&redirect.to, facts)?,
         );
     }
+
     if has_text {
         headers.insert(
             header::CONTENT_TYPE,
@@ -168,10 +171,12 @@ pub(crate) fn from_route(
             HeaderValue::from_static("nosniff"),
         );
     }
+
     Some(response)
 }
 
-/// The header that the identity page echoes, so that a probe can fill whole packets in both directions.
+/// The header that the identity page echoes, so that a probe can fill whole packets in both
+/// directions.
 const PADDING: &str = "x-twinsite-padding";
 
 /// Builds the identity page.
@@ -189,6 +194,7 @@ pub(crate) fn identity_page(
         "{{\"cluster\":\"{}\",\"node\":\"{}\",\"node_id\":{},\"incarnation\":\"{}\",\"token\":{held}}}\n",
         options.cluster, options.name, options.node, options.incarnation
     );
+
     let mut response = Response::new(Bytes::from(text));
     let headers = response.headers_mut();
     headers.insert(

@@ -13,7 +13,8 @@ use std::time::Duration;
 /// Maximum wait for the file of a page.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the response for a browser. After a server's error it reloads itself, at a random time to spread the load.
+/// Returns the response for a browser. After a server's error it reloads itself, at a random time
+/// to spread the load.
 pub(crate) fn built_in(problem: &RequestError) -> Response<Bytes> {
     let mut response = problem.answer();
     if response.status().is_server_error() {
@@ -49,15 +50,18 @@ pub(crate) async fn respond(
     else {
         return Response::from_parts(head, ResponseBody::own(text, attached));
     };
+
     let fill = |text: &str| {
         text.replace("{status}", status.as_str())
             .replace("{reason}", status.canonical_reason().unwrap_or_default())
     };
+
     let body = if let Some(path) = page.file.as_deref().map(fill) {
         let opening = tokio::time::timeout(
             OPEN_TIMEOUT,
             open_page(path.clone().into(), Arc::clone(&core.options)),
         );
+
         match opening.await.unwrap_or_else(|late| Err(late.into())) {
             Ok(file) => {
                 head.headers
@@ -70,7 +74,11 @@ pub(crate) async fn respond(
             }
             Err(error) => {
                 if route.page_log.should_log() {
-                    tracing::warn!(?path, %error, "error page unusable; copy it to this host, and let all users read it");
+                    tracing::warn!(
+                        ?path,
+                        %error,
+                        "error page unusable; copy it to this host, and let all users read it"
+                    );
                 }
                 return Response::from_parts(head, ResponseBody::own(text, attached));
             }
@@ -82,11 +90,13 @@ pub(crate) async fn respond(
         );
         ResponseBody::own(fill(&page.body).into(), attached)
     };
+
     head.headers.remove(header::CACHE_CONTROL); // that of the built-in page
     head.status = page
         .status
         .and_then(|status| StatusCode::from_u16(status).ok())
         .unwrap_or(status);
+
     for (name, value) in &page.headers {
         if let (Ok(name), Ok(value)) = (
             HeaderName::try_from(name.to_string()),
@@ -95,5 +105,6 @@ pub(crate) async fn respond(
             head.headers.insert(name, value);
         }
     }
+
     Response::from_parts(head, body)
 }

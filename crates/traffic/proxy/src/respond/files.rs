@@ -1,4 +1,5 @@
-//! Static files. This module selects the file, and `tower-http` answers ranges and conditional requests.
+//! Static files. This module selects the file, and `tower-http` answers ranges and conditional
+//! requests.
 //!
 //! All disk access runs on the runtime's blocking threads.
 
@@ -120,20 +121,32 @@ impl FileServer {
         let root = self.spec.root.canonicalize().inspect_err(|error| {
             if self.log.should_log() {
                 let root = self.spec.root.display();
-                tracing::warn!(%root, %error, "root of static files unusable; check that the node's user and unit can read it");
+                tracing::warn!(
+                    %root,
+                    %error,
+                    "root of static files unusable; check that the node's user and unit can read it"
+                );
             }
         })?;
+
         let public = |path: &str| find(&root, path)?.unless_private(private);
         let visible = |path: &str| {
             if self.hides(path) {
                 return Err(io::ErrorKind::NotFound.into());
             }
+
             let entry = public(path).inspect_err(|error| {
                 if error.kind() == io::ErrorKind::PermissionDenied && self.log.should_log() {
                     let root = root.display();
-                    tracing::warn!(%root, ?path, "static file denied; if it is public, let all users read it and enter its directories (chmod -R a+rX)");
+                    tracing::warn!(
+                        %root,
+                        ?path,
+                        "static file denied; if it is public, let all users read it and enter \
+                         its directories (chmod -R a+rX)"
+                    );
                 }
             })?;
+
             // A link must not lead to a hidden file.
             let is_hidden = entry
                 .path
@@ -145,6 +158,7 @@ impl FileServer {
                 Ok(entry)
             }
         };
+
         let regular = |path: &str| visible(path).ok().filter(|entry| !entry.is_directory);
         let entry = visible(path)?;
         let is_index = entry.is_directory;
@@ -160,12 +174,14 @@ impl FileServer {
         } else {
             (path.to_owned(), entry)
         };
+
         // A hidden copy still stands for its visible file.
         let copy = |encoding| {
             public(&format!("{name}.{}", names_of(encoding).1))
                 .ok()
                 .filter(|it| !it.is_directory)
         };
+
         let accepted = compress::ranked(headers, &self.spec.precompressed, |encoding| {
             names_of(encoding).0
         });
@@ -214,6 +230,7 @@ impl FileRequest {
                 HeaderValue::from_static("GET, HEAD"),
             ));
         }
+
         if let Some(location) = this.canonical_location(selection.is_index) {
             return Ok(without_body(
                 StatusCode::PERMANENT_REDIRECT,
@@ -221,6 +238,7 @@ impl FileRequest {
                 location,
             ));
         }
+
         let (mut head, body) = this.open(&selection.file).await?.into_parts();
         if head.status.is_success() {
             head.headers
@@ -232,6 +250,7 @@ impl FileRequest {
                 );
             }
         }
+
         if head.status == StatusCode::NOT_MODIFIED && head.headers.contains_key(header::ETAG) {
             // RFC 9110 section 15.4.5.
             head.headers.remove(header::LAST_MODIFIED);
@@ -240,13 +259,15 @@ impl FileRequest {
             head.headers
                 .insert(header::VARY, HeaderValue::from_static("accept-encoding"));
         }
+
         Ok(Response::from_parts(
             head,
             body.filter(|_| this.method == Method::GET),
         ))
     }
 
-    /// Opens the file. `tower-http` panics at a time that no HTTP date can express, so such a file is sent whole.
+    /// Opens the file. `tower-http` panics at a time that no HTTP date can express, so such a file
+    /// is sent whole.
     async fn open(&self, file: &Entry) -> io::Result<Response<Option<FileBody>>> {
         if !file.has_http_date {
             let body = FileBody::whole(&file.path).await?;
@@ -255,6 +276,7 @@ impl FileRequest {
                     .map(|_| Some(body)),
             );
         }
+
         let response = self.open_range(file).await?;
         let length = response
             .headers()
@@ -269,21 +291,21 @@ impl FileRequest {
         }))
     }
 
-    /// Returns the redirect that adds the slash to a directory, or removes it from a file, so that relative links work.
-    /// A rewrite to another name gets none.
+    /// Returns the redirect that adds the slash to a directory, or removes it from a file, so that
+    /// relative links work. A rewrite to another name gets none.
     fn canonical_location(&self, is_index: bool) -> Option<HeaderValue> {
         let original = normalize_path(self.original.path());
-        let (bare, own) = (
-            original.trim_end_matches('/'),
-            self.path.trim_end_matches('/'),
-        );
+        let bare = original.trim_end_matches('/');
+        let own = self.path.trim_end_matches('/');
         if original.ends_with('/') == is_index
             || bare.is_empty()
             || bare.rsplit('/').next() != own.rsplit('/').next()
         {
             return None;
         }
-        // The path is cleaned and encoded again, because browsers take `//a` and `/\a` for another host.
+
+        // The path is cleaned and encoded again, because browsers take `//a` and `/\a` for another
+        // host.
         let query = self
             .original
             .query()
@@ -297,8 +319,8 @@ impl FileRequest {
         .ok()
     }
 
-    /// Opens the file. `tower-http` ignores `If-Range`, so an outdated range is requested again as a whole (RFC 9110
-    /// section 13.1.5).
+    /// Opens the file. `tower-http` ignores `If-Range`, so an outdated range is requested again as
+    /// a whole (RFC 9110 section 13.1.5).
     async fn open_range(&self, file: &Entry) -> io::Result<Response<ServeFileSystemResponseBody>> {
         let mut service = ServeFile::new(&file.path)
             .with_buf_chunk_size(self.read_bytes)
@@ -306,6 +328,7 @@ impl FileRequest {
         let mut request = Request::new(());
         (*request.method_mut(), *request.headers_mut()) =
             (self.method.clone(), self.headers.clone());
+
         // An unknown unit must be ignored (RFC 9110 section 14.2).
         match self
             .headers
@@ -313,7 +336,8 @@ impl FileRequest {
             .and_then(|range| range.to_str().ok()?.strip_prefix("bytes="))
         {
             Some(range) if file.length > 0 => {
-                // A suffix that is longer than the file selects all of it (RFC 9110 section 14.1.2).
+                // A suffix that is longer than the file selects all of it (RFC 9110 section
+                // 14.1.2).
                 if range
                     .strip_prefix('-')
                     .and_then(|suffix| suffix.parse().ok())
@@ -326,6 +350,7 @@ impl FileRequest {
             }
             _ => drop(request.headers_mut().remove(header::RANGE)),
         }
+
         let response = service.try_call(request.clone()).await?;
         let is_current = |validator| {
             [header::ETAG, header::LAST_MODIFIED]
@@ -337,6 +362,7 @@ impl FileRequest {
         {
             return Ok(response);
         }
+
         drop(response);
         request.headers_mut().remove(header::RANGE);
         service.try_call(request).await
@@ -389,6 +415,7 @@ pub(crate) fn error_status(error: &io::Error) -> StatusCode {
     use io::ErrorKind::{
         InvalidFilename, InvalidInput, NotADirectory, NotFound, PermissionDenied, TimedOut,
     };
+
     match error.kind() {
         NotFound | NotADirectory | InvalidFilename => StatusCode::NOT_FOUND,
         InvalidInput => StatusCode::BAD_REQUEST,

@@ -51,8 +51,10 @@ impl ResponseFinalizer {
                 .headers()
                 .get(headers::TRACE)
                 .is_some_and(|value| value == "1");
+
         let version = request.version();
-        let (core, context) = (Rc::clone(core), Rc::clone(context));
+        let core = Rc::clone(core);
+        let context = Rc::clone(context);
         Self {
             core,
             context,
@@ -84,6 +86,7 @@ impl ResponseFinalizer {
             response.body_mut().mark_event_stream();
         }
         self.record(Outcome::of_status(status));
+
         let switches = status == StatusCode::SWITCHING_PROTOCOLS;
         if !switches {
             self.context.waiting.begin_response();
@@ -92,9 +95,11 @@ impl ResponseFinalizer {
             {
                 edits.apply(values, response.headers_mut());
             }
+
             if self.sets_affinity {
                 crate::balance::sticky::withhold_if_public(response.headers_mut());
             }
+
             if let Some(preference) = self.encoding_preference {
                 let has_room = self.context.waiting.memory.has_room();
                 response = compressed(
@@ -107,6 +112,7 @@ impl ResponseFinalizer {
                 );
             }
         }
+
         self.core.count(status);
         if self.version == Version::HTTP_2 {
             // HTTP/2 signals closing at the connection level.
@@ -118,6 +124,7 @@ impl ResponseFinalizer {
                 .headers_mut()
                 .insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
+
         if self.is_traced {
             response
                 .headers_mut()
@@ -132,6 +139,7 @@ impl ResponseFinalizer {
                 response.headers_mut().insert(headers::TOKEN, token);
             }
         }
+
         response
     }
 }

@@ -12,8 +12,11 @@ use tokio::time::timeout;
 /// Time limit for the whole exchange, regardless of the client's behaviour.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Has no body, so that it is also valid for `HEAD`.
-const FULL: &[u8] =
-    b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
+     retry-after: 1\r\n\
+     connection: close\r\n\
+     content-length: 0\r\n\
+     \r\n";
 
 /// Sends the overload response and closes the connection.
 pub(crate) async fn send_overload_response(stream: TcpStream, group: Arc<Group>) {
@@ -34,7 +37,8 @@ async fn answer(io: &mut ClientIo) -> io::Result<()> {
     }
     io.write_all(FULL).await?;
     io.shutdown().await?;
-    // Drain the input. Closing with unread data resets the connection, and the client may lose the response.
+    // Drain the input. Closing with unread data resets the connection, and the client may lose the
+    // response.
     while io.read(&mut heard).await? > 0 {}
     Ok(())
 }

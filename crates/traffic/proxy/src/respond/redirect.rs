@@ -1,4 +1,5 @@
-//! Builds the target of a redirect. A value from the request stays within the part of the URL where the template has it.
+//! Builds the target of a redirect. A value from the request stays within the part of the URL where
+//! the template has it.
 
 use crate::route::match_input::MatchInput;
 use crate::route::rewrite::{in_path, in_query};
@@ -33,6 +34,7 @@ pub(crate) fn location(template: &Template, facts: &MatchInput<'_>) -> Option<He
     if target.starts_with("//") && !names_host {
         target = format!("/{}", target.trim_start_matches('/'));
     }
+
     HeaderValue::try_from(target)
         .ok()
         .filter(|target| !target.is_empty())
@@ -46,6 +48,7 @@ fn encode(variable: &Variable, value: String, before: &str) -> String {
     if before.contains('?') {
         return in_query(variable, &value);
     }
+
     let is_chosen_freely = matches!(
         variable,
         Variable::Parameter(_)
@@ -57,6 +60,7 @@ fn encode(variable: &Variable, value: String, before: &str) -> String {
     if !is_chosen_freely || value.is_empty() {
         return value;
     }
+
     let open_host = before
         .split_once("//")
         .filter(|(scheme, host)| !scheme.contains('/') && !host.contains('/'));
@@ -65,7 +69,8 @@ fn encode(variable: &Variable, value: String, before: &str) -> String {
             utf8_percent_encode(&value, NOT_IN_HOST).to_string()
         }
         Some(_) if !value.starts_with('/') => format!("/{}", in_path(variable, &value)),
-        // A colon would end a scheme. A link cannot set a header, so `{header.Origin}/a` keeps its meaning.
+        // A colon would end a scheme. A link cannot set a header, so `{header.Origin}/a` keeps its
+        // meaning.
         None if !before.contains('/') && !matches!(variable, Variable::Header(_)) => {
             in_path(variable, &value).replace(':', "%3A")
         }

@@ -60,10 +60,13 @@ impl BasicAuth {
         if !scheme.eq_ignore_ascii_case("basic") || lines.next().is_some() {
             return None;
         }
+
         let decoded = STANDARD.decode(encoded.trim()).ok()?;
         let mut parts = decoded.splitn(2, |byte| *byte == b':');
+
         // bcrypt repeats a password after a NUL, so several such passwords would fit one hash.
-        let (user, password) = (parts.next()?, parts.next().filter(|it| !it.contains(&0))?);
+        let user = parts.next()?;
+        let password = parts.next().filter(|it| !it.contains(&0))?;
         let own = self.users.get(user);
         Some(Login {
             user: user.to_vec(),
@@ -85,12 +88,14 @@ impl BasicAuth {
 }
 
 impl Login {
-    /// Returns a fast digest of the hash and the password, salted by the hash. All routes and users with that hash share it.
+    /// Returns a fast digest of the hash and the password, salted by the hash. All routes and users
+    /// with that hash share it.
     fn key(&self) -> Key {
         key_of(&[self.hash.as_bytes(), &self.password])
     }
 
-    /// Returns the key of a failed check. It includes the user, so that the time of a check shows no user's existence.
+    /// Returns the key of a failed check. It includes the user, so that the time of a check shows
+    /// no user's existence.
     fn attempt_key(&self) -> Key {
         key_of(&[&self.key(), &[u8::from(self.is_known_user)], &self.user])
     }
@@ -107,10 +112,12 @@ fn key_of(parts: &[&[u8]]) -> Key {
     key
 }
 
-/// Clears the four spare bits at the end of a hash's salt. Other programs ignore them, and the crate `bcrypt` rejects them.
+/// Clears the four spare bits at the end of a hash's salt. Other programs ignore them, and the
+/// crate `bcrypt` rejects them.
 fn without_spare_bits(hash: &str) -> Arc<str> {
     const LAST_OF_SALT: usize = 28;
     const DIGITS: &str = "./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
+
     let digit = hash
         .get(LAST_OF_SALT..=LAST_OF_SALT)
         .and_then(|digit| DIGITS.find(digit))

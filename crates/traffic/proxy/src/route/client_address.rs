@@ -11,14 +11,16 @@ pub(crate) struct Origin {
     pub(crate) client: IpAddr,
     /// The local port of the connection.
     pub(crate) port: u16,
-    /// Whether a trusted proxy sent the request. Its forwarded scheme, host and port are then trusted too.
+    /// Whether a trusted proxy sent the request. Its forwarded scheme, host and port are then
+    /// trusted too.
     pub(crate) is_trusted: bool,
     /// The scheme that the client used, towards this node or towards the trusted proxy.
     pub(crate) scheme: Scheme,
 }
 
 impl Origin {
-    /// Determines the origin of a request from its headers and its connection's peer address, port and scheme.
+    /// Determines the origin of a request from its headers and its connection's peer address, port
+    /// and scheme.
     pub(crate) fn of(
         connection: IpAddr,
         port: u16,
@@ -40,6 +42,7 @@ impl Origin {
             (Some(b"http"), None) => Scheme::Http,
             _ => scheme,
         };
+
         Self {
             client,
             port,
@@ -51,12 +54,13 @@ impl Origin {
 
 /// Returns the client address: the connection's peer, unless that is a trusted proxy.
 ///
-/// Behind a trusted proxy, the client is the rightmost `X-Forwarded-For` entry that is not itself a trusted
-/// proxy. Entries further left can be forged. An entry that is not an address ends the search, because no
-/// entry beyond it can be verified.
+/// Behind a trusted proxy, the client is the rightmost `X-Forwarded-For` entry that is not itself a
+/// trusted proxy. Entries further left can be forged. An entry that is not an address ends the
+/// search, because no entry beyond it can be verified.
 fn client(connection: IpAddr, headers: &HeaderMap, trusted: &[Cidr]) -> IpAddr {
     let mut client = connection;
     let is_trusted = |address: IpAddr| trusted.iter().any(|prefix| prefix.contains(address));
+
     // Several lines are one list (RFC 9110 section 5.3).
     let lines = headers.get_all(FORWARDED_FOR).iter();
     let words = lines
@@ -71,11 +75,12 @@ fn client(connection: IpAddr, headers: &HeaderMap, trusted: &[Cidr]) -> IpAddr {
         };
         client = named;
     }
+
     client
 }
 
-/// Parses an address with an optional port: `192.0.2.1`, `192.0.2.1:4711`, `2001:db8::1`, `[2001:db8::1]`,
-/// `[2001:db8::1]:4711`.
+/// Parses an address with an optional port: `192.0.2.1`, `192.0.2.1:4711`, `2001:db8::1`,
+/// `[2001:db8::1]`, `[2001:db8::1]:4711`.
 fn address(word: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(word).ok()?.trim_matches([' ', '\t']);
     let bare = text
@@ -98,6 +103,7 @@ mod tests {
         for line in lines {
             headers.append(FORWARDED_FOR, HeaderValue::from_str(line).unwrap());
         }
+
         let trusted: Vec<Cidr> = trusted
             .iter()
             .map(|prefix| prefix.parse().unwrap())
@@ -136,6 +142,7 @@ mod tests {
             ),
             "198.51.100.1"
         );
+
         assert_eq!(
             found(
                 "10.0.0.1",
@@ -144,6 +151,7 @@ mod tests {
             ),
             "198.51.100.1"
         );
+
         assert_eq!(
             found("10.0.0.1", &["10.0.0.3, 10.0.0.2"], &TRUSTED),
             "10.0.0.3"
@@ -172,10 +180,12 @@ mod tests {
                 "{word}"
             );
         }
+
         assert_eq!(
             address(b"[2001:db8::1]"),
             Some("2001:db8::1".parse().unwrap())
         );
+
         for word in [
             "",
             "unknown",
@@ -205,6 +215,7 @@ mod tests {
             for one in values {
                 headers.append(FORWARDED_PROTO, HeaderValue::from_str(one).unwrap());
             }
+
             Origin::of(
                 connection.parse().unwrap(),
                 80,
@@ -215,6 +226,7 @@ mod tests {
             .scheme
         };
         assert_eq!(scheme("10.0.0.1", &["https"]), Scheme::Https);
+
         for not in [&["http"][..], &[], &["gopher"], &["https", "http"]] {
             assert_eq!(scheme("10.0.0.1", not), Scheme::Http, "{not:?}");
         }

@@ -12,12 +12,14 @@ impl MatchInput<'_> {
         self.matches_as(self, wanted)
     }
 
-    /// Whether the request matches if `paths` and `path_regex` see the path of `alias`. The exceptions under `not`
-    /// see the request's own path, so that a path that they leave open stays open.
+    /// Whether the request matches if `paths` and `path_regex` see the path of `alias`. The
+    /// exceptions under `not` see the request's own path, so that a path that they leave open stays
+    /// open.
     pub(crate) fn matches_as(&self, alias: &MatchInput<'_>, wanted: &MatchSpec) -> bool {
         if wanted.after_rewrite.is_empty() {
             return self.meets(alias, wanted);
         }
+
         let rewritten = |facts: &MatchInput<'_>| {
             let length = facts
                 .uri
@@ -32,6 +34,7 @@ impl MatchInput<'_> {
         let Some(uri) = rewritten(self) else {
             return false;
         };
+
         let own = self.with_uri(&uri);
         if std::ptr::eq(self.uri, alias.uri) {
             return own.meets(&own, wanted);
@@ -81,9 +84,11 @@ impl MatchInput<'_> {
                 .header_lines(name)
                 .any(|line| pattern.matches_in_any_case(line)),
         };
+
         let fits = |(name, regex): (&String, &RegexPattern)| {
             // Short lines are free, so that many of them must count together.
-            let (folded, mut searched) = (self.folded_header(name), 0);
+            let folded = self.folded_header(name);
+            let mut searched = 0;
             let lines = self.header_lines(name).zip(folded.iter());
             let mut lines = lines
                 .filter(|(_, folded)| self.memo.may_scan(folded.len()) && regex.may_match(folded));
@@ -121,6 +126,7 @@ impl MatchInput<'_> {
         let Some(groups) = regex.compiled().captures(path) else {
             return false;
         };
+
         let groups = groups
             .iter()
             .map(|group| rewrite::encode_path(group.map_or("", |group| group.as_str())));

@@ -1,4 +1,5 @@
-//! The header edits of a route. They are prepared once per table, except for values that depend on the request.
+//! The header edits of a route. They are prepared once per table, except for values that depend on
+//! the request.
 
 use super::match_input::MatchInput;
 use super::rewrite::replace_matches;
@@ -38,6 +39,7 @@ impl Edits {
             .replace
             .iter()
             .filter_map(|it| Some((name(&it.name)?, it.regex.clone(), it.replace.clone())));
+
         Self {
             remove: spec.remove.iter().filter_map(name).collect(),
             set: all(&spec.set),
@@ -51,7 +53,8 @@ impl Edits {
         }
     }
 
-    /// Evaluates the templates in advance, because the request may be gone when the edits are applied.
+    /// Evaluates the templates in advance, because the request may be gone when the edits are
+    /// applied.
     pub(crate) fn values(&self, facts: &MatchInput<'_>) -> Values {
         let values = self
             .set
@@ -65,6 +68,7 @@ impl Edits {
                 }
                 Value::Of(template) => Some(Text::Whole(facts.text(template))),
             });
+
         // A `$` from the request must not name a group.
         let replacements = self
             .replace
@@ -78,6 +82,7 @@ impl Edits {
         for name in &self.remove {
             headers.remove(name);
         }
+
         let mut texts = values.0.into_iter().map(Text::into_string);
         // A request can contain any bytes, so a value may be invalid.
         let mut value = |of: &Value| match of {
@@ -87,23 +92,28 @@ impl Edits {
                 .filter(|text| !text.is_empty())
                 .and_then(|text| text.try_into().ok()),
         };
+
         for (name, of) in &self.set {
-            // An empty value removes the header, so that a value from the sender does not pass through.
+            // An empty value removes the header, so that a value from the sender does not pass
+            // through.
             match value(of) {
                 Some(value) => drop(headers.insert(name, value)),
                 None => drop(headers.remove(name)),
             }
         }
+
         for (name, of) in &self.add {
             if let Some(value) = value(of) {
                 headers.append(name, value);
             }
         }
+
         for (name, of) in &self.default {
             if let Some(value) = value(of) {
                 headers.entry(name).or_insert(value);
             }
         }
+
         for ((name, regex, _), with) in self.replace.iter().zip(texts) {
             replace_within(headers, name, regex, &with);
         }
@@ -115,6 +125,7 @@ fn replace_within(headers: &mut HeaderMap, name: &HeaderName, regex: &RegexPatte
     let Entry::Occupied(entry) = headers.entry(name) else {
         return;
     };
+
     let values: Vec<_> = entry.remove_entry_mult().1.collect();
     for value in values {
         let text = String::from_utf8_lossy(value.as_bytes());
@@ -202,7 +213,8 @@ mod tests {
     fn defaults_and_replacements_come_last() {
         let spec: HeaderEdits = toml::from_str(
             "default = { x-new = 'new', x-old = 'new' }\n\
-             replace = [{ name = 'x-old', regex = '^o(.)', replace = '$1{query.a}' }, { name = 'x-bad', regex = 'o', replace = '{query.b}' }]",
+             replace = [{ name = 'x-old', regex = '^o(.)', replace = '$1{query.a}' }, { name = \
+             'x-bad', regex = 'o', replace = '{query.b}' }]",
         )
         .unwrap();
         let mut headers = crate::exchange::headers::tests::headers(&[
@@ -210,6 +222,7 @@ mod tests {
             ("x-old", "kept"),
             ("x-bad", "old"),
         ]);
+
         let edits = Edits::new(&spec);
         with_facts("GET /?a=-$0&b=%0d%0a HTTP/1.1\r\nhost: x\r\n", |facts| {
             edits.apply(edits.values(facts), &mut headers);
@@ -232,6 +245,7 @@ mod tests {
             "add": { "x-more": "{method}", "x-gone": "again" },
         }))
         .unwrap();
+
         let mut headers = HeaderMap::new();
         for name in [
             "server",
@@ -248,6 +262,7 @@ mod tests {
                 HeaderValue::from_static("old"),
             );
         }
+
         let edits = Edits::new(&spec);
         with_facts(
             "GET /x?bad=a%0d%0ab HTTP/1.1\r\nhost: meet.example.org:81\r\n",
@@ -255,6 +270,7 @@ mod tests {
                 edits.apply(edits.values(facts), &mut headers);
             },
         );
+
         let all = |name: &str| {
             headers
                 .get_all(name)
@@ -266,6 +282,7 @@ mod tests {
         assert_eq!(all("x-host"), ["meet.example.org"]);
         assert_eq!(all("x-more"), ["old", "GET"]);
         assert_eq!((all("x-gone"), all("x-kept")), (vec!["again"], vec!["old"]));
+
         for gone in ["server", "x-empty", "x-bad"] {
             assert!(all(gone).is_empty(), "{gone}");
         }

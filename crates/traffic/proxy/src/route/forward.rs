@@ -44,15 +44,16 @@ use tracing::Instrument;
 #[error("the lease for this address has ended")]
 pub(crate) struct LeaseExpired;
 
-/// The result of the synchronous part of a request: a response, an exchange to run, or blocking work.
+/// The result of the synchronous part of a request: a response, an exchange to run, or blocking
+/// work.
 pub(crate) enum Dispatch {
     Response(Box<Response<ResponseBody>>),
     Upstream(Box<Exchange>),
     Blocking(Box<BlockingTask>),
 }
 
-/// Handles one request. All synchronous work happens before the future is created, so that the future that
-/// hyper moves stays small.
+/// Handles one request. All synchronous work happens before the future is created, so that the
+/// future that hyper moves stays small.
 pub(crate) fn answer(
     core: &Rc<Core>,
     context: &Rc<Context>,
@@ -85,6 +86,7 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -
         stream: current_stream()
             .inspect(|stream| stream.set_limit(table.limits.keep_alive_timeout.0)),
     };
+
     let finish = ResponseFinalizer::new(core, context, &table, &request);
     dispatch(
         request,
@@ -114,6 +116,7 @@ pub(crate) fn dispatch(
         outcome_key,
         ..
     } = &mut finish;
+
     let routed = if request.uri().path() == WHO_PATH {
         let held = context
             .group
@@ -140,6 +143,7 @@ pub(crate) fn dispatch(
         }
         .route(request, memo)
     };
+
     let response = match routed {
         Ok(RoutingResult::Upstream(route, request)) => {
             let has_failed = Cell::new(false);
@@ -232,6 +236,7 @@ impl Router<'_> {
                 .memory
                 .assign(&self.core.admission, client, &self.table.limits);
         }
+
         if !self
             .core
             .admission
@@ -239,9 +244,12 @@ impl Router<'_> {
         {
             return Err(self.log_unrouted(&request, origin, RequestError::NodeFull));
         }
+
         memo.searched_bytes.set(0);
         let host = checked.map_err(|problem| self.log_unrouted(&request, origin, problem))?;
-        let (method, uri, headers) = (request.method(), request.uri(), request.headers());
+        let method = request.method();
+        let uri = request.uri();
+        let headers = request.headers();
         let spellings = PathSpellings::default();
         let mut facts = MatchInput {
             host: &host,
@@ -255,6 +263,7 @@ impl Router<'_> {
             spellings,
         };
         let place = self.table.route(&facts);
+
         // Most paths have no dot, however it is written.
         if uri.path().bytes().any(|byte| matches!(byte, b'.' | b'%'))
             && has_segment(uri.path(), &[".", ".."])
@@ -262,6 +271,7 @@ impl Router<'_> {
         {
             return Err(self.log_unrouted(&request, origin, RequestError::DotSegment));
         }
+
         let rewrites = place
             .map(|place| &self.table.routes[place].rewrites)
             .filter(|all| !all.is_empty());
@@ -275,14 +285,17 @@ impl Router<'_> {
                 request, memo,
             )))));
         }
+
         if memo.is_unanswerable.get() {
             return Err(self.log_unrouted(&request, origin, RequestError::Unanswerable));
         }
+
         let place =
             place.ok_or_else(|| self.log_unrouted(&request, origin, RequestError::NoRoute))?;
         if let Some(uri) = &rewritten {
             (facts.uri, facts.spellings) = (uri, PathSpellings::default());
         }
+
         let route = &self.table.routes[place];
         self.prepare_response(place, &facts, request.version());
         if let Some(auth) = &route.basic_auth {
@@ -296,6 +309,7 @@ impl Router<'_> {
                 )))));
             }
         }
+
         if let Some(answer) = &route.own_answer {
             let response =
                 direct_response::from_route(answer, &facts).ok_or(RequestError::Unanswerable)?;
@@ -308,6 +322,7 @@ impl Router<'_> {
                 RoutingResult::Response(response)
             });
         }
+
         self.set_timeouts(route);
         if let Some(files) = &route.files {
             return Ok(RoutingResult::Blocking(BlockingWork::Serve(
@@ -315,6 +330,7 @@ impl Router<'_> {
                 Box::new(files.request(&facts, &self.core.options, &self.context.waiting.memory)),
             )));
         }
+
         let max = route
             .body_bytes_max
             .unwrap_or(self.table.limits.body_bytes_max);
@@ -322,6 +338,7 @@ impl Router<'_> {
             self.attached.log_error(&RequestError::TooLarge);
             return Ok(RoutingResult::error(place, RequestError::TooLarge.answer()));
         }
+
         let edits = route
             .request_edits
             .as_ref()
@@ -336,6 +353,7 @@ impl Router<'_> {
             choice,
             max,
         };
+
         Ok(RoutingResult::Upstream(
             place,
             self.upstream_request(request, route, prepared),
@@ -357,13 +375,16 @@ impl Router<'_> {
             choice,
             max,
         } = prepared;
-        let (uri, headers) = (request.uri(), request.headers());
+
+        let uri = request.uri();
+        let headers = request.headers();
         let address = self.client_address(origin);
         let cluster = &self.core.options.cluster;
         let room = route.rooms.room(cluster, uri);
         let affinity = route
             .sticky
             .map(|mode| Box::new(Affinity::of(mode, cluster, origin.scheme, uri, headers)));
+
         let upgrade = UpgradeKind::of(&request, &route.upgrades);
         let client = upgrade.map(|_| hyper::upgrade::on(&mut request));
         let (head, body) = request.into_parts();
@@ -374,11 +395,13 @@ impl Router<'_> {
             version: head.version,
             upgrade,
         };
+
         let body =
             (!body.is_end_stream()).then(|| RequestBody::new(body, max, route.body_idle_timeout));
         if let Some(counting) = &mut self.attached.counting {
             counting.upload = body.as_ref().map(RequestBody::upload);
         }
+
         let target = rewritten
             .as_ref()
             .unwrap_or(&head.uri)
@@ -412,8 +435,10 @@ impl Router<'_> {
         problem: RequestError,
     ) -> RequestError {
         if let Some(log) = &self.core.access_log {
-            let (host, cluster) = (Host::of(request), &self.core.options.cluster);
-            let (name, path) = (host.as_ref().map_or("", Host::name), request.uri().path());
+            let host = Host::of(request);
+            let cluster = &self.core.options.cluster;
+            let name = host.as_ref().map_or("", Host::name);
+            let path = request.uri().path();
             let mut record = Record::new(
                 origin,
                 request.version(),
@@ -424,6 +449,7 @@ impl Router<'_> {
                 None,
             );
             (record.status, record.error) = (problem.status().as_u16(), Some(problem.to_string()));
+
             if request.method() != Method::HEAD {
                 record.bytes_out = problem.answer().body().len() as u64;
             }
@@ -432,7 +458,8 @@ impl Router<'_> {
         problem
     }
 
-    /// Prepares the counters, the access log entry, the header edits and the compression of the route at this index.
+    /// Prepares the counters, the access log entry, the header edits and the compression of the
+    /// route at this index.
     fn prepare_response(&mut self, place: usize, facts: &MatchInput<'_>, version: Version) {
         let route = &self.table.routes[place];
         let MatchInput {
@@ -443,6 +470,7 @@ impl Router<'_> {
             origin,
             ..
         } = *facts;
+
         self.attached.counting = Some(RequestAccounting {
             tally: Arc::clone(&route.tally),
             core: self.core.number,
@@ -464,6 +492,7 @@ impl Router<'_> {
                 Box::new((record, log.clone()))
             }),
         });
+
         let is_meant_to_fail = matches!(&route.own_answer, Some(DirectResponse::Respond(respond)) if respond.status >= 500);
         let scope = OutcomeScope::Requests {
             route: route.id,

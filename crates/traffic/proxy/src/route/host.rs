@@ -1,4 +1,5 @@
-//! Determines a single host for a request, so that the route and the upstream always see the same one.
+//! Determines a single host for a request, so that the route and the upstream always see the same
+//! one.
 
 use http::header::{self, HeaderValue};
 use http::uri::Authority;
@@ -31,7 +32,8 @@ impl Host {
         }
     }
 
-    /// Returns the host of a request without final dots, because `example.org.` names the same host as `example.org`.
+    /// Returns the host of a request without final dots, because `example.org.` names the same host
+    /// as `example.org`.
     pub(crate) fn of<B>(request: &Request<B>) -> Option<Self> {
         let host = Self::as_sent(request)?;
         let name = host.name();
@@ -46,12 +48,13 @@ impl Host {
         Some(Self::new(Some(Authority::try_from(plain).ok()?), false))
     }
 
-    /// Takes the host from an absolute target, or else from the single `Host` header (RFC 9112 section 3.2).
-    /// An HTTP/2 request without `:authority`, as proxies send it, has only that header.
-    /// Returns `None` if the host is missing, invalid or ambiguous.
+    /// Takes the host from an absolute target, or else from the single `Host` header (RFC 9112
+    /// section 3.2). An HTTP/2 request without `:authority`, as proxies send it, has only that
+    /// header. Returns `None` if the host is missing, invalid or ambiguous.
     fn as_sent<B>(request: &Request<B>) -> Option<Self> {
         let mut headers = request.headers().get_all(header::HOST).iter();
-        let (named, second) = (headers.next(), headers.next());
+        let named = headers.next();
+        let second = headers.next();
         if second.is_some() {
             return None;
         }
@@ -60,26 +63,31 @@ impl Host {
         {
             return Self::of_pseudo_header(authority, named);
         }
+
         if named.is_none() && request.version() != Version::HTTP_10 {
             return None;
         }
         if let Some(authority) = request.uri().authority() {
             let authority = match authority.as_str().rsplit_once('@') {
                 None => authority.clone(),
-                // The part after the user info must be a valid host. In `[user@2001:db8::1]` it is not.
+                // The part after the user info must be a valid host. In `[user@2001:db8::1]` it is
+                // not.
                 Some((_who, host)) => Authority::try_from(host).ok()?,
             };
             return Some(Self::new(Some(authority), false));
         }
+
         let Some(named) = named.filter(|named| !named.is_empty()) else {
             return Some(Self::new(None, named.is_some()));
         };
+
         let authority = Authority::try_from(named.as_bytes()).ok()?;
         // User info is not allowed here, and other parsers might read it differently.
         (!authority.as_str().contains('@')).then_some(Self::new(Some(authority), true))
     }
 
-    /// Takes the host from HTTP/2's `:authority`, which a `Host` header must not contradict (RFC 9113 section 8.3.1).
+    /// Takes the host from HTTP/2's `:authority`, which a `Host` header must not contradict (RFC
+    /// 9113 section 8.3.1).
     fn of_pseudo_header(authority: &Authority, named: Option<&HeaderValue>) -> Option<Self> {
         let agree = named.is_none_or(|named| {
             named
@@ -119,11 +127,13 @@ mod tests {
         for line in lines {
             request = request.header(header::HOST, *line);
         }
+
         let mut request = request.body(()).unwrap();
         let host = Host::of(&request)?;
         if let Some(unsaid) = host.header_override() {
             request.headers_mut().insert(header::HOST, unsaid);
         }
+
         let lines: Vec<_> = request.headers().get_all(header::HOST).iter().collect();
         assert_eq!(lines.len(), 1);
         Some((
@@ -144,6 +154,7 @@ mod tests {
             new("/", &["[2001:db8::1]:80"]),
             both("[2001:db8::1]", "[2001:db8::1]:80")
         );
+
         assert_eq!(
             new("/", &["[2001:db8::1]"]),
             both("[2001:db8::1]", "[2001:db8::1]")
@@ -168,6 +179,7 @@ mod tests {
         ] {
             assert_eq!(host(Version::HTTP_11, "/", lines), None, "{lines:?}");
         }
+
         assert_eq!(host(Version::HTTP_11, "http://a/", &[]), None);
         assert_eq!(host(Version::HTTP_11, "http://a/", &["a", "a"]), None);
         assert_eq!(host(Version::HTTP_10, "/", &["a", "b"]), None);
@@ -184,7 +196,8 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// For any input, the route and the upstream see the same host, and it cannot be parsed as a different one.
+        /// For any input, the route and the upstream see the same host, and it cannot be parsed as
+        /// a different one.
         #[test]
         fn fuzz_host(bytes in twinsite_fuzz::mutated(
             ["meet.example.org:8080", "[2001:db8::1]:80", "who:secret@a", "http://a:81/x?y", ""].map(Vec::from).into()

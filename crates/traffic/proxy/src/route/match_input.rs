@@ -13,7 +13,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use twinsite_model::spec::{PathGlob, Scheme, Template, Variable, fold_case, normalize_path};
 
-/// Length up to which a text is searched without counting, so that ordinary requests pass any number of routes.
+/// Length up to which a text is searched without counting, so that ordinary requests pass any
+/// number of routes.
 pub(super) const FREE_BYTES: usize = 512;
 /// Maximum number of further bytes that the conditions of all routes search for one request.
 const SEARCHED_BYTES_MAX: usize = 128 * 1024;
@@ -66,7 +67,8 @@ impl RequestMemo {
         self.may_search(FREE_BYTES + bytes.saturating_sub(FREE_BYTES) / SCAN_SPEED)
     }
 
-    /// Returns whether a regular expression may replace its matches in a path. That work can grow with the square of the length.
+    /// Returns whether a regular expression may replace its matches in a path. That work can grow
+    /// with the square of the length.
     pub(crate) fn may_replace(&self, path: &str) -> bool {
         path.len() <= REPLACED_BYTES_MAX || self.may_search(2 * SEARCHED_BYTES_MAX)
     }
@@ -77,7 +79,8 @@ impl RequestMemo {
     }
 }
 
-/// Other spellings of the path, computed on first use. Each is `None` if it equals the one before it.
+/// Other spellings of the path, computed on first use. Each is `None` if it equals the one before
+/// it.
 #[derive(Default)]
 pub(crate) struct PathSpellings {
     normal: OnceCell<Option<String>>,
@@ -180,8 +183,8 @@ impl MatchInput<'_> {
         template.render(|variable, text| self.write(variable, text))
     }
 
-    /// Renders a template as a header value. Returns `None` if the result is empty or invalid, because a
-    /// request can contain any bytes.
+    /// Renders a template as a header value. Returns `None` if the result is empty or invalid,
+    /// because a request can contain any bytes.
     pub(crate) fn header_value(&self, template: &Template) -> Option<HeaderValue> {
         let text = self.text(template);
         if text.is_empty() {
@@ -271,6 +274,7 @@ pub(crate) mod tests {
             let (name, value) = line.split_once(": ").unwrap();
             request = request.header(name, value);
         }
+
         let request = request.body(()).unwrap();
         let host = Host::of(&request).unwrap();
         let origin = Origin {
@@ -279,6 +283,7 @@ pub(crate) mod tests {
             is_trusted: true,
             scheme: Scheme::Https,
         };
+
         look(&MatchInput {
             host: &host,
             method: request.method(),
@@ -306,6 +311,7 @@ pub(crate) mod tests {
                 text("{method} {hostport} {path} {query}"),
                 "POST meet.example.org:81 /a/b roomId=x%20y&z=1"
             );
+
             assert_eq!(
                 text("{client_ip} {remote_ip} {port}"),
                 "198.51.100.7 10.0.0.1 8080"
@@ -322,7 +328,10 @@ pub(crate) mod tests {
     #[test]
     fn routes_match_method_scheme_headers_and_query() {
         let wanted = |json: serde_json::Value| serde_json::from_value::<MatchSpec>(json).unwrap();
-        let request = "GET /?a=1&a=2 HTTP/1.1\r\nhost: x\r\nconnection: keep-alive, Upgrade\r\nupgrade: WebSocket\r\n";
+        let request = "GET /?a=1&a=2 HTTP/1.1\r\n\
+             host: x\r\n\
+             connection: keep-alive, Upgrade\r\n\
+             upgrade: WebSocket\r\n";
         with_facts(request, |facts| {
             for (json, suits) in [
                 (serde_json::json!({}), true),

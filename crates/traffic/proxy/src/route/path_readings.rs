@@ -1,7 +1,7 @@
 //! The ways in which servers read a path.
 //!
-//! Some take `\` for `/`, as URL parsers of Node.js do. Servlet containers drop the part of a segment after `;`.
-//! Many ignore a final slash, and a file server has several paths for one file.
+//! Some take `\` for `/`, as URL parsers of Node.js do. Servlet containers drop the part of a
+//! segment after `;`. Many ignore a final slash, and a file server has several paths for one file.
 
 use super::match_input::MatchInput;
 use super::rewrite::{encode_path, strip_prefix};
@@ -21,8 +21,8 @@ pub(crate) fn has_segment(path: &str, segments: &[&str]) -> bool {
         .any(|name| segments.iter().any(|segment| segment.as_bytes() == name))
 }
 
-/// Returns the other targets that a request may stand for on a route with these rewrites. Most requests have none.
-/// Returns `None` if one of them is too long for a target.
+/// Returns the other targets that a request may stand for on a route with these rewrites. Most
+/// requests have none. Returns `None` if one of them is too long for a target.
 pub(crate) fn other_targets(facts: &MatchInput<'_>, rewrites: &[RewriteSpec]) -> Option<Vec<Uri>> {
     let prefix = rewrites
         .first()
@@ -37,16 +37,19 @@ pub(crate) fn other_targets(facts: &MatchInput<'_>, rewrites: &[RewriteSpec]) ->
             without_host(&rest).map(|path| format!("{}/{path}", prefix.trim_end_matches('/'))),
         );
     }
+
     for path in hostless {
         let path = clean_path(&path).into_owned();
         paths.extend(spellings(&path, &normalize_path(&path)));
         paths.push(path);
     }
+
     if let Some(prefix) = prefix {
         let all = paths.iter().map(String::as_str).chain([facts.uri.path()]);
         let split: Vec<_> = all.filter_map(|path| split_after(prefix, path)).collect();
         paths.extend(split);
     }
+
     paths
         .into_iter()
         .map(|path| with_path(facts.uri, path))
@@ -66,11 +69,13 @@ pub(crate) struct Aliases<'a> {
 }
 
 impl<'a> Aliases<'a> {
-    /// Returns the names with and without a final slash. Static files add the index, the original of a compressed
-    /// copy, and the endings of `try_files`.
+    /// Returns the names with and without a final slash. Static files add the index, the original
+    /// of a compressed copy, and the endings of `try_files`.
     pub(crate) fn of(path: &'a str, files: Option<&'a FilesSpec>) -> Self {
         let bare = path.trim_end_matches('/');
-        let (mut stems, mut endings) = (vec![bare], vec![Cow::Borrowed(""), Cow::Borrowed("/")]);
+        let mut stems = vec![bare];
+
+        let mut endings = vec![Cow::Borrowed(""), Cow::Borrowed("/")];
         if let Some(files) = files {
             let original = without_encoding(bare);
             stems.extend(original);
@@ -82,6 +87,7 @@ impl<'a> Aliases<'a> {
                     [Part::Variable(Variable::Path), Part::Text(ending)] => Some(ending.as_str()),
                     _ => None,
                 });
+
             for index in &files.index {
                 let names = added
                     .clone()
@@ -127,7 +133,8 @@ fn without_parameters(path: &str) -> String {
         .join("/")
 }
 
-/// Returns `/app/admin` for `/appadmin`, because both become `/admin` when the prefix `/app` is stripped.
+/// Returns `/app/admin` for `/appadmin`, because both become `/admin` when the prefix `/app` is
+/// stripped.
 fn split_after(prefix: &str, path: &str) -> Option<String> {
     let rest = strip_prefix(path, prefix);
     (!rest.is_empty() && !rest.starts_with('/') && !prefix.ends_with('/'))

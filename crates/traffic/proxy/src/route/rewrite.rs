@@ -1,7 +1,8 @@
 //! Rewrites the path and query of a request.
 //!
-//! Values from the request are percent-encoded where they are inserted, so they cannot end the path, the query or the
-//! request line. A rewritten path never has a `..` segment, so it cannot leave a prefix that the rewrite adds.
+//! Values from the request are percent-encoded where they are inserted, so they cannot end the
+//! path, the query or the request line. A rewritten path never has a `..` segment, so it cannot
+//! leave a prefix that the rewrite adds.
 
 use super::match_input::MatchInput;
 use super::path_readings::has_segment;
@@ -17,7 +18,8 @@ use twinsite_model::spec::{
     normalize_path,
 };
 
-/// Maximum length of a text after a replacement, in bytes. It is also the limit of a request target.
+/// Maximum length of a text after a replacement, in bytes. It is also the limit of a request
+/// target.
 const TEXT_BYTES_MAX: usize = 65_534;
 /// Characters that a query cannot hold.
 const NOT_IN_QUERY: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'<').add(b'>');
@@ -60,6 +62,7 @@ pub(crate) fn of_route(spec: &RouteSpec) -> Vec<RewriteSpec> {
             try_files: files.try_files.clone(),
             ..RewriteSpec::default()
         });
+
     first
         .into_iter()
         .chain(spec.rewrite.iter().cloned())
@@ -67,7 +70,8 @@ pub(crate) fn of_route(spec: &RouteSpec) -> Vec<RewriteSpec> {
         .collect()
 }
 
-/// Applies rewrites in order. If the result is no valid target, the request is marked as unanswerable.
+/// Applies rewrites in order. If the result is no valid target, the request is marked as
+/// unanswerable.
 pub(crate) fn apply(rewrites: &[RewriteSpec], facts: &MatchInput<'_>) -> Option<Uri> {
     let rewritten = rewrites.iter().try_fold(facts.uri.clone(), |uri, rewrite| {
         step(rewrite, &facts.with_uri(&uri))
@@ -81,6 +85,7 @@ pub(crate) fn apply(rewrites: &[RewriteSpec], facts: &MatchInput<'_>) -> Option<
 fn step(rewrite: &RewriteSpec, facts: &MatchInput<'_>) -> Option<Uri> {
     let path = facts.uri.path();
     let mut query = facts.uri.query().map(str::to_owned);
+
     let limit = rewrite.limit.map_or(usize::MAX, usize::from);
     let path = match rewrite.action()? {
         RewriteAction::To(to) => return Target::render(to, facts).into_uri(),
@@ -110,7 +115,8 @@ fn step(rewrite: &RewriteSpec, facts: &MatchInput<'_>) -> Option<Uri> {
     Target { path, query }.into_uri()
 }
 
-/// Returns the first of these paths that exists below `root`. A path that ends with `/` must be a directory.
+/// Returns the first of these paths that exists below `root`. A path that ends with `/` must be a
+/// directory.
 pub(crate) fn first_file(
     root: &Path,
     paths: &[Template],
@@ -132,9 +138,11 @@ pub(crate) fn first_file(
 }
 
 impl Target {
-    /// Renders a template. Without a path it keeps the request's path, and without `?` the request's query.
+    /// Renders a template. Without a path it keeps the request's path, and without `?` the
+    /// request's query.
     fn render(template: &Template, facts: &MatchInput<'_>) -> Self {
-        let (mut path, mut own_query) = (String::new(), None::<String>);
+        let mut path = String::new();
+        let mut own_query = None::<String>;
         for part in template.parts() {
             match (part, &mut own_query) {
                 (Part::Text(text), Some(query)) => *query += text,
@@ -151,6 +159,7 @@ impl Target {
                 }
             }
         }
+
         // `{uri}` brings a query with it.
         let (path, brought) = split_query(&path);
         let query = match own_query {
@@ -164,6 +173,7 @@ impl Target {
             }
             None => brought.or(facts.uri.query()).map(str::to_owned),
         };
+
         let keeps_path =
             matches!(template.parts().first(), Some(Part::Text(text)) if text.starts_with('?'));
         Self {
@@ -226,7 +236,8 @@ pub(crate) fn encode_path(text: &str) -> String {
 fn folded_bytes(path: &str) -> impl Iterator<Item = (usize, u8)> {
     let mut at = 0;
     std::iter::from_fn(move || {
-        let (start, rest) = (at, path.as_bytes().get(at..)?);
+        let start = at;
+        let rest = path.as_bytes().get(at..)?;
         let is_escape = matches!(rest, [b'%', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit());
         at += if is_escape { 3 } else { 1 };
         Some((
@@ -250,14 +261,15 @@ pub(crate) fn strip_prefix<'p>(path: &'p str, prefix: &str) -> &'p str {
         }
         previous = wanted;
     }
+
     bytes
         .next()
         .map_or("", |(at, _)| path.get(at..).unwrap_or(path))
 }
 
 fn strip_suffix<'p>(path: &'p str, suffix: &str) -> &'p str {
-    let (bytes, wanted): (Vec<_>, Vec<_>) =
-        (folded_bytes(path).collect(), folded_bytes(suffix).collect());
+    let bytes: Vec<_> = folded_bytes(path).collect();
+    let wanted: Vec<_> = folded_bytes(suffix).collect();
     let end = bytes
         .len()
         .checked_sub(wanted.len())
@@ -272,14 +284,16 @@ fn replace_text(text: &str, find: &str, with: &str, limit: usize) -> Option<Stri
     (text.len() + growth <= TEXT_BYTES_MAX).then(|| text.replacen(find, with, limit))
 }
 
-/// Replaces up to `limit` matches. `$1` in `with` stands for a group. Returns `None` if the result grows too long.
+/// Replaces up to `limit` matches. `$1` in `with` stands for a group. Returns `None` if the result
+/// grows too long.
 pub(crate) fn replace_matches(
     text: &str,
     regex: &RegexPattern,
     with: &str,
     limit: usize,
 ) -> Option<String> {
-    let (mut replaced, mut end) = (String::new(), 0);
+    let mut replaced = String::new();
+    let mut end = 0;
     for groups in regex.compiled().captures_iter(text).take(limit) {
         let whole = groups.get(0)?;
         replaced += &text[end..whole.start()];
@@ -357,6 +371,7 @@ mod tests {
         ] {
             assert_eq!(rewritten("to = '/public/{query.a}'", target), None);
         }
+
         assert_eq!(rewritten("find = 'x'\nreplace = ''", "/a/.x./b"), None);
         let long = format!("/{}", "a".repeat(30_000));
         assert_eq!(rewritten("find = 'a'\nreplace = 'aaa'", &long), None);

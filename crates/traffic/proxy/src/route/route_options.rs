@@ -34,7 +34,8 @@ impl UpstreamChoice {
         })
     }
 
-    /// Applies the request's header edits for an attempt at this upstream, if they had to wait for it.
+    /// Applies the request's header edits for an attempt at this upstream, if they had to wait for
+    /// it.
     pub(crate) fn edit_headers(
         &mut self,
         route: &Route,

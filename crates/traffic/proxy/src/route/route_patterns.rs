@@ -91,6 +91,7 @@ mod tests {
         assert!(!host("*.example.org", "example.org"));
         assert!(!host("*.example.org", ".example.org"));
         assert!(!host("*.example.org", "badexample.org"));
+
         let path =
             |pattern: &str, path: &str| PathPattern::new(pattern, false).matches(path, |_| false);
         assert!(path("/health", "/health") && !path("/health", "/health/"));

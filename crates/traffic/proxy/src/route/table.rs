@@ -55,7 +55,8 @@ pub(crate) struct RoutingTable {
     pub(crate) health: HealthSpec,
     /// The shortest body idle timeout of any route.
     pub(crate) silence_min: Duration,
-    /// The site preference of each floating IP. Requests at a node's own addresses use that of the first floating IP.
+    /// The site preference of each floating IP. Requests at a node's own addresses use that of the
+    /// first floating IP.
     site_orders: Arc<BTreeMap<FloatingIpName, Vec<SiteName>>>,
     default_order: Vec<SiteName>,
     /// The TLS ports of each floating IP.
@@ -79,7 +80,8 @@ pub(crate) struct Upstream {
     pub(crate) weight: u32,
     /// How long an idle connection is reused.
     pub(crate) idle_max: Duration,
-    /// Its `connections_max`, and the places within it. They outlive tables while that limit stays the same.
+    /// Its `connections_max`, and the places within it. They outlive tables while that limit stays
+    /// the same.
     pub(crate) slots: Option<(u32, Arc<Semaphore>)>,
     /// Whether it keeps its connections only while it is the primary.
     may_be_replica: bool,
@@ -195,9 +197,11 @@ pub(crate) struct Route {
     pub(crate) tally: Arc<RequestStats>,
     hosts: Vec<HostPattern>,
     path: PathPattern,
-    /// Whether the route responds with an error or asks for a password. It then matches every spelling of its paths.
+    /// Whether the route responds with an error or asks for a password. It then matches every
+    /// spelling of its paths.
     is_closed: bool,
-    /// Whether it is closed, and takes only some paths. Only then can another name of a path match it.
+    /// Whether it is closed, and takes only some paths. Only then can another name of a path match
+    /// it.
     closes_paths: bool,
     /// Whether it takes only some paths, by any condition.
     reads_path: bool,
@@ -229,7 +233,8 @@ pub(crate) struct Route {
     pub(crate) upgrades: Vec<String>,
     pub(crate) connect_timeout: Duration,
     pub(crate) response_timeout: Duration,
-    /// The wait after which a request without a response head counts as a failure, although it continues.
+    /// The wait after which a request without a response head counts as a failure, although it
+    /// continues.
     pub(crate) overdue_after: Duration,
     pub(crate) body_idle_timeout: Duration,
     pub(crate) tunnel_idle_timeout: Duration,
@@ -282,7 +287,8 @@ impl RoutingTable {
 
     /// Returns the index of the first route that matches a request.
     pub(crate) fn route(&self, facts: &MatchInput<'_>) -> Option<usize> {
-        let (host, path) = (facts.host.name(), facts.uri.path());
+        let host = facts.host.name();
+        let path = facts.uri.path();
         let place = self
             .routes
             .iter()
@@ -330,8 +336,8 @@ impl RoutingTable {
         !self.unhealthy.contains_key(&upstream.index) || self.sets[set].is_all_bad()
     }
 
-    /// Whether the tunnels to an upstream must close: it is lost, and each of its routes has an alternative.
-    /// Or it is no longer the primary.
+    /// Whether the tunnels to an upstream must close: it is lost, and each of its routes has an
+    /// alternative. Or it is no longer the primary.
     pub(crate) fn gives_up(&self, upstream: &Upstream) -> bool {
         if upstream.may_be_replica {
             return self.unhealthy.contains_key(&upstream.index);
@@ -343,11 +349,11 @@ impl RoutingTable {
                 .any(|set| self.set_keeps_rooms(*set, upstream))
     }
 
-    /// Returns the groups of upstreams to try, best first: healthy ones site by site, then unknown ones, then
-    /// draining ones.
+    /// Returns the groups of upstreams to try, best first: healthy ones site by site, then unknown
+    /// ones, then draining ones.
     ///
-    /// Unhealthy upstreams are used only if the route has no others. In that case this node or the probe is
-    /// more likely at fault, and rejecting every request would not help.
+    /// Unhealthy upstreams are used only if the route has no others. In that case this node or the
+    /// probe is more likely at fault, and rejecting every request would not help.
     pub(crate) fn tiers<'a>(
         &'a self,
         selection: &'a Selection,
@@ -359,6 +365,7 @@ impl RoutingTable {
             Verdict::Draining,
             Verdict::Unhealthy,
         ];
+
         let set = &*self.sets[selection.set];
         let verdicts = ORDER.into_iter().filter(|verdict| match verdict {
             Verdict::Healthy | Verdict::Draining => true,
@@ -383,6 +390,7 @@ impl Route {
                 .respond
                 .as_ref()
                 .is_some_and(|respond| respond.status >= 400);
+
         let names_paths = |table: &MatchSpec| !table.paths.is_empty() || table.path_regex.is_some();
         Self {
             name: spec.name.clone(),
@@ -476,10 +484,12 @@ impl DirectResponse {
     }
 }
 
-/// Wait after which a request without a response head counts as unanswered, although its client stays.
+/// Wait after which a request without a response head counts as unanswered, although its client
+/// stays.
 const UNANSWERED_AFTER: Duration = Duration::from_secs(10);
 
-/// Stretches a wait for a route with a long `response_timeout`, because its operator expects slow responses.
+/// Stretches a wait for a route with a long `response_timeout`, because its operator expects slow
+/// responses.
 pub(crate) fn stretched(wait: Duration, response_timeout: Duration) -> Duration {
     wait.mul_f64(response_timeout.div_duration_f64(DEFAULT_TIMEOUT).max(1.0))
 }
@@ -501,10 +511,8 @@ pub(crate) struct FailureRule {
 
 impl FailureRule {
     pub(crate) fn of(spec: &RouteSpec) -> Option<Self> {
-        let (statuses, latency) = (
-            spec.eject_status.clone(),
-            spec.eject_latency.map(|latency| latency.0),
-        );
+        let statuses = spec.eject_status.clone();
+        let latency = spec.eject_latency.map(|latency| latency.0);
         (!statuses.is_empty() || latency.is_some()).then_some(Self { statuses, latency })
     }
 

@@ -64,7 +64,10 @@ impl Core {
     /// Records a failed request to this upstream, which may eject it.
     pub(crate) fn failed(&self, upstream: &Upstream, health: &HealthSpec) {
         if upstream.load.outlier_detector.record_failure(health) {
-            tracing::warn!(upstream = %upstream.name, "upstream ejected temporarily: its requests fail on this node");
+            tracing::warn!(
+                upstream = %upstream.name,
+                "upstream ejected temporarily: its requests fail on this node"
+            );
             metrics::counter!("twinsite_upstream_ejections_total", "upstream" => upstream.name.to_string())
                 .increment(1);
         }
@@ -90,10 +93,11 @@ pub(crate) struct Context {
     pub(crate) place: Rc<ConnectionGuard>,
 }
 
-/// The guards that a client socket holds while it is open, also as a tunnel. Dropped only after the socket.
+/// The guards that a client socket holds while it is open, also as a tunnel. Dropped only after the
+/// socket.
 pub(crate) struct ConnectionGuard {
-    /// `None` at a node's own addresses. Dropped first, so that the close is already recorded when the
-    /// group's count reaches zero.
+    /// `None` at a node's own addresses. Dropped first, so that the close is already recorded when
+    /// the group's count reaches zero.
     pub(crate) _open: Option<TrackedConnection>,
     pub(crate) _counted: CountGuard,
     pub(crate) permit: ConnectionPermit,

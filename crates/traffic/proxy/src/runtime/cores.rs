@@ -11,8 +11,8 @@ use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-/// A core may exceed the least busy core by an eighth plus this many connections before new ones are moved.
-/// Moving one has a small kernel cost.
+/// A core may exceed the least busy core by an eighth plus this many connections before new ones
+/// are moved. Moving one has a small kernel cost.
 const UNEVEN: u32 = 2;
 
 /// A handle for passing connections to a core.
@@ -70,12 +70,14 @@ impl Cores {
         self.0.iter().min_by_key(|core| core.load())
     }
 
-    /// Chooses the core for a connection that the kernel gave to `core`: the same one, unless it is much
-    /// busier than another.
+    /// Chooses the core for a connection that the kernel gave to `core`: the same one, unless it is
+    /// much busier than another.
     ///
-    /// The kernel hashes addresses and ports, so a few clients that stay for hours may all land on one core.
+    /// The kernel hashes addresses and ports, so a few clients that stay for hours may all land on
+    /// one core.
     pub(crate) fn for_new_connection(&self, core: usize) -> Option<&CoreHandle> {
-        let (here, least) = (self.0.get(core)?, self.least_busy()?);
+        let here = self.0.get(core)?;
+        let least = self.least_busy()?;
         let enough = least.load() + least.load() / 8 + UNEVEN;
         Some(if here.load() > enough { least } else { here })
     }

@@ -1,15 +1,15 @@
 //! The file descriptor budget, with a reserve that clients cannot use.
 //!
-//! Lease renewals, peer requests, health checks and operator requests also need descriptors, especially when
-//! there are too many clients.
+//! Lease renewals, peer requests, health checks and operator requests also need descriptors,
+//! especially when there are too many clients.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::os::fd::AsRawFd;
 
 /// Number of descriptors that clients never get. With a low limit, the reserve is a quarter of it.
 const RESERVED_MAX: u32 = 1_024;
-/// Descriptors per active connection or tunnel: its own, and one to an upstream. Pooled idle connections are
-/// ignored, because they are few and admission also checks for a free descriptor.
+/// Descriptors per active connection or tunnel: its own, and one to an upstream. Pooled idle
+/// connections are ignored, because they are few and admission also checks for a free descriptor.
 const OF_CONNECTION: u32 = 2;
 /// A table of this size takes half a megabyte.
 const TABLE_MAX: u32 = 65_536;
@@ -36,9 +36,11 @@ impl Descriptors {
         Self::now()
     }
 
-    /// Grows the kernel's table of descriptors to this limit. Call it before the first thread starts.
+    /// Grows the kernel's table of descriptors to this limit. Call it before the first thread
+    /// starts.
     ///
-    /// Later, each doubling waits for an RCU grace period. That blocks every thread that opens a socket.
+    /// Later, each doubling waits for an RCU grace period. That blocks every thread that opens a
+    /// socket.
     pub fn grow_table(self) {
         let last = self.max.min(TABLE_MAX).saturating_sub(1);
         drop(rustix::io::fcntl_dupfd_cloexec(
@@ -75,7 +77,8 @@ impl Descriptors {
         self.max - self.reserved()
     }
 
-    /// Maximum number of concurrent overload responses. Each holds its descriptor only until the client has read it.
+    /// Maximum number of concurrent overload responses. Each holds its descriptor only until the
+    /// client has read it.
     pub(crate) const fn overload_responses_max(self) -> u32 {
         self.reserved() / 4
     }
@@ -85,19 +88,22 @@ impl Descriptors {
         self.for_clients() / OF_CONNECTION
     }
 
-    /// Returns the number of connections that fit beside these HTTP/2 requests, which take one descriptor each.
+    /// Returns the number of connections that fit beside these HTTP/2 requests, which take one
+    /// descriptor each.
     pub(crate) const fn connections_beside(self, streams: u32) -> u32 {
         self.for_clients().saturating_sub(streams) / OF_CONNECTION
     }
 
-    /// Returns the number of HTTP/2 requests that fit beside these connections. A few always fit, in the reserve.
+    /// Returns the number of HTTP/2 requests that fit beside these connections. A few always fit,
+    /// in the reserve.
     pub(crate) fn streams_beside(self, connections: u32) -> u32 {
         self.for_clients()
             .saturating_sub(connections.saturating_mul(OF_CONNECTION))
             .max(self.leaving_max())
     }
 
-    /// Maximum number of connections that have given way and are still closing. As many may be provisional.
+    /// Maximum number of connections that have given way and are still closing. As many may be
+    /// provisional.
     pub(crate) const fn leaving_max(self) -> u32 {
         self.reserved() / 8
     }
@@ -110,15 +116,16 @@ impl Descriptors {
             .saturating_add(RESERVED_MAX);
         (enough_for < connections_max).then(|| {
             format!(
-                "proxy.connections_max is {connections_max}, but a process started here may open {} files, enough for \
-                 {enough_for} connections: allow it {needed} (LimitNOFILE of its systemd unit, or `ulimit -Hn`)",
+                "proxy.connections_max is {connections_max}, but a process started here may \
+                 open {} files, enough for {enough_for} connections: allow it {needed} \
+                 (LimitNOFILE of its systemd unit, or `ulimit -Hn`)",
                 self.max
             )
         })
     }
 
-    /// Whether a new connection leaves the reserve intact. The kernel assigns the lowest free number, so the
-    /// new descriptor shows how many are in use without counting.
+    /// Whether a new connection leaves the reserve intact. The kernel assigns the lowest free
+    /// number, so the new descriptor shows how many are in use without counting.
     pub(crate) fn leaves_reserve(self, new: &impl AsRawFd) -> bool {
         u32::try_from(new.as_raw_fd()).is_ok_and(|number| number < self.for_clients())
     }
@@ -137,6 +144,7 @@ mod tests {
             [0, 150, 384, 32_256]
         );
         assert_eq!(Descriptors { max: 65_536 }.shortage(10_000), None);
+
         let message = Descriptors { max: 1_024 }.shortage(10_000).unwrap();
         assert!(
             message.contains("enough for 384") && message.contains("allow it 21024"),

@@ -1,7 +1,8 @@
 //! Limits the memory that the connections of one client hold in buffers.
 //!
-//! Each large buffer has a [`Charge`] with an estimate of its size. From a quarter of the limit on, the client's
-//! connections pass data in small steps, and so hold little. Above the limit, they give way by the [rule](crate::closing).
+//! Each large buffer has a [`Charge`] with an estimate of its size. From a quarter of the limit on,
+//! the client's connections pass data in small steps, and so hold little. Above the limit, they
+//! give way by the [rule](crate::closing).
 
 use crate::accept::admission::Admission;
 use crate::accept::fair_share::ClientKey;
@@ -20,7 +21,8 @@ const BYTES_PER_CONNECTION: usize = 50 * 1024;
 const LIMIT_MIN: usize = 64 << 20;
 /// A connection counts in whole steps, so that a small request takes no lock that cores share.
 const STEP_BYTES: usize = 16 * 1024;
-/// Size of the queue entry that a charge stands for. h2's queues never shrink, so the largest number counts.
+/// Size of the queue entry that a charge stands for. h2's queues never shrink, so the largest
+/// number counts.
 const ENTRY_BYTES: usize = 512;
 
 /// The bytes that each client holds.
@@ -88,10 +90,8 @@ impl MemoryLedger {
     /// Replaces one connection's part of its client's bytes.
     fn set(&self, owner: &Owner, bytes: usize) {
         let mut clients = self.clients.lock();
-        let (client, key) = (
-            clients.entry(owner.client).or_default(),
-            Arc::as_ptr(&owner.state).addr(),
-        );
+        let client = clients.entry(owner.client).or_default();
+        let key = Arc::as_ptr(&owner.state).addr();
         client.bytes -= client.connections.remove(&key).map_or(0, |(old, _)| old);
         if bytes > 0 && !owner.state.must_close.load(Ordering::Relaxed) {
             client
@@ -99,6 +99,7 @@ impl MemoryLedger {
                 .insert(key, (bytes, Arc::clone(&owner.state)));
             client.bytes += bytes;
         }
+
         while client.bytes > owner.limit && client.close_one().is_some() {}
         let is_slowed = client.bytes >= owner.limit / 4;
         match (
@@ -109,6 +110,7 @@ impl MemoryLedger {
             (true, false) => drop(self.slowed.fetch_sub(1, Ordering::Relaxed)),
             _ => {}
         }
+
         if client.bytes == 0 {
             clients.remove(&owner.client);
         }
@@ -279,13 +281,11 @@ mod tests {
 
     #[test]
     fn a_client_is_slowed_down_then_loses_idle_connections_and_its_calls_last() {
-        let (admission, limits) = (
-            Admission::new(Descriptors::now()),
-            ProxySpec {
-                connections_max: 1,
-                ..ProxySpec::default()
-            },
-        );
+        let admission = Admission::new(Descriptors::now());
+        let limits = ProxySpec {
+            connections_max: 1,
+            ..ProxySpec::default()
+        };
         let open = |work, mebibytes: usize| {
             let account = Arc::<MemoryAccount>::default();
             account.assign(&admission, ClientKey::of([10, 0, 0, 1].into()), &limits);
@@ -301,8 +301,11 @@ mod tests {
         };
         let mut call = open(Work::Tunnel, 15);
         assert_eq!(call.account.read_limit(), None);
-        let (request, idle) = (open(Work::Request, 20), open(Work::None, 10));
+
+        let request = open(Work::Request, 20);
+        let idle = open(Work::None, 10);
         assert_eq!(call.account.read_limit(), Some(SLOW_READ_BYTES));
+
         for (mebibytes, closed) in [
             (34, [false; 3]),
             (35, [true, false, false]),

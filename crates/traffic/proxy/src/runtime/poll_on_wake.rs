@@ -8,8 +8,8 @@ use std::task::{Context, Poll, Wake, Waker};
 
 /// A future that is polled only after it has woken the task itself.
 ///
-/// `select!` polls all its branches whenever one of them wakes the task. For watch channels and timers, that
-/// takes one or more locks on every poll of a connection.
+/// `select!` polls all its branches whenever one of them wakes the task. For watch channels and
+/// timers, that takes one or more locks on every poll of a connection.
 pub(crate) struct PollOnWake<F> {
     future: F,
     wake_flag: Option<(Arc<WakeFlag>, Waker)>,
@@ -54,6 +54,7 @@ impl<F: Future + Unpin> Future for PollOnWake<F> {
         {
             return Poll::Pending;
         }
+
         let (wake_flag, waker) = this.wake_flag.get_or_insert_with(|| {
             let wake_flag = Arc::new(WakeFlag {
                 rang: AtomicBool::new(false),
@@ -61,6 +62,7 @@ impl<F: Future + Unpin> Future for PollOnWake<F> {
             });
             (Arc::clone(&wake_flag), wake_flag.into())
         });
+
         // Clear the flag before polling, so that no later wake-up is missed.
         wake_flag.rang.swap(false, Ordering::Acquire);
         Pin::new(&mut this.future).poll(&mut Context::from_waker(waker))
@@ -75,7 +77,8 @@ mod tests {
     use std::time::Duration;
     use tokio::sync::Notify;
 
-    /// Runs in a spawned task, because `will_wake` recognises a task's waker but need not recognise that of `block_on`.
+    /// Runs in a spawned task, because `will_wake` recognises a task's waker but need not recognise
+    /// that of `block_on`.
     #[tokio::test(start_paused = true)]
     async fn the_future_is_polled_only_after_its_own_wake() {
         let tasks = tokio::task::LocalSet::new();
@@ -85,12 +88,15 @@ mod tests {
     }
 
     async fn count_polls_with_one_wake() -> u32 {
-        let (often, rare, polls) = (Notify::new(), Notify::new(), Cell::new(0));
+        let often = Notify::new();
+        let rare = Notify::new();
+        let polls = Cell::new(0);
         let mut notified = Box::pin(rare.notified());
         let mut waited = poll_on_wake(poll_fn(|cx| {
             polls.set(polls.get() + 1);
             notified.as_mut().poll(cx)
         }));
+
         let turns = async {
             for _ in 0..100 {
                 often.notify_one();
@@ -101,6 +107,7 @@ mod tests {
             std::future::pending::<()>().await;
         };
         tokio::pin!(turns);
+
         let all = async {
             loop {
                 tokio::select! {

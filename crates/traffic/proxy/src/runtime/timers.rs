@@ -7,8 +7,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// Reads a coarse monotonic clock, for per-message timestamps. It is accurate to a few milliseconds and
-/// several times faster than the exact clock (`clock_gettime(2)`, `CLOCK_MONOTONIC_COARSE`).
+/// Reads a coarse monotonic clock, for per-message timestamps. It is accurate to a few milliseconds
+/// and several times faster than the exact clock (`clock_gettime(2)`, `CLOCK_MONOTONIC_COARSE`).
 pub(crate) fn coarse_now() -> Duration {
     let now = clock_gettime(ClockId::MonotonicCoarse);
     Duration::new(
@@ -17,7 +17,8 @@ pub(crate) fn coarse_now() -> Duration {
     )
 }
 
-/// A timer that moves to a later deadline only after it has fired, because a reset costs more than most requests wait.
+/// A timer that moves to a later deadline only after it has fired, because a reset costs more than
+/// most requests wait.
 #[derive(Debug, Default)]
 pub(crate) struct LazyTimer {
     timer: Option<Pin<Box<Sleep>>>,
@@ -32,6 +33,7 @@ impl LazyTimer {
         if timer.deadline() > over {
             timer.as_mut().reset(over);
         }
+
         loop {
             ready!(timer.as_mut().poll(cx));
             if timer.deadline() >= over {

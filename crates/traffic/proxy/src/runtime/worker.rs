@@ -38,7 +38,8 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use twinsite_model::UpstreamName;
 use twinsite_model::spec::Scheme;
 
-/// Interval between sweeps of idle upstream connections. It is also the length of a sample of outcomes.
+/// Interval between sweeps of idle upstream connections. It is also the length of a sample of
+/// outcomes.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// How long a listener pauses when the process is out of descriptors.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
@@ -70,12 +71,12 @@ pub(crate) struct WorkerConfig {
     pub(crate) stop: CancellationToken,
 }
 
-/// Nice value of a worker relative to the rest of the node. Each step gives the other threads about a quarter
-/// more CPU time (`sched(7)`).
+/// Nice value of a worker relative to the rest of the node. Each step gives the other threads about
+/// a quarter more CPU time (`sched(7)`).
 const NICER: i32 = 5;
 
-/// Lowers this thread's priority, so that lease renewal does not wait for client traffic when CPU is short.
-/// Without the lease, no client is served.
+/// Lowers this thread's priority, so that lease renewal does not wait for client traffic when CPU
+/// is short. Without the lease, no client is served.
 ///
 /// On Linux, the process priority calls apply to single threads (`setpriority(2)`).
 fn lower_priority() {
@@ -118,11 +119,14 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
         open,
         stop,
     } = start;
+
     let name_header = HeaderValue::from_str(options.name.as_str())
-        .unwrap_or_else(|_| HeaderValue::from_static("unnamed")); // names are letters, digits and dashes
+        // names are letters, digits and dashes
+        .unwrap_or_else(|_| HeaderValue::from_static("unnamed"));
     let class =
         |class: &'static str| metrics::counter!("twinsite_proxy_answers_total", "class" => class);
     crate::accept::rejections::register();
+
     let core = Rc::new(Core {
         number,
         access_log,
@@ -149,6 +153,7 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
         ],
         options,
     });
+
     for (scheme, listener) in listeners {
         let fixture = CoreListener {
             listener: TcpListener::from_std(listener)?,
@@ -164,8 +169,10 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
             fixture.close();
         });
     }
+
     drop(open);
     cores.set_runtime(number);
+
     // In a task of its own, because waking this future would cost a system call.
     tokio::task::spawn_local(serve_given(Rc::clone(&core), given));
     let mut sweeps = tokio::time::interval(SWEEP_EVERY);
@@ -197,6 +204,7 @@ async fn serve_given(core: Rc<Core>, mut given: mpsc::UnboundedReceiver<Accepted
             permit,
             _open: open,
         };
+
         match tokio::net::TcpStream::from_std(stream) {
             Ok(stream) => {
                 drop(tokio::task::spawn_local(serve(
@@ -241,6 +249,7 @@ impl CoreListener {
         let Some(ends) = Endpoints::of(&stream) else {
             return;
         };
+
         let table = self.core.table();
         let role = table.port_role(self.scheme, ends.server.port());
         let is_clear = role == PortRole::Http;
@@ -256,6 +265,7 @@ impl CoreListener {
         ) else {
             return;
         };
+
         let group = Arc::clone(&self.own);
         let counted = group.count(CounterKind::Connection);
         if core.number == self.core.number {
@@ -274,6 +284,7 @@ impl CoreListener {
             ));
             return;
         }
+
         match stream.into_std() {
             Ok(stream) => {
                 core.give(AcceptedConnection {
@@ -290,8 +301,8 @@ impl CoreListener {
         }
     }
 
-    /// Accepts all queued connections, then closes the listener, because closing resets the queue. Calls
-    /// `accept` directly, because tokio may not know of them yet.
+    /// Accepts all queued connections, then closes the listener, because closing resets the queue.
+    /// Calls `accept` directly, because tokio may not know of them yet.
     fn close(self) {
         let listener = SockRef::from(&self.listener);
         for _ in 0..BACKLOG {

@@ -20,8 +20,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 use twinsite_connector::Stream;
 
-/// Number of reads and writes in one direction before the other gets its turn. Both together stay well below
-/// tokio's task budget, so that a busy stream cannot starve timers or close signals.
+/// Number of reads and writes in one direction before the other gets its turn. Both together stay
+/// well below tokio's task budget, so that a busy stream cannot starve timers or close signals.
 const STEPS_MAX: usize = 8;
 /// How long to wait for the end of a frame before a tunnel is closed in the middle of it.
 const FRAME_TIMEOUT: Duration = Duration::from_millis(100);
@@ -80,10 +80,12 @@ impl Relay {
 
     /// Copies as much as possible. Ready when both directions are done.
     pub(super) fn poll(&mut self, cx: &mut Waker<'_>) -> Poll<io::Result<()>> {
-        let (mut sent, mut received) = (false, false);
+        let mut sent = false;
+        let mut received = false;
         self.upwards_first = !self.upwards_first;
         let limit = self.unsent.account().read_limit();
         (self.to_upstream.read_limit, self.to_client.read_limit) = (limit, limit);
+
         let (up, down) = if self.upwards_first {
             let up = self.poll_up(cx, &mut sent);
             (up, self.poll_down(cx, &mut received))
@@ -93,6 +95,7 @@ impl Relay {
         };
         self.unsent
             .set(self.to_upstream.held_bytes() + self.to_client.held_bytes());
+
         if sent || received {
             self.active = coarse_now();
         }
@@ -102,6 +105,7 @@ impl Relay {
         if let Some(in_room) = self.in_room.take_if(|_| self.to_upstream.read_ended) {
             in_room.client_left.store(true, Ordering::Relaxed);
         }
+
         match (up, down) {
             (Poll::Ready(Err(error)), _) | (_, Poll::Ready(Err(error))) => Poll::Ready(Err(error)),
             (Poll::Ready(Ok(())), Poll::Ready(Ok(()))) => Poll::Ready(Ok(())),
@@ -115,7 +119,8 @@ impl Relay {
     }
 
     fn poll_down(&mut self, cx: &mut Waker<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
-        let (boundary, holding_back) = (&mut self.boundary, self.holding_back);
+        let boundary = &mut self.boundary;
+        let holding_back = self.holding_back;
         self.to_client
             .poll(cx, &mut self.upstream, &mut self.client, moved, |bytes| {
                 let Some(boundary) = boundary else {
@@ -133,8 +138,8 @@ impl Relay {
             && self.to_client.is_empty()
     }
 
-    /// Sends this close frame at a frame boundary, so that the client reconnects. Then waits briefly for the
-    /// client to close, because a reset would overtake the frame.
+    /// Sends this close frame at a frame boundary, so that the client reconnects. Then waits
+    /// briefly for the client to close, because a reset would overtake the frame.
     pub(super) async fn send_close_frame(&mut self, close: [u8; 4]) {
         self.holding_back = true;
         let between = poll_fn(|cx| {
@@ -150,6 +155,7 @@ impl Relay {
         if !matches!(timeout(FRAME_TIMEOUT, between).await, Ok(true)) {
             return;
         }
+
         let goodbye = async {
             self.client.write_all(&close).await?;
             self.client.flush().await?;
@@ -180,12 +186,14 @@ struct Direction {
 impl Direction {
     /// `first` was read ahead during the handshake.
     fn new(first: Bytes) -> Self {
-        // Even an empty slice of the handshake buffer would keep that buffer alive as long as the tunnel.
+        // Even an empty slice of the handshake buffer would keep that buffer alive as long as the
+        // tunnel.
         let rest = if first.is_empty() {
             Bytes::new()
         } else {
             first
         };
+
         Self {
             last_read: rest.len(),
             total: 0,
@@ -210,7 +218,8 @@ impl Direction {
         }
     }
 
-    /// Copies bytes as far as both sides allow. `wrote` receives the written bytes and returns whether to continue.
+    /// Copies bytes as far as both sides allow. `wrote` receives the written bytes and returns
+    /// whether to continue.
     fn poll(
         &mut self,
         cx: &mut Waker<'_>,
@@ -226,6 +235,7 @@ impl Direction {
             if !self.is_empty() {
                 let count = ready!(write(cx, writer, &self.rest))?;
                 (*moved, self.unflushed) = (true, true);
+
                 // An empty rest would keep its buffer.
                 let is_all = count == self.rest.len();
                 let taken = if is_all {
@@ -234,19 +244,23 @@ impl Direction {
                     self.rest.split_to(count)
                 };
                 if !wrote(&taken) && self.is_empty() {
-                    return Poll::Pending; // the caller requested the pause and checks the state itself
+                    // the caller requested the pause and checks the state itself
+                    return Poll::Pending;
                 }
                 continue;
             }
+
             if self.unflushed {
                 ready!(Pin::new(&mut *writer).poll_flush(cx))?;
                 self.unflushed = false;
             }
+
             if self.read_ended {
                 ready!(Pin::new(&mut *writer).poll_shutdown(cx))?;
                 self.done = true;
                 continue;
             }
+
             let goes_on = read_and(cx, reader, self.read_limit, |cx, read| {
                 self.pass_on(cx, read, writer, moved, &mut wrote)
             });
@@ -254,6 +268,7 @@ impl Direction {
                 return Poll::Pending;
             }
         }
+
         cx.waker().wake_by_ref();
         Poll::Pending
     }
@@ -350,7 +365,8 @@ mod tests {
         let woken = Arc::new(WakeRecorder(false.into()));
         let waker = Arc::clone(&woken).into();
         let mut direction = Direction::new(Bytes::from_static(b"read ahead"));
-        let (mut moved, mut written) = (false, 0);
+        let mut moved = false;
+        let mut written = 0;
         let turn = direction.poll(
             &mut Waker::from_waker(&waker),
             &mut EndlessStream,

@@ -1,9 +1,10 @@
-//! Tracks WebSocket frame boundaries (RFC 6455 section 5.2), because a close frame can be inserted only between frames.
+//! Tracks WebSocket frame boundaries (RFC 6455 section 5.2), because a close frame can be inserted
+//! only between frames.
 
 /// The close frame of a server that goes away: status 1001 (RFC 6455 section 7.4.1).
 pub(crate) const GOING_AWAY: [u8; 4] = [0x88, 0x02, 0x03, 0xe9];
-/// The close frame of a service that restarts elsewhere: status 1012, "Service Restart" (IANA's registry of
-/// WebSocket close codes).
+/// The close frame of a service that restarts elsewhere: status 1012, "Service Restart" (IANA's
+/// registry of WebSocket close codes).
 pub(crate) const SERVICE_RESTART: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
 
 /// Follows a stream of frames without inspecting their payloads.
@@ -26,6 +27,7 @@ impl FrameBoundary {
                 bytes = &bytes[skipped..];
                 continue;
             }
+
             self.head[self.head_read] = bytes[0];
             self.head_read += 1;
             bytes = &bytes[1..];
@@ -85,6 +87,7 @@ mod tests {
                 bytes.extend((length as u64).to_be_bytes());
             }
         }
+
         bytes.extend(if masked { &[1, 2, 3, 4][..] } else { &[] });
         bytes.resize(bytes.len() + length, 0x5a);
         bytes

@@ -59,7 +59,9 @@ pub(crate) async fn serve(
     else {
         return reset(&client);
     };
-    let (began, mut phases) = (Instant::now(), context.group.phases());
+
+    let began = Instant::now();
+    let mut phases = context.group.phases();
     let record = core
         .access_log
         .is_some()
@@ -72,24 +74,31 @@ pub(crate) async fn serve(
     route
         .tally
         .count(core.number, sample(connected.is_ok(), began));
+
     let mut accounting = Accounting {
         core,
         route: Arc::clone(&route.tally),
         began,
         record,
     };
+
     match connected {
         Ok((name, tunnel, upstream)) => {
             if let Some(record) = &mut accounting.record {
                 record.upstream = Some(name);
             }
             let relay = Relay::new(&tunnel, (client, Bytes::new()), (upstream, Bytes::new()));
-            // A task of its own is far smaller than that of a new connection, which has room for HTTP.
+            // A task of its own is far smaller than that of a new connection, which has room for
+            // HTTP.
             tokio::task::spawn_local(run((relay, tunnel), accounting));
         }
         Err(error) => {
             if route.failure_log.should_log() {
-                tracing::warn!(route = %route.spec.name, %error, "a TCP route resets its clients; see `twinsite upstream list`");
+                tracing::warn!(
+                    route = %route.spec.name,
+                    %error,
+                    "a TCP route resets its clients; see `twinsite upstream list`"
+                );
             }
             reset(&client);
             accounting.finish([0, 0], Some(error.to_string()));
@@ -122,12 +131,15 @@ async fn connect(
     if !core.admission.confirm(&context.place.permit.share) {
         return Err(TcpError::NodeFull);
     }
+
     let ip = context
         .group
         .authority
         .as_ref()
         .map(|authority| authority.ip());
-    let (mut tried, mut error) = (Vec::new(), TcpError::NoUpstream);
+
+    let mut tried = Vec::new();
+    let mut error = TcpError::NoUpstream;
     while tried.len() < ATTEMPTS_MAX
         && let Some(upstream) = choose(
             table,
@@ -149,6 +161,7 @@ async fn connect(
         }
         tried.push(upstream.name.clone());
     }
+
     Err(error)
 }
 
@@ -169,6 +182,7 @@ async fn attempt(
                 .ok_or(TcpError::UpstreamFull)?,
         );
     }
+
     let ends = ClientEndpoints {
         source: context.client,
         destination: SocketAddr::new(context.local_ip, context.port),
@@ -182,6 +196,7 @@ async fn attempt(
         route: route.id,
         upstream: Some(upstream.id),
     };
+
     let outcome = if connected.is_ok() {
         Outcome::Served
     } else {
@@ -194,6 +209,7 @@ async fn attempt(
         },
         outcome,
     );
+
     let (stream, _) = connected.inspect_err(|_| core.suspect(upstream))?;
     watch_upstream(&stream, HttpVersion::Http1);
     Ok((tunnel, stream))
@@ -208,6 +224,7 @@ fn run(mut parts: (Relay, Tunnel), accounting: Accounting) -> impl Future<Output
     async move {
         let (relay, tunnel) = &mut parts;
         let ended = tunnel.carry(relay).await;
+
         // An orderly close would pass a broken stream off as complete.
         if ended != EndReason::Closed {
             reset(&relay.client);

@@ -27,6 +27,7 @@ impl UpgradeKind {
         if wants_websocket(headers) {
             return (request.method() == Method::GET).then_some(Self::WebSocket);
         }
+
         // A list of protocols is ignored, because it could hide a forbidden one.
         let is_single = lines.next().is_none() && !protocol.contains([',', ';', ' ', '\t']);
         let name = protocol.split('/').next().filter(|name| !name.is_empty())?;

@@ -48,7 +48,8 @@ async fn next_text(socket: &mut Client) -> String {
         .to_string()
 }
 
-/// Opens a tunnel, and returns the name of its upstream. A byte has passed the tunnel in each direction.
+/// Opens a tunnel, and returns the name of its upstream. A byte has passed the tunnel in each
+/// direction.
 async fn join(bench: &TestProxy, path: &str) -> (Client, String) {
     let mut socket = websocket(bench.own, path).await;
     let upstream = next_text(&mut socket).await;
@@ -120,7 +121,8 @@ async fn a_room_stays_at_a_late_upstream_until_its_last_client_leaves() {
 #[tokio::test]
 async fn another_node_does_not_move_a_room_with_tunnels() {
     let upstreams = pair().await;
-    let (keeper, mut entry) = (node(&upstreams, None).await, node(&upstreams, None).await);
+    let keeper = node(&upstreams, None).await;
+    let mut entry = node(&upstreams, None).await;
     *entry.book.peer.lock() = Some(keeper.proxy.clone());
     let (_socket, home) = join(&keeper, ROOM).await;
     assert_sticks(&entry, ROOM, "", &home).await;
@@ -147,12 +149,15 @@ async fn a_request_that_waits_at_a_hung_upstream_follows_its_room() {
         }
     });
     let mut bench = node(&[("one", hung.await), ("two", upstream("two").await)], None).await;
+
     // A plain request would leave a pooled connection, on which the upstream does not hang.
     drop(join(&bench, ROOM).await);
     bench.book.move_all(&name("one"));
     let _tunnel = join(&bench, ROOM).await;
     bench.judge_late("one");
-    let (address, request) = (bench.own, get("/rooms/wait?roomId=a"));
+
+    let address = bench.own;
+    let request = get("/rooms/wait?roomId=a");
     let (response, ()) = tokio::join!(ask(address, &request), async {
         timeout(SOON, received.notified()).await.unwrap();
         bench.judge("one", Verdict::Unhealthy);
@@ -167,7 +172,10 @@ async fn a_request_for_a_room_on_a_dead_upstream_waits_for_the_verdict() {
     bench.book.move_all(&name("one"));
     let closed = reserved_address();
     bench.change(|spec, _| spec.upstreams[0].address = closed.to_string());
-    let (address, request, mut failures) = (bench.own, get(ROOM), bench.proxy.upstream_failures());
+
+    let address = bench.own;
+    let request = get(ROOM);
+    let mut failures = bench.proxy.upstream_failures();
     let (response, ()) = tokio::join!(ask(address, &request), async {
         timeout(SOON, failures.recv()).await.unwrap().unwrap();
         bench.judge("one", Verdict::Unhealthy);
@@ -196,14 +204,13 @@ async fn requests_follow_the_room_of_the_websocket() {
         None,
         "a client without a WebSocket gets no cookie"
     );
+
     let (mut socket, response) =
         tokio_tungstenite::connect_async(format!("ws://{}{ROOM}", bench.own))
             .await
             .unwrap();
-    let (home, cookie) = (
-        next_text(&mut socket).await,
-        pair_of(response.headers()["set-cookie"].to_str().unwrap()),
-    );
+    let home = next_text(&mut socket).await;
+    let cookie = pair_of(response.headers()["set-cookie"].to_str().unwrap());
     assert_sticks(&bench, "/web/callback", &cookie, &home).await;
     assert_eq!(
         visit(&bench, "/rooms/?roomId=b&EIO=4&sid=x", &cookie)
@@ -246,17 +253,21 @@ async fn a_sid_is_valid_at_every_node() {
         scripted(move |mut stream| async move {
             read_until(&mut stream, b"\r\n\r\n").await;
             let response = format!(
-                "HTTP/1.1 200 OK\r\ncontent-length: 18\r\nconnection: close\r\n\r\n{name}\n0{{\"sid\":\"{name}\"}}"
+                "HTTP/1.1 200 OK\r\n\
+                 content-length: 18\r\n\
+                 connection: close\r\n\
+                 \r\n\
+                 {name}\n\
+                 0{{\"sid\":\"{name}\"}}"
             );
             stream.write_all(response.as_bytes()).await.unwrap();
         })
     };
     let upstreams = [("one", engine("one").await), ("two", engine("two").await)];
-    let (first, second) = (
-        node(&upstreams, Some(Sticky::Sid)).await,
-        node(&upstreams, Some(Sticky::Sid)).await,
-    );
+    let first = node(&upstreams, Some(Sticky::Sid)).await;
+    let second = node(&upstreams, Some(Sticky::Sid)).await;
     *second.book.peer.lock() = Some(first.proxy.clone());
+
     let (home, _) = visit(&first, "/web/?EIO=4&transport=polling", "").await;
     for bench in [&first, &second] {
         assert_sticks(bench, &format!("/web/?EIO=4&sid={home}"), "", &home).await;
@@ -269,7 +280,11 @@ async fn a_session_stays_with_its_issuer_whatever_the_cookie_says() {
         let respond = move |mut stream: tokio::net::TcpStream| async move {
             read_until(&mut stream, b"\r\n\r\n").await;
             let response = format!(
-                "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 14\r\n\r\n0{{\"sid\":\"{name}\"}}"
+                "HTTP/1.1 200 OK\r\n\
+                 Connection: close\r\n\
+                 Content-Length: 14\r\n\
+                 \r\n\
+                 0{{\"sid\":\"{name}\"}}"
             );
             drop(stream.write_all(response.as_bytes()).await);
         };
@@ -280,7 +295,9 @@ async fn a_session_stays_with_its_issuer_whatever_the_cookie_says() {
         Some(Sticky::Websocket),
     )
     .await;
-    let (opened, mut cookie) = (visit(&bench, "/web/?EIO=4", "").await.0, String::new());
+
+    let opened = visit(&bench, "/web/?EIO=4", "").await.0;
+    let mut cookie = String::new();
     for room in 0..12 {
         cookie = visit(&bench, &format!("/rooms/?roomId={room}"), &cookie)
             .await

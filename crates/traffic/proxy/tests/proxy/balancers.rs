@@ -24,6 +24,7 @@ async fn the_proxy_header_sets_the_client_address() {
             answer.contains("x-forwarded-for: 192.0.2.7\r\n"),
             "{answer}"
         );
+
         // The balancer's own probes keep the balancer's address.
         let answer = ask(to, &format!("PROXY UNKNOWN\r\n{}", get("/web/"))).await;
         assert!(

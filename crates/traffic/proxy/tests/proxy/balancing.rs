@@ -28,7 +28,8 @@ fn responder(answer: &str) -> String {
         .to_owned()
 }
 
-/// Sends one request on a persistent connection. The response is complete once the request has been echoed.
+/// Sends one request on a persistent connection. The response is complete once the request has been
+/// echoed.
 async fn ask_again(stream: &mut TcpStream, path: &str) -> String {
     stream
         .write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes())
@@ -59,7 +60,8 @@ async fn round_robin_cycles_through_healthy_upstreams() {
         spec.routes[1].balance = Balance::RoundRobin
     })
     .await;
-    let mut kept = TcpStream::connect(bench.own).await.unwrap(); // one connection stays on one core, which has its own counter
+    // one connection stays on one core, which has its own counter
+    let mut kept = TcpStream::connect(bench.own).await.unwrap();
     let mut places = Vec::new();
     for _ in 0..9 {
         places.push(responder(&ask_again(&mut kept, "/web/").await));
@@ -107,13 +109,15 @@ async fn least_conn_picks_the_least_loaded_upstream() {
         spec.routes[1].balance = Balance::LeastConn
     })
     .await;
-    let (mut tunnels, mut all) = (BTreeMap::new(), BTreeSet::new());
+    let mut tunnels = BTreeMap::new();
+    let mut all = BTreeSet::new();
     for name in NAMES {
         let (socket, at) = opened(&bench).await;
         all.insert(at.clone());
         tunnels.insert(name, (socket, at));
     }
     assert_eq!(all.len(), 3, "each has one");
+
     for name in ["two", "three", "one", "two"] {
         let (socket, left) = tunnels.remove(name).unwrap();
         drop(socket);
@@ -140,7 +144,8 @@ async fn ask_from(client: IpAddr, to: SocketAddr, path: &str) -> String {
     tokio::time::timeout(SOON, exchange).await.unwrap()
 }
 
-/// Behind a trusted proxy, `ip_hash` uses the forwarded client address. The header of an untrusted peer is ignored.
+/// Behind a trusted proxy, `ip_hash` uses the forwarded client address. The header of an untrusted
+/// peer is ignored.
 #[tokio::test]
 async fn ip_hash_uses_the_client_behind_a_trusted_proxy() {
     let upstreams = three().await;
@@ -158,6 +163,7 @@ async fn ip_hash_uses_the_client_behind_a_trusted_proxy() {
             .unwrap()
             .0
     };
+
     let ask_through = async |proxy: IpAddr, client: &str| {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::new(proxy, 0)).unwrap();
@@ -171,6 +177,7 @@ async fn ip_hash_uses_the_client_behind_a_trusted_proxy() {
         stream.read_to_string(&mut answer).await.unwrap();
         answer
     };
+
     let mut used = BTreeSet::new();
     for host in 1..=24_u8 {
         let client = format!("198.51.100.{host}");
@@ -184,6 +191,7 @@ async fn ip_hash_uses_the_client_behind_a_trusted_proxy() {
         assert!(lower.contains("x-forwarded-proto: https\r\n"), "{answer}");
         used.insert(responder(&answer));
     }
+
     assert!(used.len() > 1, "24 clients of one upstream");
     let other_client = IpAddr::from([127, 0, 1, 8]);
     let answer = ask_through(other_client, "198.51.100.1").await;
@@ -210,6 +218,7 @@ async fn ip_hash_agrees_on_all_addresses_of_a_node() {
         .iter()
         .map(|(name, address)| (*name, address.to_string()))
         .collect();
+
     let expected = |client: IpAddr, without: &str| {
         let candidates = texts.iter().filter(|(name, _)| *name != without);
         rendezvous::choose(
@@ -220,6 +229,7 @@ async fn ip_hash_agrees_on_all_addresses_of_a_node() {
         .unwrap()
         .0
     };
+
     let clients: Vec<IpAddr> = (1..=24)
         .map(|host| IpAddr::from([127, host, 7, 3 * host]))
         .collect();
@@ -231,6 +241,7 @@ async fn ip_hash_agrees_on_all_addresses_of_a_node() {
             used.insert(at);
         }
     }
+
     assert!(used.len() > 1, "24 clients of one upstream");
     bench.judge("one", Verdict::Unhealthy);
     for client in &clients {
@@ -246,6 +257,7 @@ async fn ip_hash_agrees_on_all_addresses_of_a_node() {
 async fn every_core_serves() {
     let bench = TestProxy::new(&three().await).await;
     let cores = |lookups: &[String]| lookups.iter().cloned().collect::<BTreeSet<_>>();
+
     // At a floating IP each connection goes to the core that has the fewest.
     let mut kept = Vec::new();
     for _ in 0..4 {
@@ -253,6 +265,7 @@ async fn every_core_serves() {
         ask_again(&mut stream, "/rooms/?roomId=r").await;
         kept.push(stream);
     }
+
     let lookups = std::mem::take(&mut *bench.book.asked_by.lock());
     for core in ["proxy-0", "proxy-1"] {
         assert_eq!(
@@ -261,6 +274,7 @@ async fn every_core_serves() {
             "{core} in {lookups:?}"
         );
     }
+
     // At the node's own addresses the kernel spreads connections randomly.
     for _ in 0..64 {
         ask(bench.own, &get("/rooms/?roomId=r")).await;
@@ -276,6 +290,7 @@ async fn a_tunnel_counts_for_its_core() {
     let bench = TestProxy::new(&three().await).await;
     let mut socket = websocket(bench.floating, "/rooms/?roomId=r").await;
     assert!(socket.next().await.unwrap().is_ok());
+
     for _ in 0..3 {
         ask(bench.floating, &get("/rooms/?roomId=r")).await;
         until("the connection is forgotten", || {
@@ -283,9 +298,11 @@ async fn a_tunnel_counts_for_its_core() {
         })
         .await;
     }
+
     let lookups = bench.book.asked_by.lock().clone();
     // A tunnel's core looks up the room twice: before connecting, and after the handshake.
     assert_eq!(lookups[0], lookups[1]);
+
     let others = lookups[2..].iter().filter(|by| **by != lookups[0]).count();
     assert_eq!(
         others,

@@ -42,6 +42,7 @@ async fn a_response_body_is_streamed() {
         }
     })
     .await;
+
     let bench = TestProxy::new(&[("one", address)]).await;
     let mut stream = TcpStream::connect(bench.own).await.unwrap();
     stream
@@ -71,6 +72,7 @@ async fn a_request_body_is_streamed_for_any_method() {
             }
         })
         .await;
+
         let bench = TestProxy::new(&[("one", address)]).await;
         let mut stream = TcpStream::connect(bench.own).await.unwrap();
         let head =
@@ -96,7 +98,8 @@ async fn the_response_timeout_excludes_upload_time() {
     let head = "POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 8\r\nConnection: close\r\n\r\n";
     stream.write_all(head.as_bytes()).await.unwrap();
     for _ in 0..8 {
-        tokio::time::sleep(Duration::from_millis(500)).await; // longer than the response timeout in total
+        // longer than the response timeout in total
+        tokio::time::sleep(Duration::from_millis(500)).await;
         stream.write_all(b"x").await.unwrap();
     }
     let mut answer = String::new();
@@ -132,6 +135,7 @@ async fn a_stalled_or_oversized_body_is_a_client_error() {
     let stops = "POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 8\r\n\r\nx";
     let answer = ask(bench.own, stops).await;
     assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
+
     bench.change(|spec, _| limits(60_000, 60_000)(spec));
     let chunk = format!("258\r\n{}\r\n", "x".repeat(600));
     let grows =
@@ -160,7 +164,8 @@ async fn a_stalled_response_is_aborted() {
     );
 }
 
-/// Starts an upstream with an endless response. It notifies `broken_off` when its connection is closed.
+/// Starts an upstream with an endless response. It notifies `broken_off` when its connection is
+/// closed.
 async fn endless(broken_off: Arc<Notify>) -> SocketAddr {
     scripted(move |mut stream| {
         let broken_off = Arc::clone(&broken_off);
@@ -188,6 +193,7 @@ async fn a_stalled_client_and_its_upstream_are_disconnected() {
         .write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n")
         .await
         .unwrap();
+
     read_until(&mut stream, b"\r\n\r\nxxxx").await;
     timeout(SOON, broken_off.notified())
         .await
@@ -211,6 +217,7 @@ async fn a_slow_reader_stays_connected() {
         .write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n")
         .await
         .unwrap();
+
     let mut taken = vec![0; 4 * 1024 * 1024];
     for _ in 0..20 {
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -245,12 +252,14 @@ async fn an_upload_continues_after_an_early_response() {
         .write_all(b"POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 21\r\n\r\nbegun")
         .await
         .unwrap();
+
     let answer = read_until(&mut stream, b"\r\n\r\nok").await;
     assert!(
         answer.starts_with(b"HTTP/1.1 202 "),
         "{}",
         String::from_utf8_lossy(&answer)
     );
+
     stream.write_all(b" and not the end").await.unwrap();
     until("the rest arrives", || {
         *read.lock() == b"begun and not the end"
@@ -268,6 +277,7 @@ async fn a_head_response_keeps_its_content_length() {
             .unwrap();
     })
     .await;
+
     let bench = TestProxy::new(&[("told", address)]).await;
     let answer = ask(
         bench.own,

@@ -1,5 +1,5 @@
-//! Configuration changes under up to 2,000 busy `WebSockets`. Only those to a removed upstream close, and no
-//! message is lost or reordered.
+//! Configuration changes under up to 2,000 busy `WebSockets`. Only those to a removed upstream
+//! close, and no message is lost or reordered.
 
 use crate::clients::tls::{Certificate, HOST, tls_handshake};
 use crate::fixture::{SOON, TestProxy, name, upstream};
@@ -54,6 +54,7 @@ async fn traffic(
                 return TrafficOutcome::Closed;
             }
         }
+
         for ahead in 0..3 {
             match timeout(SOON, socket.next()).await {
                 Ok(Some(Ok(Message::Text(text))))
@@ -62,6 +63,7 @@ async fn traffic(
                 other => return TrafficOutcome::Wrong(format!("{other:?} for {}", number + ahead)),
             }
         }
+
         number += 3;
         passed.fetch_add(3, Ordering::Relaxed);
         tokio::time::sleep(Duration::from_millis(150)).await;
@@ -92,12 +94,11 @@ async fn configuration_changes_leave_unrelated_websockets_alone() {
     })
     .await;
     bench.enable_tls(&[&certificate]).await;
-    let (stop, passed) = (
-        Arc::new(AtomicBool::new(false)),
-        Arc::new(AtomicU64::new(0)),
-    );
+    let stop = Arc::new(AtomicBool::new(false));
+    let passed = Arc::new(AtomicU64::new(0));
     let config = certificate.trusted(&[]);
-    let (mut clients, mut at_two) = (Vec::new(), 0);
+    let mut clients = Vec::new();
+    let mut at_two = 0;
     for number in 0..count {
         let wire: Box<dyn Transport> = if number % 4 == 0 {
             Box::new(tls_handshake(bench.floating, &config, HOST).await.unwrap())
@@ -109,6 +110,7 @@ async fn configuration_changes_leave_unrelated_websockets_alone() {
             .await
             .unwrap()
             .unwrap();
+
         let from = socket
             .next()
             .await
@@ -132,11 +134,13 @@ async fn configuration_changes_leave_unrelated_websockets_alone() {
             spec.routes
                 .retain(|route| !route.name.as_str().starts_with("extra-"));
             spec.routes.insert(0, route);
+
             let web = spec.routes.iter_mut().find(|route| route.path == "/web/*");
             if let Some(web) = web {
                 web.response_timeout = HumanDuration(Duration::from_secs(1 + u64::from(change)));
             }
             spec.proxy.head_bytes_max = 16 * 1024 + change;
+
             match change {
                 10 => spec.upstreams.push(UpstreamSpec::new(
                     name("later"),
@@ -149,6 +153,7 @@ async fn configuration_changes_leave_unrelated_websockets_alone() {
                 _ => {}
             }
         });
+
         if change == 30 {
             certificate.renew(HOST);
         }

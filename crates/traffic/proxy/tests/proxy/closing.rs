@@ -48,7 +48,8 @@ async fn assert_close_frame(socket: &mut Client, status: u16) {
 
 #[tokio::test]
 async fn the_only_upstream_of_a_route_keeps_its_tunnels() {
-    let (one, two) = (upstream("one").await, upstream("two").await);
+    let one = upstream("one").await;
+    let two = upstream("two").await;
     let mut bench = TestProxy::with(&[("one", one), ("two", two)], |spec| {
         spec.routes[0].upstreams = vec![name("one")];
         spec.routes[1].upstreams = vec![name("two")];
@@ -56,11 +57,13 @@ async fn the_only_upstream_of_a_route_keeps_its_tunnels() {
     .await;
     let mut socket = websocket(bench.own, "/rooms/?roomId=a").await;
     assert!(socket.next().await.unwrap().is_ok());
+
     // The route's only upstream is unhealthy, so the route fails open.
     for _ in 0..3 {
         bench.judge("one", Verdict::Unhealthy);
         assert_open(&mut socket).await;
     }
+
     let answer = ask(bench.own, &get("/rooms/?roomId=a")).await;
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     bench.judge("one", Verdict::Healthy);
@@ -69,10 +72,12 @@ async fn the_only_upstream_of_a_route_keeps_its_tunnels() {
 
 #[tokio::test]
 async fn an_upstream_is_given_up_once_its_route_has_another() {
-    let (one, two) = (upstream("one").await, upstream("two").await);
+    let one = upstream("one").await;
+    let two = upstream("two").await;
     let mut bench = TestProxy::new(&[("one", one), ("two", two)]).await;
     bench.judge("one", Verdict::Unhealthy);
     bench.judge("two", Verdict::Unhealthy);
+
     let mut socket = websocket(bench.own, "/web/").await;
     assert_eq!(
         socket
@@ -92,10 +97,13 @@ async fn an_upstream_is_given_up_once_its_route_has_another() {
 
 #[tokio::test]
 async fn a_handshake_that_outlasts_its_upstream_is_ended() {
-    let (request_arrived, given_up) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (notify, wait) = (Arc::clone(&request_arrived), Arc::clone(&given_up));
+    let request_arrived = Arc::new(Notify::new());
+    let given_up = Arc::new(Notify::new());
+    let notify = Arc::clone(&request_arrived);
+    let wait = Arc::clone(&given_up);
     let slow = scripted(move |mut stream| {
-        let (notify, wait) = (Arc::clone(&notify), Arc::clone(&wait));
+        let notify = Arc::clone(&notify);
+        let wait = Arc::clone(&wait);
         async move {
             read_until(&mut stream, b"\r\n\r\n").await;
             notify.notify_one();
@@ -105,6 +113,7 @@ async fn a_handshake_that_outlasts_its_upstream_is_ended() {
         }
     })
     .await;
+
     let mut bench = TestProxy::new(&[("slow", slow), ("two", upstream("two").await)]).await;
     let mut client = TcpStream::connect(bench.own).await.unwrap();
     client.write_all(UPGRADE).await.unwrap();
@@ -117,17 +126,20 @@ async fn a_handshake_that_outlasts_its_upstream_is_ended() {
 #[tokio::test]
 async fn a_kept_connection_answers_one_more_request_or_closes_later() {
     const REQUEST: &[u8] = b"HEAD /web/ HTTP/1.1\r\nHost: x\r\n\r\n";
+
     for is_reload in [false, true] {
         let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
         let connect = async || {
             let socket = tokio::net::TcpSocket::new_v4().unwrap();
-            socket.bind(([127, 0, 0, 2], 0).into()).unwrap(); // clients at the address itself are not kept
+            // clients at the address itself are not kept
+            socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
             let mut client = socket.connect(bench.floating).await.unwrap();
             client.write_all(REQUEST).await.unwrap();
             read_until(&mut client, b"\r\n\r\n").await;
             client
         };
-        let (mut active, mut idle) = (connect().await, connect().await);
+        let mut active = connect().await;
+        let mut idle = connect().await;
         for it in bench.proxy.unbound_sockets(&public()) {
             it.socket.bind(|_| Ok(())).unwrap();
         }
@@ -179,6 +191,7 @@ async fn a_response_that_spans_a_reload_is_the_last_on_its_connection() {
             stream.write_all(b"last").await.unwrap();
         }
     });
+
     let bench = TestProxy::new(&[("one", slow.await)]).await;
     let mut client = TcpStream::connect(bench.own).await.unwrap();
     client
@@ -188,6 +201,7 @@ async fn a_response_that_spans_a_reload_is_the_last_on_its_connection() {
     read_until(&mut client, b"first").await;
     bench.proxy.retire().await;
     finish.notify_one();
+
     let mut rest = String::new();
     timeout(SOON, client.read_to_string(&mut rest))
         .await
@@ -217,6 +231,7 @@ async fn a_client_in_a_container_of_the_host_is_not_kept() {
         inner,
         ..Default::default()
     });
+
     let mut clients = Vec::new();
     for host in [2, 3] {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
@@ -229,6 +244,7 @@ async fn a_client_in_a_container_of_the_host_is_not_kept() {
         read_until(&mut client, b"\r\n\r\n").await;
         clients.push(client);
     }
+
     let kept: Vec<_> = bench
         .proxy
         .unbound_sockets(&public())
@@ -249,7 +265,8 @@ async fn a_drain_applies_to_an_address_without_connections() {
         answer.starts_with("http/1.1 200 ") && answer.contains("connection: close"),
         "{answer}"
     );
-    // A tunnel that opens during the drain stays until the close, and the drain does not wait for it.
+    // A tunnel that opens during the drain stays until the close, and the drain does not wait for
+    // it.
     let mut socket = websocket(bench.floating, "/rooms/?roomId=a").await;
     assert!(socket.next().await.unwrap().is_ok());
     timeout(SOON, bench.proxy.drained(&public(), false))
@@ -315,12 +332,14 @@ async fn closing_returns_only_after_all_sockets_are_closed() {
         (CloseMode::Involuntary, SOON),
         (CloseMode::Involuntary, Duration::ZERO),
     ] {
-        let (web, tunnels) = (upstream("web").await, unfinished().await);
+        let web = upstream("web").await;
+        let tunnels = unfinished().await;
         let bench = TestProxy::with(&[("web", web), ("tunnels", tunnels)], |spec| {
             spec.routes[0].upstreams = vec![name("web")];
             spec.routes[1].upstreams = vec![name("tunnels")];
         })
         .await;
+
         let mut clients = Vec::new();
         for _ in 0..6 {
             let mut idle = TcpStream::connect(bench.floating).await.unwrap();
@@ -329,6 +348,7 @@ async fn closing_returns_only_after_all_sockets_are_closed() {
                 .unwrap();
             read_until(&mut idle, b"\r\n\r\n").await;
             read_until(&mut idle, b"\r\n\r\n").await;
+
             let mut tunnel = TcpStream::connect(bench.floating).await.unwrap();
             tunnel.write_all(UPGRADE).await.unwrap();
             read_until(&mut tunnel, &[0xff, 0xff, b'x']).await;
@@ -336,11 +356,13 @@ async fn closing_returns_only_after_all_sockets_are_closed() {
             begun.write_all(b"GET /rooms/ HTTP/1.1\r\n").await.unwrap();
             clients.extend([idle, tunnel, begun]);
         }
+
         until("all have come in", || {
             bench.proxy.in_flight(&public()).connections == 18
         })
         .await;
         assert_eq!(bench.proxy.in_flight(&public()).tunnels, 6);
+
         let ip = public();
         timeout(
             SOON,
@@ -349,6 +371,7 @@ async fn closing_returns_only_after_all_sockets_are_closed() {
         .await
         .unwrap();
         assert_eq!(bench.proxy.in_flight(&public()).connections, 0);
+
         let open = clients
             .into_iter()
             .filter_map(|client| (!is_closed(client)).then_some(()))
@@ -361,16 +384,19 @@ async fn closing_returns_only_after_all_sockets_are_closed() {
 async fn a_connection_accepted_just_before_closing_is_closed() {
     let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+
     for round in 0..50 {
         let client = TcpStream::connect(listener.local_addr().unwrap())
             .await
             .unwrap();
         let (accepted, peer) = listener.accept().unwrap();
         accepted.set_nonblocking(true).unwrap();
+
         let authority = Arc::clone(&bench.authority) as Arc<dyn LeaseCheck>;
         bench
             .proxy
             .accept_floating(accepted, peer, listener.local_addr().unwrap(), &authority);
+
         let closing = if round % 2 == 0 {
             CloseMode::Planned
         } else {
@@ -466,7 +492,8 @@ async fn clients_connected_before_shutdown_get_a_response() {
     }
 }
 
-/// A connection can complete between the last `accept` and the close of a listener. The close would reset it.
+/// A connection can complete between the last `accept` and the close of a listener. The close would
+/// reset it.
 #[tokio::test]
 async fn clients_connecting_during_shutdown_are_served_or_refused() {
     let one = upstream("one").await;

@@ -1,4 +1,5 @@
-//! An upstream that dies within a response: the client gets all that was sent, and sees that it is incomplete.
+//! An upstream that dies within a response: the client gets all that was sent, and sees that it is
+//! incomplete.
 
 use crate::clients::http2::{client, request};
 use crate::clients::tls::{Certificate, HOST};
@@ -37,7 +38,8 @@ pub(crate) async fn proxy_for(response: impl Into<Bytes>) -> TestProxy {
 async fn data_before_error(response: Response<Incoming>) -> Vec<u8> {
     assert_eq!(response.status(), 500);
     let is_compressed = response.headers().contains_key("content-encoding");
-    let (mut body, mut data) = (response.into_body(), Vec::new());
+    let mut body = response.into_body();
+    let mut data = Vec::new();
     loop {
         let Some(frame) = timeout(SOON, body.frame()).await.unwrap() else {
             panic!("the body looks complete")
@@ -45,9 +47,11 @@ async fn data_before_error(response: Response<Incoming>) -> Vec<u8> {
         let Ok(frame) = frame else { break };
         data.extend_from_slice(frame.data_ref().unwrap());
     }
+
     if !is_compressed {
         return data;
     }
+
     let mut plain = Vec::new();
     flate2::read::GzDecoder::new(&data[..])
         .read_to_end(&mut plain)
@@ -78,6 +82,7 @@ async fn the_last_bytes_arrive_in_every_framing_and_version() {
             "HTTP/1.1 500 Oops\r\nContent-Type: {kind}\r\n{rest}"
         ))
         .await;
+
         let mut http2 = client(&mut bench, &certificate).await;
         for _ in 0..5 {
             let io = TokioIo::new(TcpStream::connect(bench.own).await.unwrap());
@@ -87,6 +92,7 @@ async fn the_last_bytes_arrive_in_every_framing_and_version() {
             second
                 .headers_mut()
                 .insert("accept-encoding", "gzip".parse().unwrap());
+
             let first = http::Request::get("/web/")
                 .header("host", HOST)
                 .header("accept-encoding", "gzip");
@@ -94,6 +100,7 @@ async fn the_last_bytes_arrive_in_every_framing_and_version() {
                 .send_request(first.body(Empty::<Bytes>::new()).unwrap())
                 .await
                 .unwrap();
+
             for response in [first, http2.send_request(second).await.unwrap()] {
                 let version = response.version();
                 assert_eq!(
@@ -116,10 +123,9 @@ async fn curl_sees_the_status_100_of_100_times() {
     let certificate = Certificate::new("meet", HOST);
     let mut bench = proxy_for(CRASH).await;
     bench.enable_tls(&[&certificate]).await;
-    let (plain, tls) = (
-        format!("http://{}", bench.own),
-        format!("https://{}", bench.floating),
-    );
+    let plain = format!("http://{}", bench.own);
+    let tls = format!("https://{}", bench.floating);
+
     // curl's exit codes: 18 is a partial transfer, and 92 a stream reset.
     for (base, version, codes) in [
         (&plain, "1.1", ["18", "18"]),
@@ -132,6 +138,7 @@ async fn curl_sees_the_status_100_of_100_times() {
             "--write-out",
             " %{http_code} %{http_version} %{exitcode}\n",
         ]);
+
         let output = curl
             .arg(format!("{base}/web/[1-100]"))
             .output()
@@ -157,6 +164,7 @@ async fn the_access_log_reports_an_incomplete_response() {
             .await
             .ends_with("\r\n\r\nstack trace")
     );
+
     let line = &bench.access_log(1).await[0];
     assert_eq!(
         (&line["status"], &line["bytes_out"]),

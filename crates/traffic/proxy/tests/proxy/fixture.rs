@@ -164,6 +164,7 @@ pub(crate) async fn serve(name: &'static str, mut stream: TcpStream) {
         }
         return;
     }
+
     loop {
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
@@ -172,6 +173,7 @@ pub(crate) async fn serve(name: &'static str, mut stream: TcpStream) {
                 Err(_) => return,
             }
         }
+
         let text = String::from_utf8_lossy(&head).into_owned();
         let length = text.lines().find_map(|line| {
             line.to_lowercase()
@@ -181,6 +183,7 @@ pub(crate) async fn serve(name: &'static str, mut stream: TcpStream) {
         });
         let mut body = vec![0; length.unwrap_or(0)];
         stream.read_exact(&mut body).await.unwrap();
+
         let answer = format!("{name}\n{text}{}", String::from_utf8_lossy(&body));
         let head = format!(
             "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nx-twinsite-token: 9.9\r\n\r\n",
@@ -229,6 +232,7 @@ impl TestProxy {
         let proxy = Proxy::start(options, Arc::clone(&book) as Arc<dyn RoomDirectory>).unwrap();
         let mut spec = spec::from_toml(&toml(upstreams)).unwrap();
         change(&mut spec);
+
         let mut state = State {
             spec: Some(Arc::new(spec)),
             ..State::default()
@@ -241,6 +245,7 @@ impl TestProxy {
             };
             state.verdicts.insert(name(upstream), record);
         }
+
         proxy.publish(&state);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         twinsite_proxy::configure_listener(&listener).unwrap();
@@ -249,13 +254,16 @@ impl TestProxy {
             ip: public(),
             holds: AtomicBool::new(true),
         });
-        let (acceptor, held) = (proxy.clone(), Arc::clone(&authority) as Arc<dyn LeaseCheck>);
+
+        let acceptor = proxy.clone();
+        let held = Arc::clone(&authority) as Arc<dyn LeaseCheck>;
         tokio::spawn(async move {
             loop {
                 let (stream, client) = listener.accept().await.unwrap();
                 acceptor.accept_floating(stream.into_std().unwrap(), client, floating, &held);
             }
         });
+
         Self {
             proxy,
             own: free,
@@ -299,7 +307,8 @@ impl TestProxy {
         });
     }
 
-    /// Marks an upstream as unhealthy and hung: it accepts connections but has answered no probe for an hour.
+    /// Marks an upstream as unhealthy and hung: it accepts connections but has answered no probe
+    /// for an hour.
     pub(crate) fn judge_late(&mut self, upstream: &str) {
         self.set_verdict(upstream, Verdict::Unhealthy);
         self.proxy.review_upstreams(std::iter::empty(), |_| {
@@ -401,6 +410,7 @@ fn toml(upstreams: &[(&str, SocketAddr)]) -> String {
         head_timeout = "1m"
     "#
     .to_owned();
+
     for (upstream, address) in upstreams {
         text.push_str(&format!(
             "\n[[upstream]]\nname = \"{upstream}\"\nsite = \"gra\"\naddress = \"{address}\"\n"

@@ -20,11 +20,19 @@ use twinsite_test_support::until;
 #[tokio::test]
 async fn requests_pass_with_the_headers_that_upstreams_need() {
     let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
-    let request = "POST /web/x?y=1 HTTP/1.1\r\nHost: meet.example.org\r\nX-Forwarded-For: 10.0.0.1\r\n\
-                   Content-Length: 5\r\nConnection: close, x-mine\r\nX-Mine: 1\r\nX-Twinsite-Trace: 1\r\n\r\nhello";
+    let request = "POST /web/x?y=1 HTTP/1.1\r\n\
+         Host: meet.example.org\r\n\
+         X-Forwarded-For: 10.0.0.1\r\n\
+         Content-Length: 5\r\n\
+         Connection: close, x-mine\r\n\
+         X-Mine: 1\r\n\
+         X-Twinsite-Trace: 1\r\n\
+         \r\n\
+         hello";
     let answer = ask(bench.floating, request).await;
     let lower = answer.to_lowercase();
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
+
     for wanted in [
         "post /web/x?y=1 http/1.1",
         "x-forwarded-for: 127.0.0.1",
@@ -36,9 +44,11 @@ async fn requests_pass_with_the_headers_that_upstreams_need() {
     ] {
         assert!(lower.contains(wanted), "{wanted} is missing in {answer}");
     }
+
     for unwanted in ["10.0.0.1", "x-mine: 1", "x-twinsite-token: 9.9"] {
         assert!(!lower.contains(unwanted), "{unwanted} is in {answer}");
     }
+
     let plain = ask(bench.own, &get("/web/")).await.to_lowercase();
     assert!(
         !plain.contains("x-twinsite"),
@@ -72,17 +82,20 @@ async fn unforwardable_requests_get_a_direct_response() {
         status("GET /web/ HTTP/1.1\r\nConnection: close\r\n\r\n".to_owned()).await,
         "HTTP/1.1 400 Bad Request"
     );
+
     let large =
         "POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 1001\r\nConnection: close\r\n\r\n";
     assert_eq!(
         status(large.to_owned()).await,
         "HTTP/1.1 413 Payload Too Large"
     );
+
     let who = ask(bench.floating, &get("/.well-known/twinsite")).await;
     assert!(
         who.contains("\"node\":\"gra-1\"") && who.contains("\"token\":\"1.7\""),
         "{who}"
     );
+
     bench.change(|spec, _| spec.proxy.head_timeout.0 = Duration::from_millis(300));
     let slow = tokio::time::timeout(SOON, async {
         let mut stream = TcpStream::connect(bench.own).await.unwrap();
@@ -103,6 +116,7 @@ async fn a_dead_upstream_is_skipped_and_reported() {
     let answer = ask(bench.own, &get("/web/")).await;
     assert!(answer.contains("\r\n\r\nalive\n"), "{answer}");
     assert_eq!(failures.recv().await.unwrap(), name("dead"));
+
     let only = TestProxy::new(&[("dead", dead)]).await;
     assert!(
         ask(only.own, &get("/web/"))
@@ -113,7 +127,8 @@ async fn a_dead_upstream_is_skipped_and_reported() {
 
 #[tokio::test]
 async fn all_requests_for_a_room_reach_one_upstream() {
-    let (one, two) = (upstream("one").await, upstream("two").await);
+    let one = upstream("one").await;
+    let two = upstream("two").await;
     let mut bench = TestProxy::new(&[("one", one), ("two", two)]).await;
     let mut places = BTreeMap::new();
     for room in 0..20 {
@@ -263,10 +278,12 @@ async fn moving_a_room_closes_its_old_tunnels() {
         .into_text()
         .unwrap()
         .to_string();
+
     let (room, _) = bench.proxy.live_rooms()[0];
     bench.proxy.room_moved(room, &name(&home));
     socket.send(Message::text("still here")).await.unwrap();
     assert!(socket.next().await.unwrap().unwrap().is_text());
+
     bench
         .proxy
         .room_moved(room, &name(if home == "one" { "two" } else { "one" }));
@@ -285,9 +302,11 @@ async fn a_handshake_follows_a_room_that_moves() {
     let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
     let answers = watch::Sender::new(false);
     let late = |at: &'static str| {
-        let (sender, answers) = (sender.clone(), answers.subscribe());
+        let sender = sender.clone();
+        let answers = answers.subscribe();
         scripted(move |stream| {
-            let (sender, mut answers) = (sender.clone(), answers.clone());
+            let sender = sender.clone();
+            let mut answers = answers.clone();
             async move {
                 sender.send(at).unwrap();
                 answers.wait_for(|answers| *answers).await.unwrap();
@@ -295,6 +314,7 @@ async fn a_handshake_follows_a_room_that_moves() {
             }
         })
     };
+
     let bench = TestProxy::new(&[("one", late("one").await), ("two", late("two").await)]).await;
     let to = bench.own;
     let client = tokio::spawn(async move { websocket(to, "/rooms/?roomId=e").await });
@@ -305,6 +325,7 @@ async fn a_handshake_follows_a_room_that_moves() {
     let other = if home == "one" { "two" } else { "one" };
     bench.book.move_all(&name(other));
     answers.send_replace(true);
+
     let mut socket = tokio::time::timeout(SOON, client).await.unwrap().unwrap();
     assert_eq!(
         socket
@@ -317,6 +338,7 @@ async fn a_handshake_follows_a_room_that_moves() {
             .as_str(),
         other
     );
+
     socket.send(Message::text("we are all here")).await.unwrap();
     assert!(socket.next().await.unwrap().unwrap().is_text());
     let tunnels = bench.proxy.live_rooms();
@@ -344,6 +366,7 @@ async fn only_an_idle_tunnel_times_out() {
         living.send(Message::text("ping")).await.unwrap();
         assert!(living.next().await.unwrap().is_ok());
     }
+
     let _name = idle.next().await;
     let ended = tokio::time::timeout(SOON, idle.next()).await.unwrap();
     assert!(

@@ -1,4 +1,5 @@
-//! Black-box tests of the proxy with real sockets and tunnels, against well-behaved and faulty upstreams.
+//! Black-box tests of the proxy with real sockets and tunnels, against well-behaved and faulty
+//! upstreams.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,

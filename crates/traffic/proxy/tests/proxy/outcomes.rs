@@ -47,6 +47,7 @@ async fn a_hung_upstream_is_ejected_when_the_latency_limit_passes() {
             (spec.health.eject_after, spec.health.eject_for.0) = (2, SOON);
             spec.upstreams[0].protocol = protocol;
         });
+
         let mut waiting = Vec::new();
         for _ in 0..2 {
             let mut client = TcpStream::connect(proxy.own).await.unwrap();
@@ -94,6 +95,7 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
                 .await,
         );
     });
+
     let hung = scripted(|mut stream| async move {
         if read_until(&mut stream, b"\r\n\r\n")
             .await
@@ -107,6 +109,7 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
         }
         drop(stream.read_to_end(&mut Vec::new()).await);
     });
+
     let upstreams = [("broken", broken.await), ("hung", hung.await)];
     let routes = "{ name = 'shop', path = '/shop', upstreams = ['broken'] }, \
                   { name = 'chat', path = '/chat', upstreams = ['hung'] }, \
@@ -116,6 +119,7 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
     let mut session =
         ClientConnection::new(certificate.trusted(&[]), HOST.try_into().unwrap()).unwrap();
     session.write_tls(&mut hello).unwrap();
+
     let request = |path| get(path).into_bytes();
     // The bytes that a client sends, whether to the TLS port, whether it is a node, and the fault.
     let cases = [
@@ -148,6 +152,7 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
         (request("/shop"), true, false, None),
         (Vec::new(), true, false, None),
     ];
+
     let mut proxies: Vec<(TestProxy, Option<String>)> = Vec::new();
     for (_, _, is_node, _) in &cases {
         let mut proxy = with_routes(&upstreams, routes).await;
@@ -162,12 +167,15 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
         }
         proxies.push((proxy, None));
     }
+
     // The route has been prompt for a whole sample, which each core passes on once a second.
     sleep(Duration::from_millis(1_500)).await;
     for (proxy, _) in &proxies {
         assert_eq!(proxy.proxy.review_requests(), None);
     }
-    let (mut clients, mut rounds_left) = (JoinSet::new(), 4);
+
+    let mut clients = JoinSet::new();
+    let mut rounds_left = 4;
     let sending = async {
         // The harmless cases get some more rounds than the faults have needed.
         while rounds_left > 0 {
@@ -178,6 +186,7 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
                 ));
                 *fault = proxy.proxy.review_requests().or(fault.take());
             }
+
             let is_found = cases
                 .iter()
                 .zip(&proxies)
@@ -187,6 +196,7 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
         }
     };
     drop(timeout(3 * SOON, sending).await);
+
     for (number, ((.., wanted), (_, fault))) in cases.iter().zip(&proxies).enumerate() {
         assert_eq!(
             fault.is_some(),

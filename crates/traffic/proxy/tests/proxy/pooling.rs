@@ -12,12 +12,15 @@ use twinsite_test_support::until;
 async fn connections_of_a_burst_stay_open_until_the_limit_is_enforced() {
     const BURST: usize = 4;
     const BURSTS: usize = 20;
-    let (opened, closed) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+
+    let opened = Arc::new(AtomicUsize::new(0));
+    let closed = Arc::new(AtomicUsize::new(0));
     let shared = (
         Arc::clone(&opened),
         Arc::clone(&closed),
         Arc::new(Barrier::new(BURST)),
     );
+
     let upstream = scripted(move |mut stream| {
         let (opened, closed, burst) = shared.clone();
         async move {
@@ -40,12 +43,14 @@ async fn connections_of_a_burst_stay_open_until_the_limit_is_enforced() {
         spec.proxy.idle_per_upstream_max = 1
     })
     .await;
+
     let request = get("/web/");
     for _ in 0..BURSTS {
         for response in join_all((0..BURST).map(|_| ask(proxy.floating, &request))).await {
             assert!(response.starts_with("HTTP/1.1 204"), "{response}");
         }
     }
+
     // Each worker has its own pool, and a sweep may fall between two bursts.
     assert!(opened.load(SeqCst) <= BURSTS, "{opened:?} connections");
     let open = || opened.load(SeqCst) - closed.load(SeqCst);

@@ -28,12 +28,14 @@ pub(crate) async fn cleartext_http2(stream: TcpStream) -> SendRequest<Full<Bytes
 #[tokio::test]
 async fn a_quiet_grpc_call_gets_no_ping() {
     const PING: u8 = 6;
+
     let upstream = scripted(async |mut stream: TcpStream| {
         read_until(&mut stream, PREFACE).await;
         stream
             .write_all(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0])
             .await
             .unwrap();
+
         let mut head = [0; 9];
         while let Ok(read) = timeout(QUIET, stream.read_exact(&mut head)).await {
             if read.is_err() || head[3] == PING {
@@ -44,6 +46,7 @@ async fn a_quiet_grpc_call_gets_no_ping() {
                 .await
                 .unwrap();
         }
+
         // Status 200, and the end of stream 1.
         stream
             .write_all(&[0, 0, 1, HEADERS, 5, 0, 0, 0, 1, 0x88])
@@ -51,6 +54,7 @@ async fn a_quiet_grpc_call_gets_no_ping() {
             .unwrap();
         drop(stream.read_to_end(&mut Vec::new()).await);
     });
+
     let proxy = TestProxy::with(&[("one", upstream.await)], |spec| {
         spec.upstreams[0].protocol = UpstreamProtocol::H2c;
     })
@@ -59,6 +63,7 @@ async fn a_quiet_grpc_call_gets_no_ping() {
     let mut call = request(Method::POST, "/web/", "a");
     call.headers_mut()
         .insert("content-type", "application/grpc".try_into().unwrap());
+
     assert_eq!(
         timeout(SOON, client.send_request(call))
             .await
@@ -82,20 +87,24 @@ async fn a_quiet_event_stream_ends_only_with_its_upstream_or_the_timeout_of_its_
         drop(stream.read_u8().await);
     })
     .await;
+
     let usual = TestProxy::new(&[("one", upstream)]).await;
     let mut losing = TestProxy::new(&[("one", upstream)]).await;
     let strict = TestProxy::with(&[("one", upstream)], |spec| {
         spec.routes[1].body_idle_timeout.0 = QUIET / 60
     })
     .await;
+
     let open = async |to| {
         let mut stream = TcpStream::connect(to).await.unwrap();
         stream.write_all(get("/web/").as_bytes()).await.unwrap();
         read_until(&mut stream, b"first").await;
         stream
     };
-    let (mut kept, mut lost) = (open(usual.own).await, open(losing.own).await);
+    let mut kept = open(usual.own).await;
+    let mut lost = open(losing.own).await;
     losing.judge("one", Verdict::Unhealthy);
+
     let former = TestProxy::new(&[("one", upstream)]).await;
     let mut carried = open(former.own).await;
     let used: Vec<_> = former
@@ -106,6 +115,7 @@ async fn a_quiet_event_stream_ends_only_with_its_upstream_or_the_timeout_of_its_
         .collect();
     former.proxy.set_lost(&used);
     assert!(ask(strict.own, &get("/web/")).await.ends_with("first\r\n"));
+
     read_until(&mut kept, b"second").await;
     for stream in [&mut lost, &mut carried] {
         timeout(SOON, stream.read_to_end(&mut Vec::new()))
@@ -118,6 +128,7 @@ async fn a_quiet_event_stream_ends_only_with_its_upstream_or_the_timeout_of_its_
 #[tokio::test]
 async fn an_early_refusal_reaches_a_client_that_sends_its_whole_upload_first() {
     const BYTES: usize = 32 << 20;
+
     let upstream = scripted(async |mut stream: TcpStream| {
         read_until(&mut stream, b"\r\n\r\n").await;
         stream
@@ -126,6 +137,7 @@ async fn an_early_refusal_reaches_a_client_that_sends_its_whole_upload_first() {
             .unwrap();
     })
     .await;
+
     let upload = format!(
         "PUT /web/ HTTP/1.1\r\nHost: a\r\nContent-Length: {BYTES}\r\n\r\n{}",
         "a".repeat(BYTES)

@@ -75,11 +75,14 @@ async fn is_reset(proxy: &TestProxy) -> bool {
 async fn a_server_speaks_first_and_responds_after_a_half_close() {
     let upstreams = [("dead", reserved_address()), ("one", server("one").await)];
     let proxy = proxy_with(&upstreams, &[json!({ "upstreams": ["dead", "one"] })]).await;
-    let (mut stream, sent) = (connect(&proxy, "one").await, vec![7; 3_000_000]);
+    let mut stream = connect(&proxy, "one").await;
+    let sent = vec![7; 3_000_000];
     assert_eq!(proxy.proxy.load().tunnels, 1);
+
     stream.write_all(&sent).await.unwrap();
     stream.shutdown().await.unwrap();
     assert!(rest(&mut stream).await == Ok(sent));
+
     let line = &proxy.access_log(1).await[0];
     assert_eq!(
         json!([
@@ -91,6 +94,7 @@ async fn a_server_speaks_first_and_responds_after_a_half_close() {
         json!(["tcp0", "one", 3_000_000, 3_000_004])
     );
     assert_eq!(proxy.proxy.request_totals()[0]["tcp0"].requests, 1);
+
     // A route that names no upstreams takes only those that speak HTTP.
     assert!(
         ask(proxy.own, &get("/web/"))
@@ -107,6 +111,7 @@ async fn an_upstream_learns_the_client_by_the_proxy_protocol() {
     )
     .await;
     proxy.change(|spec, _| spec.upstreams[0].proxy_protocol = Some(ProxyProtocol::V1));
+
     let mut stream = connect(&proxy, "one").await;
     stream.shutdown().await.unwrap();
     let ports = (stream.local_addr().unwrap().port(), proxy.floating.port());
@@ -129,6 +134,7 @@ async fn only_a_route_for_a_primary_closes_working_connections_and_fails_closed(
         proxy.set_verdict("one", Verdict::Unhealthy);
         connect(&proxy, "two").await;
         proxy.set_verdict("two", Verdict::Unhealthy);
+
         if primary_only {
             assert_eq!(rest(&mut early).await, Err(ErrorKind::ConnectionReset));
             assert!(is_reset(&proxy).await);
@@ -136,6 +142,7 @@ async fn only_a_route_for_a_primary_closes_working_connections_and_fails_closed(
             assert!(is_reset(&proxy).await);
             proxy.set_verdict("one", Verdict::Healthy);
         }
+
         let mut open = connect(&proxy, "one").await;
         let stream = if primary_only { &mut open } else { &mut early };
         stream.write_all(b"works").await.unwrap();
@@ -156,9 +163,11 @@ async fn a_reset_or_the_end_of_the_lease_never_looks_like_the_end_of_the_data() 
         &[json!({ "upstreams": ["one"] })],
     )
     .await;
-    let (mut first, mut second) = (connect(&proxy, "one").await, connect(&proxy, "one").await);
+    let mut first = connect(&proxy, "one").await;
+    let mut second = connect(&proxy, "one").await;
     first.write_u8(0).await.unwrap();
     assert_eq!(rest(&mut first).await, Err(ErrorKind::ConnectionReset));
+
     proxy
         .proxy
         .close_floating(&public(), CloseMode::Planned, SOON)
@@ -170,6 +179,7 @@ async fn a_reset_or_the_end_of_the_lease_never_looks_like_the_end_of_the_data() 
 #[tokio::test]
 async fn the_probe_of_a_port_reaches_no_upstream() {
     static CONNECTIONS: AtomicU32 = AtomicU32::new(0);
+
     let counting = scripted(|mut stream| async move {
         let number = CONNECTIONS.fetch_add(1, Ordering::SeqCst);
         stream
@@ -177,6 +187,7 @@ async fn the_probe_of_a_port_reaches_no_upstream() {
             .await
             .ok();
     });
+
     let proxy = proxy_with(
         &[("one", counting.await)],
         &[json!({ "upstreams": ["one"] })],
@@ -186,6 +197,7 @@ async fn the_probe_of_a_port_reaches_no_upstream() {
         cluster: [proxy.floating.ip()].into(),
         ..OwnNetworks::default()
     });
+
     // This thread also accepts, so the probe has closed before the proxy sees it.
     let probe = std::net::TcpStream::connect(proxy.floating).unwrap();
     probe.shutdown(std::net::Shutdown::Write).unwrap();
@@ -245,10 +257,8 @@ async fn https_shares_its_port_by_name_and_by_protocol() {
     assert_eq!(rest(&mut turn).await.unwrap(), b"ended\nallocate");
 
     for (protocols, part) in [(0, 1), (100, 1_400), (100, 64_000)] {
-        let (hello, mut stream) = (
-            client_hello(&certificate, protocols),
-            TcpStream::connect(proxy.floating).await.unwrap(),
-        );
+        let hello = client_hello(&certificate, protocols);
+        let mut stream = TcpStream::connect(proxy.floating).await.unwrap();
         stream.set_nodelay(true).unwrap();
         for bytes in hello.chunks(part) {
             stream.write_all(bytes).await.unwrap();
@@ -273,6 +283,7 @@ async fn a_client_without_a_usable_hello_is_closed() {
     };
     assert!(is_closed(proxy.floating, b"SSH-2.0-OpenSSH\r\n").await);
     assert!(is_closed(proxy.floating, &client_hello(&certificate, 250)).await);
+
     proxy.change(|spec, _| spec.proxy.head_timeout = HumanDuration(Duration::from_millis(100)));
     for length in [0, 100] {
         assert!(is_closed(proxy.floating, &client_hello(&certificate, 0)[..length]).await);

@@ -7,7 +7,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use twinsite_test_support::until;
 
-/// Starts a proxy whose upstream accepts every upgrade and then echoes, beginning with the request body.
+/// Starts a proxy whose upstream accepts every upgrade and then echoes, beginning with the request
+/// body.
 async fn allowing(protocols: &[&str]) -> TestProxy {
     let one = scripted(|mut stream| async move {
         let head = String::from_utf8(read_until(&mut stream, b"\r\n\r\n").await).unwrap();
@@ -22,6 +23,7 @@ async fn allowing(protocols: &[&str]) -> TestProxy {
         let (mut from, mut to) = stream.split();
         drop(tokio::io::copy(&mut from, &mut to).await);
     });
+
     let protocols = protocols
         .iter()
         .map(|protocol| (*protocol).to_owned())
@@ -53,11 +55,13 @@ async fn an_allowed_protocol_becomes_a_byte_tunnel() {
             .write_all((upgrade(protocol, body) + "cat <early> ").as_bytes())
             .await
             .unwrap();
+
         let head = String::from_utf8(read_until(&mut stream, b"\r\n\r\n").await).unwrap();
         assert!(
             head.starts_with("HTTP/1.1 101 ") && head.contains(&format!("upgrade: {protocol}\r\n")),
             "{head}"
         );
+
         stream.write_all(b"late").await.unwrap();
         stream.shutdown().await.unwrap();
         let mut echo = String::new();
@@ -117,12 +121,14 @@ async fn a_move_adds_no_close_frame_to_a_byte_tunnel() {
         .proxy
         .close_floating(&public(), twinsite_proxy::CloseMode::Planned, SOON)
         .await;
+
     let mut rest = Vec::new();
     timeout(SOON, stream.read_to_end(&mut rest))
         .await
         .unwrap()
         .unwrap();
     assert_eq!(rest, b"");
+
     until("the tunnel has ended", || {
         bench.proxy.load().connections == 0
     })

@@ -30,6 +30,7 @@ async fn an_idle_connection_is_not_reused_near_its_timeout() {
                 }
             }
         });
+
         let proxy = TestProxy::with(&[("one", upstream.await)], |spec| {
             spec.upstreams[0].keep_alive_timeout = Some(HumanDuration(own));
         })
@@ -60,6 +61,7 @@ async fn each_client_gets_its_own_proxy_header_on_a_unix_socket() {
         spec.upstreams[0].proxy_protocol = Some(ProxyProtocol::V1);
     })
     .await;
+
     let mut open = Vec::new();
     for _ in 0..3 {
         let mut client = TcpStream::connect(proxy.own).await.unwrap();
@@ -69,6 +71,7 @@ async fn each_client_gets_its_own_proxy_header_on_a_unix_socket() {
             .unwrap()
             .unwrap()
             .0;
+
         let wanted = format!(
             "PROXY TCP4 127.0.0.1 127.0.0.1 {} {}\r\nGET /web/",
             client.local_addr().unwrap().port(),
@@ -79,6 +82,7 @@ async fn each_client_gets_its_own_proxy_header_on_a_unix_socket() {
                 .await
                 .starts_with(wanted.as_bytes())
         );
+
         server
             .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
             .await
@@ -100,13 +104,16 @@ async fn requests_pass_over_a_full_upstream_and_wait_if_all_are_full() {
             .for_each(|it| it.connections_max = Some(1));
     })
     .await;
-    let (to, first) = (proxy.own, websocket(proxy.own, "/web/").await);
+    let to = proxy.own;
+    let first = websocket(proxy.own, "/web/").await;
     let _second = websocket(to, "/web/").await;
     assert_eq!(proxy.proxy.connections().len(), 2);
+
     until("the handshakes have ended", || {
         proxy.proxy.load().requests == 0
     })
     .await;
+
     let waiting = tokio::spawn(async move { ask(to, &get("/web/")).await });
     until("a request waits", || proxy.proxy.load().requests == 1).await;
     proxy.change(|spec, _| spec.routes[1].response_timeout.0 = Duration::from_millis(50));

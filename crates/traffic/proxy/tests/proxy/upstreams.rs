@@ -30,8 +30,8 @@ use tokio_util::task::TaskTracker;
 use twinsite_model::Verdict;
 use twinsite_model::spec::{Balance, HumanDuration, UpstreamProtocol};
 
-/// Starts an upstream that serves cleartext HTTP/2, and also HTTP/1.1 with `WebSockets`. It counts the HTTP/2
-/// connections with requests of clients.
+/// Starts an upstream that serves cleartext HTTP/2, and also HTTP/1.1 with `WebSockets`. It counts
+/// the HTTP/2 connections with requests of clients.
 async fn http2_upstream(connections: Arc<AtomicUsize>) -> SocketAddr {
     scripted(move |stream| {
         let connections = Arc::clone(&connections);
@@ -41,6 +41,7 @@ async fn http2_upstream(connections: Arc<AtomicUsize>) -> SocketAddr {
             if !is_http2 {
                 return serve("h1", stream).await;
             }
+
             let is_counted = std::sync::Once::new();
             let service = service_fn(|request: Request<Incoming>| {
                 if request.uri().path().starts_with("/web/") {
@@ -48,6 +49,7 @@ async fn http2_upstream(connections: Arc<AtomicUsize>) -> SocketAddr {
                         connections.fetch_add(1, Ordering::Relaxed);
                     });
                 }
+
                 async move {
                     let echo = format!(
                         "{:?} {} {:?}",
@@ -77,7 +79,12 @@ async fn h2c_carries_requests_and_http1_carries_websockets() {
     let one = http2_upstream(Arc::clone(&connections)).await;
     let bench = TestProxy::with(&[("one", one)], speaks(UpstreamProtocol::H2c)).await;
     let requests = (0..40).map(|_| {
-        let request = "POST /web/a?b=c HTTP/1.1\r\nHost: meet.example.org\r\nConnection: close\r\nContent-Length: 4\r\n\r\nbody";
+        let request = "POST /web/a?b=c HTTP/1.1\r\n\
+             Host: meet.example.org\r\n\
+             Connection: close\r\n\
+             Content-Length: 4\r\n\
+             \r\n\
+             body";
         ask(bench.own, request)
     });
     for answer in futures_util::future::join_all(requests).await {
@@ -128,7 +135,8 @@ async fn h2c_carries_requests_and_http1_carries_websockets() {
     );
 }
 
-/// A pitfall in the meeting service's own configuration: Node's `http` server does not support HTTP/2.
+/// A pitfall in the meeting service's own configuration: Node's `http` server does not support
+/// HTTP/2.
 #[tokio::test]
 async fn an_upstream_without_http2_falls_back_to_http1() {
     let one = upstream("one").await;
@@ -273,6 +281,7 @@ async fn a_failing_upstream_is_ejected_on_this_node() {
     .await;
     let request = get("/web/");
     drop(futures_util::future::join_all((0..40).map(|_| ask(bench.own, &request))).await);
+
     let before = attempts.load(Ordering::Relaxed);
     assert!(before >= 2);
     assert_eq!(
@@ -299,16 +308,19 @@ async fn a_recovered_upstream_starts_slowly() {
         },
     )
     .await;
+
     // Each core has its own round-robin counter.
     assert!(count_responders(&bench, 20).await["one"].abs_diff(10) <= 2);
     bench.judge("one", Verdict::Unhealthy);
     assert!(!count_responders(&bench, 10).await.contains_key("one"));
+
     bench.judge("one", Verdict::Healthy);
     let answers = count_responders(&bench, 60).await;
     assert!(
         answers.get("one").is_none_or(|count| *count <= 6),
         "{answers:?}"
     );
+
     bench.change(|spec, _| {
         spec.routes[1].balance = Balance::First;
         spec.routes[1].upstreams = vec![name("one")];
@@ -337,6 +349,7 @@ async fn retries_are_bounded() {
                 .starts_with("HTTP/1.1 502 ")
         );
     }
+
     let mut page = twinsite_proxy::MetricsPage::default();
     bench.proxy.write_metrics(&mut page);
     let text = page.text();
@@ -375,13 +388,15 @@ async fn killable_upstream(tasks: &mut JoinSet<()>, connections: TaskTracker) ->
 /// Sends 40 requests on one connection. Returns the time at which the last failed request was sent.
 async fn client(to: SocketAddr, answers: watch::Sender<usize>) -> Option<Instant> {
     let mut stream = TcpStream::connect(to).await.unwrap();
-    let (mut answer, mut failed) = (vec![0; 4_096], None);
+    let mut answer = vec![0; 4_096];
+    let mut failed = None;
     for _ in 0..40 {
         let sent = Instant::now();
         stream
             .write_all(b"GET /web/ HTTP/1.1\r\nHost: meet.example.org\r\n\r\n")
             .await
             .unwrap();
+
         let count = timeout(SOON, stream.read(&mut answer))
             .await
             .unwrap()
@@ -399,8 +414,9 @@ async fn client(to: SocketAddr, answers: watch::Sender<usize>) -> Option<Instant
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_an_upstream_fails_only_requests_in_flight() {
-    let (mut victim, mut survivor, connections) =
-        (JoinSet::new(), JoinSet::new(), TaskTracker::new());
+    let mut victim = JoinSet::new();
+    let mut survivor = JoinSet::new();
+    let connections = TaskTracker::new();
     let upstreams = [
         (
             "mortal",
@@ -411,6 +427,7 @@ async fn killing_an_upstream_fails_only_requests_in_flight() {
             killable_upstream(&mut survivor, TaskTracker::new()).await,
         ),
     ];
+
     let bench = TestProxy::with(&upstreams, |spec| {
         spec.routes[1].balance = Balance::RoundRobin;
         spec.health.eject_after = 5;
@@ -425,11 +442,13 @@ async fn killing_an_upstream_fails_only_requests_in_flight() {
     victim.shutdown().await;
     connections.close();
     connections.wait().await;
+
     let killed = Instant::now();
     assert!(
         *progress.borrow() < 3_900,
         "the clients ended before the kill"
     );
+
     let late = clients
         .join_all()
         .await

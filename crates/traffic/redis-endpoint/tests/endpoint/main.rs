@@ -24,7 +24,8 @@ use twinsite_test_support::time_limit;
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A timeout that no passing test reaches.
 const SOON: Duration = Duration::from_secs(30);
-/// Repetitions of a command that must not wait. Their waits would exceed even the limit for a busy machine.
+/// Repetitions of a command that must not wait. Their waits would exceed even the limit for a busy
+/// machine.
 const REPEATS: usize = 20;
 
 fn now() -> BootTime {
@@ -141,6 +142,7 @@ impl Client {
                 .unwrap_or_else(|error| panic!("{error} after {answer:?}"));
             answer.push(byte[0]);
         }
+
         if b"$=".contains(&answer[0]) && answer[1] != b'-' {
             let length: usize = std::str::from_utf8(&answer[1..answer.len() - 2])
                 .unwrap()
@@ -150,6 +152,7 @@ impl Client {
             self.0.read_exact(&mut value).unwrap();
             return String::from_utf8(value).unwrap().trim_end().to_owned();
         }
+
         if b"*%~>".contains(&answer[0]) && answer[1] != b'-' {
             let length: usize = std::str::from_utf8(&answer[1..answer.len() - 2])
                 .unwrap()
@@ -164,6 +167,7 @@ impl Client {
                 .collect::<Vec<_>>()
                 .join(" ");
         }
+
         String::from_utf8(answer).unwrap().trim_end().to_owned()
     }
 
@@ -186,10 +190,13 @@ fn a_server_restart_is_invisible_to_clients() {
     let Some(mut redis) = Redis::start() else {
         return;
     };
+
     let endpoint = Endpoint::before(&redis);
-    let (mut one, mut other) = (endpoint.client(), endpoint.client());
+    let mut one = endpoint.client();
+    let mut other = endpoint.client();
     assert_eq!(one.ask(&["SET", "a", "1", "EX", "60"]), "+OK");
     assert_eq!(other.ask(&["GET", "a"]), "1");
+
     for _ in 0..5 {
         redis.kill();
         one.send(&["SET", "a", "2"]);
@@ -207,6 +214,7 @@ fn commands_time_out_and_a_later_retry_succeeds() {
     let endpoint = Endpoint::with_timeouts(&redis, TIMEOUT, TIMEOUT / 4);
     let mut client = endpoint.client();
     assert_eq!(client.ask(&["SET", "a", "1"]), "+OK");
+
     redis.freeze();
     let begun = Instant::now();
     let answer = client.ask(&["GET", "a"]);
@@ -219,6 +227,7 @@ fn commands_time_out_and_a_later_retry_succeeds() {
         (TIMEOUT..time_limit(TIMEOUT + Duration::from_millis(100))).contains(&waited),
         "{waited:?}"
     );
+
     // The outage has now lasted longer than the command timeout.
     std::thread::sleep(TIMEOUT / 2);
     let begun = Instant::now();
@@ -230,6 +239,7 @@ fn commands_time_out_and_a_later_retry_succeeds() {
         "{:?}",
         begun.elapsed()
     );
+
     redis.thaw();
     let begun = Instant::now();
     while client.ask(&["GET", "a"]) != "1" {
@@ -243,8 +253,10 @@ fn commands_time_out_and_a_later_retry_succeeds() {
 fn expired_commands_do_not_delay_later_timeouts() {
     let Some(redis) = Redis::start() else { return };
     let endpoint = Endpoint::with_timeouts(&redis, TIMEOUT, 2 * SOON);
-    let (mut one, mut other) = (endpoint.client(), endpoint.client());
+    let mut one = endpoint.client();
+    let mut other = endpoint.client();
     assert_eq!(one.ask(&["SET", "a", "1"]), "+OK");
+
     redis.freeze();
     for client in [&mut one, &mut other] {
         let begun = Instant::now();
@@ -262,11 +274,13 @@ fn stale_replies_keep_users_logged_in_during_an_outage() {
     let Some(mut redis) = Redis::start() else {
         return;
     };
+
     let options = RedisEndpointOptions {
         serve_stale: Some(Duration::from_mins(1)),
         timeout: 2 * TIMEOUT,
         ..options()
     };
+
     let endpoint = Endpoint::with(
         options,
         Route::To {
@@ -274,9 +288,11 @@ fn stale_replies_keep_users_logged_in_during_an_outage() {
             under: None,
         },
     );
-    let (mut client, mut other) = (endpoint.client(), endpoint.client());
+    let mut client = endpoint.client();
+    let mut other = endpoint.client();
     assert_eq!(client.ask(&["SET", "sess:a", "ada", "EX", "3600"]), "+OK");
     assert_eq!(client.ask(&["SET", "sess:b", "bob", "EX", "3600"]), "+OK");
+
     let begun = Instant::now();
     redis.kill();
     other.send(&["DEL", "sess:b"]); // bob logs out
@@ -290,6 +306,7 @@ fn stale_replies_keep_users_logged_in_during_an_outage() {
         "{:?}",
         begun.elapsed()
     );
+
     let begun = Instant::now();
     for _ in 0..REPEATS {
         assert_eq!(client.ask(&["GET", "sess:a"]), "ada");
@@ -300,12 +317,14 @@ fn stale_replies_keep_users_logged_in_during_an_outage() {
         "{:?}",
         begun.elapsed()
     );
+
     for (command, why) in [
         (&["GET", "sess:b"][..], "he has left"),
         (&["SET", "sess:c", "eve"], "a login"),
     ] {
         assert!(client.ask(command).starts_with("-TRYAGAIN"), "{why}");
     }
+
     redis.restart();
     let begun = Instant::now();
     while client.ask(&["GET", "sess:a"]) != "$-1" {
@@ -319,9 +338,11 @@ fn non_idempotent_commands_are_not_repeated() {
     let Some(mut redis) = Redis::start() else {
         return;
     };
+
     let endpoint = Endpoint::before(&redis);
     let mut client = endpoint.client();
     assert_eq!(client.ask(&["INCR", "n"]), ":1");
+
     let mut direct = Client::of(([127, 0, 0, 1], redis.port).into());
     assert_eq!(direct.ask(&["CLIENT", "PAUSE", "600000", "WRITE"]), "+OK");
     client.send(&["INCR", "n"]);
@@ -332,6 +353,7 @@ fn non_idempotent_commands_are_not_repeated() {
     {
         assert!(begun.elapsed() < SOON, "the server gets no command");
     }
+
     redis.kill();
     assert!(client.receive().contains("unknown whether"), "it was sent");
     client.send(&["INCR", "n"]);
@@ -353,7 +375,8 @@ fn answers_of_a_former_primary_do_not_count() {
         until: now() + left,
     };
     let long = Duration::from_secs(600);
-    let (to_old, to_new) = (server_settings(&old), server_settings(&new));
+    let to_old = server_settings(&old);
+    let to_new = server_settings(&new);
     let route = |server, under| Route::To {
         server: Arc::clone(server),
         under: Some(under),
@@ -413,7 +436,8 @@ fn a_replica_is_no_primary_until_it_is_made_one() {
         under: Some(under),
     });
     let outside = Endpoint::before(&new);
-    let (mut one, mut other) = (managed.client(), outside.client());
+    let mut one = managed.client();
+    let mut other = outside.client();
     one.send(&["GET", "a"]);
     other.send(&["SET", "b", "2"]);
     std::thread::sleep(Duration::from_millis(300));
@@ -447,8 +471,10 @@ fn replies_match_those_of_a_real_server() {
     let endpoint = Endpoint::before(&redis);
     let mut here = endpoint.client();
     let Some(other) = Redis::start() else { return };
+
     let mut there = Client::of(([127, 0, 0, 1], other.port).into());
     let long = "x".repeat(300_000);
+
     let lines: [&[&str]; 53] = [
         &["PING"],
         &["PING", "a b"],
@@ -504,8 +530,10 @@ fn replies_match_those_of_a_real_server() {
         &["SET", "long", &long],
         &["GET", "long"],
     ];
+
     for line in lines {
-        let (ours, theirs) = (here.ask(line), there.ask(line));
+        let ours = here.ask(line);
+        let theirs = there.ask(line);
         // Time passes between the commands to the two servers.
         let seconds = |reply: &str| reply.strip_prefix(':')?.parse::<u64>().ok();
         let is_close = seconds(&ours)
@@ -516,6 +544,7 @@ fn replies_match_those_of_a_real_server() {
             || (ours.starts_with("-ERR") && theirs.starts_with("-ERR"));
         assert!(same, "{:?}: {ours:.200} instead of {theirs:.200}", line[0]);
     }
+
     assert_eq!(
         endpoint.client().ask(&["GET", "long"]),
         "$-1",
@@ -535,6 +564,7 @@ fn answers_keep_the_order_of_the_commands() {
         all.extend(encode(&["PING", &text]));
         all.extend(encode(&["GET", "k"]));
     }
+
     let mut writer = client.0.try_clone().unwrap();
     let writing = std::thread::spawn(move || writer.write_all(&all).unwrap());
     for n in 0..3_000 {
@@ -580,16 +610,19 @@ fn only_a_script_can_run_a_server_command() {
 #[test]
 fn pipelined_commands_get_one_reply_each_across_restarts() {
     const PAIRS: usize = 200_000;
+
     let Some(mut redis) = Redis::start() else {
         return;
     };
+
     let endpoint = Endpoint::before(&redis);
     let mut client = endpoint.client();
     let mut writer = client.0.try_clone().unwrap();
     let writing = std::thread::spawn(move || {
         for from in (0..PAIRS).step_by(100) {
             let pair = |n: usize| {
-                let (key, value) = (format!("k{}", n % 1_000), n.to_string());
+                let key = format!("k{}", n % 1_000);
+                let value = n.to_string();
                 [encode(&["SET", &key, &value]), encode(&["GET", &key])].concat()
             };
             writer
@@ -597,6 +630,7 @@ fn pipelined_commands_get_one_reply_each_across_restarts() {
                 .unwrap();
         }
     });
+
     let mut lost = 0;
     let mut reader = Client(client.0.try_clone().unwrap());
     for n in 0..PAIRS {
@@ -607,10 +641,12 @@ fn pipelined_commands_get_one_reply_each_across_restarts() {
         assert_eq!(reader.receive(), "+OK", "{n}");
         match reader.receive() {
             value if value == n.to_string() => {}
-            none if none == "$-1" => lost += 1, // written before the server was killed, read afterwards
+            // written before the server was killed, read afterwards
+            none if none == "$-1" => lost += 1,
             other => panic!("{other} instead of {n}"),
         }
     }
+
     assert!(lost <= 8, "{lost}");
     writing.join().unwrap();
     assert_eq!(client.ask(&["ECHO", "no more"]), "no more");
@@ -623,6 +659,7 @@ fn a_unix_socket_works_like_a_port() {
     let path = folder.path().join("redis.sock");
     let listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
     listener.set_nonblocking(true).unwrap();
+
     let listen =
         || RedisEndpointListener::Unix(tokio::net::UnixListener::from_std(listener).unwrap());
     let _route = Endpoint::listening(
@@ -635,10 +672,12 @@ fn a_unix_socket_works_like_a_port() {
     );
     let mut client = std::os::unix::net::UnixStream::connect(&path).unwrap();
     client.set_read_timeout(Some(SOON)).unwrap();
+
     let value = "x".repeat(1024 * 1024); // larger than the socket buffer
     client
         .write_all(&[encode(&["SET", "a", &value]), encode(&["GET", "a"])].concat())
         .unwrap();
+
     let expected = format!("+OK\r\n${}\r\n{value}\r\n", value.len());
     let mut answers = vec![0; expected.len()];
     client.read_exact(&mut answers).unwrap();
@@ -650,6 +689,7 @@ fn bad_input_does_not_affect_other_clients() {
     let Some(redis) = Redis::start() else { return };
     let endpoint = Endpoint::before(&redis);
     let mut good = endpoint.client();
+
     for (bad, closes) in [
         (&b"*1\r\n:1\r\n"[..], true),
         (b"*1\r\n$03\r\nGET\r\n", true),
@@ -667,6 +707,7 @@ fn bad_input_does_not_affect_other_clients() {
         let answer = client.receive();
         let is_fine = answer == "+PONG" || answer == "+OK";
         assert!(is_fine || answer.starts_with("-ERR"), "{answer}");
+
         client
             .0
             .set_read_timeout(Some(if closes {
@@ -675,6 +716,7 @@ fn bad_input_does_not_affect_other_clients() {
                 Duration::from_millis(50)
             }))
             .unwrap();
+
         let end = client.0.read(&mut [0]);
         assert_eq!(
             matches!(end, Ok(0)),
@@ -684,6 +726,7 @@ fn bad_input_does_not_affect_other_clients() {
         );
         assert_eq!(good.ask(&["SET", "a", "1"]), "+OK");
     }
+
     // An oversized command is read to its end, and the client can continue.
     let mut client = endpoint.client();
     for length in [16 * 1024 * 1024, 40 * 1024 * 1024] {

@@ -78,6 +78,7 @@ fn begin(port: u16, folder: &tempfile::TempDir) -> Child {
         .unwrap_or_else(|error| {
             panic!("redis-server cannot be started: {error}; install Debian's package redis-server")
         });
+
     let begun = Instant::now();
     while TcpStream::connect(("127.0.0.1", port.parse().unwrap())).is_err() {
         assert!(

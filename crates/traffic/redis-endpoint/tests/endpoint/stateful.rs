@@ -46,6 +46,7 @@ fn both_protocols_reply_as_a_real_server_does() {
         let (Some(behind), Some(other)) = (Redis::start(), Redis::start()) else {
             return;
         };
+
         let endpoint = Endpoint::before(&behind);
         let mut pairs = [
             [endpoint.client(), endpoint.client()],
@@ -58,6 +59,7 @@ fn both_protocols_reply_as_a_real_server_does() {
                     .contains(&format!("proto :{version}"))
             );
         }
+
         for step in STORY.split([';', '\n']).map(str::trim) {
             let (client, line) = step.split_once(' ').unwrap();
             let [ours, theirs] = pairs.each_mut().map(|pair| {
@@ -96,6 +98,7 @@ fn a_change_of_connection_keeps_the_order_of_a_pipeline() {
         .0
         .write_all(&lines.map(encode).concat().repeat(50))
         .unwrap();
+
     let counts: Vec<_> = (0..350)
         .map(|_| client.receive())
         .filter(|reply| reply.starts_with(':'))
@@ -111,6 +114,7 @@ fn a_transaction_runs_once_when_its_replica_is_promoted() {
     let (Some(old), Some(new)) = (Redis::start(), Redis::start()) else {
         return;
     };
+
     let endpoint = Endpoint::before(&old);
     let mut client = endpoint.client();
     assert_eq!(
@@ -125,11 +129,14 @@ fn a_transaction_runs_once_when_its_replica_is_promoted() {
         direct(&old).line(&format!("REPLICAOF 127.0.0.1 {}", new.port)),
         "+OK"
     );
+
     client.send(&["EXEC"]);
-    let (begun, mut watcher) = (Instant::now(), direct(&old));
+    let begun = Instant::now();
+    let mut watcher = direct(&old);
     while !watcher.line("INFO errorstats").contains("READONLY") {
         assert!(begun.elapsed() < SOON, "the replica gets no transaction");
     }
+
     // A new route could overtake the rejection, and the outcome would then be unknown.
     assert_eq!(watcher.line("REPLICAOF NO ONE"), "+OK");
     assert_eq!([client.receive(), client.line("GET n")], [":1 :2", "2"]);
@@ -140,9 +147,11 @@ fn a_watch_that_lost_its_server_fails_the_transaction() {
     let Some(mut redis) = Redis::start() else {
         return;
     };
+
     let endpoint = Endpoint::before(&redis);
     let mut client = endpoint.client();
     assert_eq!(client.line("WATCH n"), "+OK");
+
     redis.kill();
     redis.restart();
     assert_eq!(
@@ -153,6 +162,7 @@ fn a_watch_that_lost_its_server_fails_the_transaction() {
         ],
         ["+OK", "+QUEUED", "*-1"]
     );
+
     assert_eq!(
         [
             client.line("WATCH n"),
@@ -162,8 +172,10 @@ fn a_watch_that_lost_its_server_fails_the_transaction() {
         ][3],
         ":1"
     );
+
     drop(client);
-    let (begun, mut watcher) = (Instant::now(), direct(&redis));
+    let begun = Instant::now();
+    let mut watcher = direct(&redis);
     while watcher
         .line("CLIENT LIST")
         .matches("twinsite-endpoint")
@@ -179,9 +191,12 @@ fn subscriptions_outlive_their_server() {
     let (Some(mut first), Some(second)) = (Redis::start(), Redis::start()) else {
         return;
     };
+
     let endpoint = Endpoint::with_timeouts(&first, TIMEOUT, TIMEOUT);
-    let (mut subscriber, mut publisher) = (endpoint.client(), endpoint.client());
+    let mut subscriber = endpoint.client();
+    let mut publisher = endpoint.client();
     assert_eq!(subscriber.line("PSUBSCRIBE a*"), "psubscribe a* :1");
+
     first.kill();
     subscriber.send(&["SUBSCRIBE", "b"]);
     assert_eq!(
@@ -190,9 +205,11 @@ fn subscriptions_outlive_their_server() {
         "an outage is no error"
     );
     assert_eq!(subscriber.receive(), "subscribe b :2");
+
     first.restart();
     publisher.wait_for("PUBLISH b one", ":1");
     assert_eq!(subscriber.receive(), "message b one");
+
     first.freeze();
     endpoint.route.send_replace(Route::To {
         server: server_settings(&second),
@@ -224,10 +241,12 @@ fn a_server_that_sentinels_name_is_not_read_while_it_is_a_replica() {
     let Some(primary) = Redis::start() else {
         return;
     };
+
     assert_eq!(
         direct(&redis).line(&format!("REPLICAOF 127.0.0.1 {}", primary.port)),
         "+OK"
     );
+
     let mut server = Arc::unwrap_or_clone(server_settings(&redis));
     server.must_be_primary = true;
     let endpoint = Endpoint::with(
@@ -251,10 +270,12 @@ fn a_script_outlasts_its_server_also_inside_a_transaction() {
     let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else {
         return;
     };
+
     let endpoint = Endpoint::before(&first);
     let mut client = endpoint.client();
     assert_eq!(client.line("EVAL return(7) 0"), ":7");
     assert!(client.line("EVAL return( 0").starts_with("-ERR"));
+
     let digest = direct(&first).line("SCRIPT LOAD return(7)");
     direct(&second).line("SET server second");
     endpoint.route.send_replace(Route::To {
@@ -273,6 +294,7 @@ fn a_client_whose_script_found_no_room_reconnects_after_a_change() {
     let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else {
         return;
     };
+
     let endpoint = Endpoint::before(&first);
     let mut client = endpoint.client();
     let digest = client.ask(&[
@@ -281,6 +303,7 @@ fn a_client_whose_script_found_no_room_reconnects_after_a_change() {
         &format!("return 7 --{}", "x".repeat(9 << 20)),
     ]);
     assert_eq!(client.ask(&["EVALSHA", &digest, "0"]), ":7");
+
     direct(&second).line("SET server second");
     endpoint.route.send_replace(Route::To {
         server: server_settings(&second),
@@ -305,6 +328,7 @@ fn a_blocked_client_delays_no_other_and_outlasts_the_timeouts() {
             assert!(begun.elapsed() < SOON, "{count}");
         }
     };
+
     leaver.send(&["BLPOP", "jobs", "0"]);
     wait_for_blocked(1);
     worker.send(&["BLPOP", "jobs", "0"]);
@@ -316,6 +340,7 @@ fn a_blocked_client_delays_no_other_and_outlasts_the_timeouts() {
         other.line("BLPOP none 2.5"),
         direct(&redis).line("BLPOP none 0.01")
     );
+
     other.line("RPUSH jobs one");
     assert!(worker.receive().ends_with("one"));
     assert_eq!(worker.receive(), ":0");
@@ -326,11 +351,14 @@ fn a_change_of_server_repeats_a_blocked_read_and_no_blocked_pop() {
     let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else {
         return;
     };
+
     let endpoint = Endpoint::before(&first);
     let [mut reader, mut worker] = [(); 2].map(|()| endpoint.client());
     reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "news", "0"]);
     worker.send(&["BLPOP", "jobs", "0"]);
-    let (mut server, begun) = (direct(&first), Instant::now());
+
+    let mut server = direct(&first);
+    let begun = Instant::now();
     while !server.line("INFO clients").contains("blocked_clients:2") {
         assert!(begun.elapsed() < SOON);
     }
@@ -341,6 +369,7 @@ fn a_change_of_server_repeats_a_blocked_read_and_no_blocked_pop() {
         server: server_settings(&second),
         under: None,
     });
+
     assert!(reader.receive().ends_with("hello"));
     assert!(
         worker

@@ -1,4 +1,5 @@
-//! Inspecting a Redis server and changing its replication role, for the code that chooses the primary.
+//! Inspecting a Redis server and changing its replication role, for the code that chooses the
+//! primary.
 
 use super::connection::{StoreConnection, reason};
 use super::server::RedisServer;
@@ -15,14 +16,16 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 const LAG_MAX: u64 = 3;
 /// Time that a primary waits for its replica to catch up in a hand-over, in milliseconds.
 const HAND_OVER_TIMEOUT: u64 = 2_000;
-/// Bounds of the pause between two retries of a failed rewrite. Each retry forks the server, so the pause doubles.
+/// Bounds of the pause between two retries of a failed rewrite. Each retry forks the server, so the
+/// pause doubles.
 const REWRITE_PAUSE_MIN: Duration = Duration::from_secs(2);
 const REWRITE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A server's status, as reported by `INFO`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RedisServerInfo {
-    /// Product and release series, such as "Redis 7.0". A series may not read the copy that a newer one sends.
+    /// Product and release series, such as "Redis 7.0". A series may not read the copy that a newer
+    /// one sends.
     pub version: String,
     /// The process incarnation: a prefix of the run ID.
     pub incarnation: u64,
@@ -34,7 +37,8 @@ pub struct RedisServerInfo {
     pub follows: Option<SocketAddr>,
     /// Whether the replication link is up.
     pub linked: bool,
-    /// Upper bound of the time since a replica's last contact with its primary; `None` if there was no contact yet.
+    /// Upper bound of the time since a replica's last contact with its primary; `None` if there was
+    /// no contact yet.
     pub silence: Option<Duration>,
     /// Replication offset, in bytes.
     pub offset: u64,
@@ -46,11 +50,13 @@ pub struct RedisServerInfo {
     pub persistent: bool,
     /// Whether the server cannot write to its disk.
     pub disk_fails: bool,
-    /// Whether a failed rewrite is the only sign of a replica's disk fault, and no other rewrite is running.
+    /// Whether a failed rewrite is the only sign of a replica's disk fault, and no other rewrite is
+    /// running.
     pub needs_rewrite: bool,
     /// Used memory as a percentage of `maxmemory`; 0 without a limit.
     pub memory_percent: u64,
-    /// Whether the server rejected a write for lack of memory. Only [`RedisAdmin::examine`] sets it.
+    /// Whether the server rejected a write for lack of memory. Only [`RedisAdmin::examine`] sets
+    /// it.
     pub out_of_memory: bool,
     /// Number of keys in all databases.
     pub keys: u64,
@@ -58,16 +64,23 @@ pub struct RedisServerInfo {
     pub paired: bool,
     /// Whether the server is still loading data, from disk or from its primary.
     pub partial: bool,
-    /// Whether a hand-over to a replica is in progress. The server then accepts neither writes nor role changes.
+    /// Whether a hand-over to a replica is in progress. The server then accepts neither writes nor
+    /// role changes.
     pub hands_over: bool,
 }
 
 impl RedisServerInfo {
     fn read(info: &str) -> Self {
         let mut seen = Self::default();
-        let (mut host, mut port) = (None, None);
-        let (mut used, mut uncounted, mut limit) = (0, 0, 0);
-        let (mut rewrites, mut rewrite_scheduled, mut rewrite_failed) = (false, false, false);
+        let mut host = None;
+        let mut port = None;
+        let mut used = 0;
+        let mut uncounted = 0;
+        let mut limit = 0;
+        let mut rewrites = false;
+        let mut rewrite_scheduled = false;
+
+        let mut rewrite_failed = false;
         for (key, value) in info
             .lines()
             .filter_map(|line| line.trim_end().split_once(':'))
@@ -80,6 +93,7 @@ impl RedisServerInfo {
                     .find(|(known, _)| *known == name)
                     .map(|(_, value)| value)
             };
+
             match key {
                 "run_id" => seen.incarnation = id_prefix(value),
                 "master_replid" => seen.history = id_prefix(value),
@@ -118,8 +132,8 @@ impl RedisServerInfo {
                 }
                 _ if key.starts_with("slave") && field("state") == Some("online") => {
                     let field = |name| field(name).and_then(|value| value.parse::<u64>().ok());
-                    // A replica is also "online" right after the initial sync, but receives no more data
-                    // until it acknowledges.
+                    // A replica is also "online" right after the initial sync, but receives no more
+                    // data until it acknowledges.
                     let acknowledged = field("offset").unwrap_or(0);
                     if acknowledged > 0 && field("lag").is_some_and(|lag| lag <= LAG_MAX) {
                         seen.replicas = seen.replicas.saturating_add(1);
@@ -129,6 +143,7 @@ impl RedisServerInfo {
                 _ => {}
             }
         }
+
         seen.follows = host.zip(port).map(SocketAddr::from);
         seen.memory_percent = used
             .saturating_sub(uncounted)
@@ -137,6 +152,7 @@ impl RedisServerInfo {
             .unwrap_or(0);
         seen.needs_rewrite =
             seen.persistent && rewrite_failed && !(seen.leads || seen.disk_fails || rewrites);
+
         // After a full copy, a replica has no file until a rewrite succeeds.
         seen.disk_fails = seen.persistent && (seen.disk_fails || (rewrite_failed && !seen.leads));
         seen.persistent &= !rewrites && !rewrite_scheduled && !rewrite_failed;
@@ -171,11 +187,13 @@ pub fn version_warning<'a>(
     let (node, version) = known.next()?;
     let (other, differing) = known.find(|(_, other)| *other != version)?;
     Some(format!(
-        "{node} has {version} and {other} has {differing}; an older server may be unable to replicate a newer one, so upgrade it"
+        "{node} has {version} and {other} has {differing}; an older server may be unable to \
+         replicate a newer one, so upgrade it"
     ))
 }
 
-/// An administrative connection to a server. It stays open, so that the server's exit is noticed immediately.
+/// An administrative connection to a server. It stays open, so that the server's exit is noticed
+/// immediately.
 pub struct RedisAdmin {
     server: RedisServer,
     /// The address at which other servers reach this one.
@@ -238,14 +256,16 @@ impl RedisAdmin {
         ))
     }
 
-    /// Returns the server's status, and tests whether it would accept a write. Retries a replica's failed rewrite.
+    /// Returns the server's status, and tests whether it would accept a write. Retries a replica's
+    /// failed rewrite.
     pub async fn examine(&self) -> Result<RedisServerInfo, StoreDownReason> {
         let mut seen = self.inspect().await?;
         if seen.partial || seen.hands_over {
             return Ok(seen); // A hand-over blocks writes.
         }
-        // An empty range passes every check of a write, and has no effect. A replica rejects all writes, but
-        // it also rejects `PING` while its disk fails.
+
+        // An empty range passes every check of a write, and has no effect. A replica rejects all
+        // writes, but it also rejects `PING` while its disk fails.
         let words: &[&str] = if seen.leads {
             &["SETRANGE", "twinsite:probe", "0", ""]
         } else {
@@ -254,17 +274,19 @@ impl RedisAdmin {
         match self.rejection(words).await?.as_deref() {
             Some("MISCONF") => seen.disk_fails = true,
             Some("OOM") => seen.out_of_memory = true,
-            // The node corrects the role and the required replicas, and an ACL may forbid just this key.
+            // The node corrects the role and the required replicas, and an ACL may forbid just this
+            // key.
             _ => {}
         }
+
         if self.is_rewrite_due(&seen, Instant::now()).await {
             self.rejection(&["BGREWRITEAOF"]).await?;
         }
         Ok(seen)
     }
 
-    /// Whether to retry a rewrite now. Redis reports a failed rewrite until another one succeeds, but never repeats
-    /// a manual one, and delays automatic ones by up to an hour.
+    /// Whether to retry a rewrite now. Redis reports a failed rewrite until another one succeeds,
+    /// but never repeats a manual one, and delays automatic ones by up to an hour.
     async fn is_rewrite_due(&self, seen: &RedisServerInfo, now: Instant) -> bool {
         let mut last = self.rewrite_retry.lock().await;
         last.take_if(|_| !seen.disk_fails);
@@ -320,7 +342,8 @@ impl RedisAdmin {
         .await
     }
 
-    /// Makes a replica acknowledge its offset now. A hand-over would otherwise wait up to a second for that.
+    /// Makes a replica acknowledge its offset now. A hand-over would otherwise wait up to a second
+    /// for that.
     pub async fn request_acknowledgement(self) {
         // Redis sends no reply to this command, so the connection cannot be used again.
         let _timed_out = self.run_command::<()>(&["REPLCONF", "GETACK", "*"]).await;
@@ -329,17 +352,15 @@ impl RedisAdmin {
     /// Swaps roles with the replica as soon as the replica has caught up.
     pub async fn hand_over(&self, other: SocketAddr) -> Result<(), StoreDownReason> {
         self.configure_replication().await?;
-        let (host, port, timeout_ms) = (
-            other.ip().to_string(),
-            other.port().to_string(),
-            HAND_OVER_TIMEOUT.to_string(),
-        );
+        let host = other.ip().to_string();
+        let port = other.port().to_string();
+        let timeout_ms = HAND_OVER_TIMEOUT.to_string();
         self.run_command(&["FAILOVER", "TO", &host, &port, "TIMEOUT", &timeout_ms])
             .await
     }
 
-    /// Aborts a hand-over in progress. With an unresponsive target, the hand-over would otherwise last for
-    /// `repl-timeout`, a minute.
+    /// Aborts a hand-over in progress. With an unresponsive target, the hand-over would otherwise
+    /// last for `repl-timeout`, a minute.
     async fn abort_hand_over(&self) -> Result<(), StoreDownReason> {
         if self.inspect().await?.hands_over {
             self.run_command(&["FAILOVER", "ABORT"]).await
@@ -355,15 +376,19 @@ impl RedisAdmin {
             .await?;
         self.set("replica-announce-port", &self.at.port().to_string())
             .await?;
-        // A replica with a full disk would exit, and lose the only other copy. Redis 6 lacks the setting.
+
+        // A replica with a full disk would exit, and lose the only other copy. Redis 6 lacks the
+        // setting.
         self.rejection(&["CONFIG", "SET", "replica-ignore-disk-write-errors", "yes"])
             .await?;
+
         let (username, password) = self.server.read_credentials().await?;
         if let Some(password) = password {
             self.set("masterauth", &password).await?;
             self.set("masteruser", username.as_deref().unwrap_or_default())
                 .await?;
         }
+
         Ok(())
     }
 
@@ -378,12 +403,21 @@ mod tests {
 
     #[test]
     fn parses_the_info_of_a_primary() {
-        let info = "# Server\r\nrun_id:00000000000000ffaaaaaaaaaaaaaaaaaaaaaaaa\r\nloading:0\r\n# Replication\r\nrole:master\r\n\
-            connected_slaves:3\r\nmin_slaves_good_slaves:1\r\n\
-            slave0:ip=10.0.0.3,port=6380,state=online,offset=14,lag=0\r\n\
-            slave1:ip=10.0.0.4,port=6380,state=online,offset=14,lag=9\r\n\
-            slave2:ip=10.0.0.5,port=6380,state=online,offset=0,lag=0\r\n\
-            master_repl_offset:28\r\n# Keyspace\r\ndb0:keys=5,expires=5,avg_ttl=1\r\ndb3:keys=2,expires=0,avg_ttl=0\r\n";
+        let info = "# Server\r\n\
+             run_id:00000000000000ffaaaaaaaaaaaaaaaaaaaaaaaa\r\n\
+             loading:0\r\n\
+             # Replication\r\n\
+             role:master\r\n\
+             connected_slaves:3\r\n\
+             min_slaves_good_slaves:1\r\n\
+             slave0:ip=10.0.0.3,port=6380,state=online,offset=14,lag=0\r\n\
+             slave1:ip=10.0.0.4,port=6380,state=online,offset=14,lag=9\r\n\
+             slave2:ip=10.0.0.5,port=6380,state=online,offset=0,lag=0\r\n\
+             master_repl_offset:28\r\n\
+             # Keyspace\r\n\
+             db0:keys=5,expires=5,avg_ttl=1\r\n\
+             db3:keys=2,expires=0,avg_ttl=0\r\n";
+
         let expected = RedisServerInfo {
             incarnation: 255,
             leads: true,
@@ -411,6 +445,7 @@ mod tests {
             ..RedisServerInfo::default()
         };
         assert_eq!(RedisServerInfo::read(info), expected);
+
         let fails = |role| {
             RedisServerInfo::read(&format!(
                 "aof_enabled:1\naof_last_bgrewrite_status:err\nrole:{role}"
@@ -424,15 +459,14 @@ mod tests {
     #[tokio::test]
     async fn rewrites_back_off_and_spare_primaries_and_full_disks() {
         let server = RedisServer::new("redis://127.0.0.1:1", None).unwrap();
-        let (admin, start) = (
-            RedisAdmin::new(server, ([127, 0, 0, 1], 1).into()),
-            Instant::now(),
-        );
+        let admin = RedisAdmin::new(server, ([127, 0, 0, 1], 1).into());
+        let start = Instant::now();
         let failed = |more| {
             RedisServerInfo::read(&format!(
                 "aof_enabled:1\naof_last_bgrewrite_status:err\n{more}"
             ))
         };
+
         for more in [
             "role:master",
             "aof_last_write_status:err",
@@ -441,7 +475,9 @@ mod tests {
         ] {
             assert!(!admin.is_rewrite_due(&failed(more), start).await, "{more}");
         }
-        let (seen, mut retries) = (failed("aof_rewrite_scheduled:1"), Vec::new());
+
+        let seen = failed("aof_rewrite_scheduled:1");
+        let mut retries = Vec::new();
         for second in 0..200 {
             if admin
                 .is_rewrite_due(&seen, start + Duration::from_secs(second))
@@ -474,8 +510,17 @@ mod tests {
 
     #[test]
     fn parses_the_info_of_a_replica() {
-        let info = "role:slave\r\nmaster_host:10.0.0.1\r\nmaster_port:6380\r\nmaster_link_status:up\r\n\
-            master_last_io_seconds_ago:-1\r\nmaster_link_down_since_seconds:4\r\nmaster_sync_in_progress:1\r\nslave_read_repl_offset:30\r\nslave_repl_offset:28\r\nmaster_repl_offset:30\r\n";
+        let info = "role:slave\r\n\
+             master_host:10.0.0.1\r\n\
+             master_port:6380\r\n\
+             master_link_status:up\r\n\
+             master_last_io_seconds_ago:-1\r\n\
+             master_link_down_since_seconds:4\r\n\
+             master_sync_in_progress:1\r\n\
+             slave_read_repl_offset:30\r\n\
+             slave_repl_offset:28\r\n\
+             master_repl_offset:30\r\n";
+
         let follows = Some(([10, 0, 0, 1], 6_380).into());
         let silence = Some(Duration::from_secs(5));
         let expected = RedisServerInfo {

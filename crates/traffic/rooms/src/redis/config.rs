@@ -9,8 +9,8 @@ use twinsite_model::{ClusterName, NodeId};
 /// Maximum size of a credential, in bytes.
 const SECRET_LENGTH_MAX: u64 = 4_096;
 
-/// The source of a credential. It is read again for every connection, so that changes take effect. The value
-/// is never stored or displayed.
+/// The source of a credential. It is read again for every connection, so that changes take effect.
+/// The value is never stored or displayed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum SecretSource {
     /// No credential.
@@ -53,6 +53,7 @@ impl SecretSource {
                         message,
                     ));
                 }
+
                 Ok(Some(
                     secret
                         .trim_start_matches('\u{feff}')
@@ -79,7 +80,8 @@ pub struct RedisConfig {
     pub beat_interval: Duration,
     /// Maximum reconnect backoff. The backoff starts at 20 ms.
     pub backoff_max: Duration,
-    /// Time for which an emptied store counts as young. A young store places a room only after the peers were asked.
+    /// Time for which an emptied store counts as young. A young store places a room only after the
+    /// peers were asked.
     pub settle: Duration,
 }
 
@@ -91,8 +93,8 @@ pub enum RedisConfigError {
     Url,
     /// The URL contains credentials, which any reader of the specification could see.
     #[error(
-        "sessions.url must not hold credentials: put them into a file (`password_file` in node.toml) or into \
-         TWINSITE_REDIS_PASSWORD"
+        "sessions.url must not hold credentials: put them into a file (`password_file` in \
+         node.toml) or into TWINSITE_REDIS_PASSWORD"
     )]
     CredentialsInUrl,
     /// The certificate authority cannot be read.
@@ -148,6 +150,7 @@ mod tests {
             ),
             ("127.0.0.1", 7_000, 3)
         );
+
         let read = config("redis://[::1]").unwrap();
         assert_eq!(
             (
@@ -170,6 +173,7 @@ mod tests {
             assert!(matches!(error, RedisConfigError::CredentialsInUrl));
             assert!(!error.to_string().contains("hunter2"));
         }
+
         for bad in [
             "",
             "http://h",

@@ -1,7 +1,7 @@
 //! The Redis connection: connecting, health checks and reconnecting, for the lifetime of the store.
 //!
-//! This module dials the stream and passes it to the client library. Every address thus goes through the
-//! node's dial map, and each phase has its own timeout and failure reason.
+//! This module dials the stream and passes it to the client library. Every address thus goes
+//! through the node's dial map, and each phase has its own timeout and failure reason.
 
 use super::config::RedisConfig;
 use super::scripts::Scripts;
@@ -73,6 +73,7 @@ impl StoreConnection {
         if let Some(password) = password {
             info = info.set_password(password);
         }
+
         let options = AsyncConnectionConfig::new()
             .set_response_timeout(Some(response_timeout))
             .set_concurrency_limit(COMMANDS_MAX);
@@ -139,8 +140,8 @@ impl ConnectionManager {
         i64::try_from(self.begun.elapsed().as_millis()).unwrap_or(i64::MAX)
     }
 
-    /// Returns the deadline, on the server's clock, after which a command sent now must have no effect.
-    /// Returns 0 before the first heartbeat.
+    /// Returns the deadline, on the server's clock, after which a command sent now must have no
+    /// effect. Returns 0 before the first heartbeat.
     pub(super) fn not_after(&self) -> i64 {
         let offset = self.clock_offset.load(Ordering::Relaxed);
         if offset == i64::MIN {
@@ -192,25 +193,29 @@ impl ConnectionManager {
             if begun.elapsed() > STEADY {
                 pause = BACKOFF_MIN;
             }
-            // Add jitter, because all nodes lose the store together and should not reconnect together.
+
+            // Add jitter, because all nodes lose the store together and should not reconnect
+            // together.
             sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
             pause = (pause * 2).min(self.config.backoff_max);
         }
     }
 
-    /// Uses a connection until it fails, and returns the reason. Asserts the token before making the
-    /// connection available for other writes.
+    /// Uses a connection until it fails, and returns the reason. Asserts the token before making
+    /// the connection available for other writes.
     async fn hold(&self, live: StoreConnection) -> StoreDownReason {
         *self.verdict.lock() = None;
         let mut beats = live.connection.clone();
         if let Err(why) = self.heartbeat(&mut beats).await {
             return why;
         }
+
         let live = Arc::new(live);
         self.live.store(Some(Arc::clone(&live)));
         self.incarnations
             .send_modify(|incarnation| *incarnation += 1);
         self.set_status(Ok(StoreRole::Primary));
+
         let why = loop {
             let _ = timeout(self.config.beat_interval, self.check_requested.notified()).await;
             if let Some(why) = *self.verdict.lock() {
@@ -219,6 +224,7 @@ impl ConnectionManager {
             if live.driver.is_finished() {
                 break StoreDownReason::Closed;
             }
+
             match self.heartbeat(&mut beats).await {
                 Ok(false) => {}
                 Ok(true) => self
@@ -231,7 +237,8 @@ impl ConnectionManager {
         why
     }
 
-    /// Asserts the token and checks that the server accepts writes. Returns whether the server was empty.
+    /// Asserts the token and checks that the server accepts writes. Returns whether the server was
+    /// empty.
     async fn heartbeat(
         &self,
         connection: &mut MultiplexedConnection,
@@ -239,12 +246,14 @@ impl ConnectionManager {
         let mut call = self.scripts.beat.prepare_invoke();
         self.keys.begin(&mut call);
         call.key(&self.keys.presence);
+
         // No deadline, because raising the token late is still correct.
         call.arg(sortable(self.asserted()))
             .arg(0)
             .arg(self.config.node.0)
             .arg(self.audit_entries());
         call.arg(u64::try_from((self.config.beat_interval * 10).as_millis()).unwrap_or(u64::MAX));
+
         let before = self.uptime_ms();
         let answer: Vec<Value> = call
             .invoke_async(connection)
@@ -257,6 +266,7 @@ impl ConnectionManager {
         let [word, middle, clock] = texts.as_slice() else {
             return Err(StoreDownReason::Protocol);
         };
+
         if let Ok(clock) = clock.parse::<i64>() {
             self.clock_offset
                 .store(clock.saturating_sub(before), Ordering::Relaxed);
@@ -278,6 +288,7 @@ pub(super) fn reason(error: &RedisError) -> StoreDownReason {
     if error.is_timeout() {
         return StoreDownReason::ResponseTimeout;
     }
+
     if let Some(code) = error.code() {
         match code {
             "NOAUTH" | "WRONGPASS" => return StoreDownReason::Authentication,
@@ -289,7 +300,8 @@ pub(super) fn reason(error: &RedisError) -> StoreDownReason {
             "OOM" | "MISCONF" | "NOPERM" | "NOREPLICAS" | "MASTERDOWN" => {
                 return StoreDownReason::Refusing;
             }
-            // Unauthenticated clients may only send short commands, so Redis rejects a script call with this text.
+            // Unauthenticated clients may only send short commands, so Redis rejects a script call
+            // with this text.
             "ERR"
                 if error
                     .detail()
@@ -300,6 +312,7 @@ pub(super) fn reason(error: &RedisError) -> StoreDownReason {
             _ => {}
         }
     }
+
     match error.kind() {
         ErrorKind::AuthenticationFailed => StoreDownReason::Authentication,
         ErrorKind::Server(ServerErrorKind::BusyLoading) => StoreDownReason::Loading,

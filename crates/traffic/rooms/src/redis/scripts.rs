@@ -1,16 +1,16 @@
-//! The Lua scripts that run inside Redis. Each checks the writer's token and stores the highest one,
-//! atomically with the write. A stale writer therefore cannot slip in between.
+//! The Lua scripts that run inside Redis. Each checks the writer's token and stores the highest
+//! one, atomically with the write. A stale writer therefore cannot slip in between.
 
 use redis::Script;
 
 /// The prelude of every script.
 ///
-/// `KEYS`: 1 the token, 2 the audit stream, 3 the rejection counts. `ARGV`: 1 the writer's token, sortable; 2
-/// the command's deadline on this server's clock (`0`: none); 3 the writer's node; 4 the length of the audit
-/// stream (`0`: no audit).
+/// `KEYS`: 1 the token, 2 the audit stream, 3 the rejection counts. `ARGV`: 1 the writer's token,
+/// sortable; 2 the command's deadline on this server's clock (`0`: none); 3 the writer's node; 4
+/// the length of the audit stream (`0`: no audit).
 ///
-/// The deadline discards commands that were buffered by a stopped server or a network partition, because
-/// their sender has moved on. The token key has no TTL, because a fence must not expire.
+/// The deadline discards commands that were buffered by a stopped server or a network partition,
+/// because their sender has moved on. The token key has no TTL, because a fence must not expire.
 const BEGIN: &str = r"
 if redis.replicate_commands then redis.replicate_commands() end
 local clock = redis.call('TIME')
@@ -56,8 +56,9 @@ local function write(key, version, token, upstream, ttl)
 end
 ";
 
-/// Places a room. `KEYS`: 4 the pin. `ARGV`: 5 the proposal; 6 the place to be replaced, or empty; 7 time to live,
-/// ms; 8 `1` if the peers were asked; 9 how long the store counts as young, ms; 10 the room.
+/// Places a room. `KEYS`: 4 the pin. `ARGV`: 5 the proposal; 6 the place to be replaced, or empty;
+/// 7 time to live, ms; 8 `1` if the peers were asked; 9 how long the store counts as young, ms; 10
+/// the room.
 const PLACE: &str = r"
 local current = redis.call('GET', KEYS[4])
 if stale then refuse() return {'STALE', seen, current or ''} end
@@ -72,7 +73,8 @@ accept('place', ARGV[10])
 return {'NEW', write(KEYS[4], math.max(now, (version or 0) + 1), ARGV[1], ARGV[5], ARGV[7])}
 ";
 
-/// Refreshes pins in use. `KEYS`: 4 and on, the pins. `ARGV`: 5 time to live, ms; then version, token and upstream of each.
+/// Refreshes pins in use. `KEYS`: 4 and on, the pins. `ARGV`: 5 time to live, ms; then version,
+/// token and upstream of each.
 const KEEP: &str = r"
 if stale then refuse() return {'STALE', seen} end
 local ttl = ARGV[5]
@@ -95,8 +97,8 @@ end
 return answer
 ";
 
-/// Heartbeat: raises the token, records this node's presence and checks that writes are accepted. `KEYS`: 4
-/// the presence key. `ARGV`: 5 its time to live, ms.
+/// Heartbeat: raises the token, records this node's presence and checks that writes are accepted.
+/// `KEYS`: 4 the presence key. `ARGV`: 5 its time to live, ms.
 const BEAT: &str = r"
 local ms = string.format('%.0f', now)
 if stale then return {'STALE', seen, ms} end
@@ -106,8 +108,8 @@ redis.call('SET', KEYS[4], ARGV[1], 'PX', ARGV[5])
 return {'OK', blank, ms}
 ";
 
-/// Replaces a hash. `KEYS`: 4 the hash. `ARGV`: 5 time to live, ms; 6 its kind, for the audit; then field and
-/// value of each entry.
+/// Replaces a hash. `KEYS`: 4 the hash. `ARGV`: 5 time to live, ms; 6 its kind, for the audit; then
+/// field and value of each entry.
 const REPLACE: &str = r"
 if stale then refuse() return {'STALE', seen} end
 accept(ARGV[6], '')

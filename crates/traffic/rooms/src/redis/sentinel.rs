@@ -9,14 +9,16 @@ use std::time::Duration;
 /// Response timeout of one Sentinel.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Returns the primary's address that most responding Sentinels report. The error has each Sentinel's problem.
+/// Returns the primary's address that most responding Sentinels report. The error has each
+/// Sentinel's problem.
 pub async fn primary_by_sentinels(
     sentinels: &[RedisServer],
     name: &str,
 ) -> Result<(String, u16), String> {
     let answers =
         futures_util::future::join_all(sentinels.iter().map(|sentinel| ask(sentinel, name))).await;
-    let (mut votes, mut problems) = (BTreeMap::<_, usize>::new(), Vec::new());
+    let mut votes = BTreeMap::<_, usize>::new();
+    let mut problems = Vec::new();
     for (sentinel, answer) in sentinels.iter().zip(answers) {
         match answer {
             Ok(Some(primary)) => *votes.entry(primary).or_default() += 1,
@@ -29,6 +31,7 @@ pub async fn primary_by_sentinels(
             Err(why) => problems.push(format!("{sentinel}: {why}")),
         }
     }
+
     votes
         .into_iter()
         .max_by_key(|(_, votes)| *votes)

@@ -53,8 +53,8 @@ impl fmt::Display for RedisServer {
 }
 
 impl RedisServer {
-    /// Parses a URL: `redis://HOST:PORT/DB`, or `rediss://` for TLS. `ca_file` applies to TLS; the default is
-    /// the system's trust store.
+    /// Parses a URL: `redis://HOST:PORT/DB`, or `rediss://` for TLS. `ca_file` applies to TLS; the
+    /// default is the system's trust store.
     pub fn new(url: &str, ca_file: Option<&Path>) -> Result<Self, RedisConfigError> {
         if !url.starts_with("redis://") && !url.starts_with("rediss://") {
             return Err(RedisConfigError::Url);
@@ -62,6 +62,7 @@ impl RedisServer {
         if url.contains('@') || url.contains('?') {
             return Err(RedisConfigError::CredentialsInUrl);
         }
+
         // The library's error may quote the URL, so it is replaced.
         let info = url
             .into_connection_info()
@@ -71,6 +72,7 @@ impl RedisServer {
             ConnectionAddr::TcpTls { host, port, .. } => (host.clone(), *port, true),
             _ => return Err(RedisConfigError::Url),
         };
+
         let host = host
             .trim_start_matches('[')
             .trim_end_matches(']')
@@ -81,6 +83,7 @@ impl RedisServer {
         } else {
             None
         };
+
         Ok(Self {
             host,
             port,
@@ -101,7 +104,8 @@ impl RedisServer {
     /// Connects to the first address that accepts. Sends no Redis command.
     pub async fn connect(&self) -> Result<RedisStream, StoreDownReason> {
         let limit = self.connect_timeout;
-        let (host, port) = (&self.host, self.port);
+        let host = &self.host;
+        let port = self.port;
         let name = if host.contains(':') {
             format!("[{host}]:{port}")
         } else {
@@ -110,6 +114,7 @@ impl RedisServer {
         let addresses = resolve(&name, limit)
             .await
             .map_err(|_| StoreDownReason::Resolve)?;
+
         let mut why = StoreDownReason::Resolve;
         for address in addresses {
             match timeout(limit, self.connect_to(self.dial.resolve(address))).await {
@@ -130,11 +135,13 @@ impl RedisServer {
                 std::io::ErrorKind::TimedOut => StoreDownReason::ConnectTimeout,
                 _ => StoreDownReason::Closed,
             })?;
+
         // Commands are small and each waits for its answer.
         let _ = stream.set_nodelay(true);
         let Some((tls, name)) = &self.tls else {
             return Ok(Either::Left(stream));
         };
+
         let secured = TlsConnector::from(Arc::clone(tls))
             .connect(name.clone(), stream)
             .await;

@@ -12,7 +12,8 @@ use twinsite_rooms::{
 };
 
 const PASSWORD: &str = "correct-horse";
-/// Set in the child process that reads its credentials from the environment. Holds the server's port.
+/// Set in the child process that reads its credentials from the environment. Holds the server's
+/// port.
 const INNER: &str = "TWINSITE_TEST_REDIS_PORT";
 const USERNAME_VARIABLE: &str = "TWINSITE_TEST_REDIS_USERNAME";
 const PASSWORD_VARIABLE: &str = "TWINSITE_TEST_REDIS_PASSWORD";
@@ -52,6 +53,7 @@ async fn credentials_come_from_files_and_a_changed_one_takes_effect() {
     let Some(server) = guarded(folder.path()).await else {
         return;
     };
+
     let username = written(folder.path(), "username", "alice\n");
     let password = written(folder.path(), "password", "wrong\n");
     let mut config = config(&server.url(), None);
@@ -59,6 +61,7 @@ async fn credentials_come_from_files_and_a_changed_one_takes_effect() {
         username: SecretSource::file_or_environment(Some(&username), "UNUSED"),
         password: SecretSource::file_or_environment(Some(&password), "UNUSED"),
     };
+
     let store = RedisStore::start(config);
     refused(&store, StoreDownReason::Authentication).await;
     std::fs::remove_file(&password).unwrap();
@@ -87,6 +90,7 @@ async fn credentials_come_from_the_environment() {
             username: SecretSource::file_or_environment(None, USERNAME_VARIABLE),
             password: SecretSource::file_or_environment(None, PASSWORD_VARIABLE),
         };
+
         let store = RedisStore::start(config);
         if std::env::var(PASSWORD_VARIABLE).unwrap() == PASSWORD {
             up(&store).await;
@@ -96,10 +100,12 @@ async fn credentials_come_from_the_environment() {
         }
         return;
     }
+
     let folder = tempfile::tempdir().unwrap();
     let Some(server) = guarded(folder.path()).await else {
         return;
     };
+
     for password in [PASSWORD, "wrong", ""] {
         let output = Command::new(std::env::current_exe().unwrap())
             .args([
@@ -112,6 +118,7 @@ async fn credentials_come_from_the_environment() {
             .env(PASSWORD_VARIABLE, password)
             .output()
             .unwrap();
+
         let stdout = String::from_utf8_lossy(&output.stdout);
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(
@@ -174,7 +181,8 @@ async fn secured(
 #[tokio::test]
 async fn a_tls_server_is_trusted_only_under_its_ca() {
     let folder = tempfile::tempdir().unwrap();
-    let (ours, other) = (TestCa::new(), TestCa::new());
+    let ours = TestCa::new();
+    let other = TestCa::new();
     let here = vec![SanType::IpAddress(Ipv4Addr::LOCALHOST.into())];
     let Some((_server, port)) = secured(folder.path(), &ours, here).await else {
         return;
@@ -208,12 +216,14 @@ async fn a_server_that_speaks_no_tls_is_refused_in_time() {
     let Some(server) = RedisServer::start(&[]).await else {
         return;
     };
+
     let folder = tempfile::tempdir().unwrap();
     let ca = TestCa::new().file(folder.path(), "ca.pem");
     let store = RedisStore::start(config(
         &format!("rediss://127.0.0.1:{}", server.port),
         Some(&ca),
     ));
+
     let wanted = |status: &StoreStatus| {
         matches!(
             status,

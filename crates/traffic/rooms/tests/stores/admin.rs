@@ -23,6 +23,7 @@ async fn start(password_file: &std::path::Path) -> Option<(RedisServer, RedisAdm
         username: SecretSource::None,
         password: SecretSource::File(password_file.to_owned()),
     };
+
     let at = ([127, 0, 0, 1], server.port()).into();
     Some((
         server,
@@ -42,12 +43,15 @@ async fn becomes(what: &str, admin: &RedisAdmin, is: impl Fn(&RedisServerInfo) -
     }
 }
 
-/// Starts a primary and its replica. Returns each with its admin client and address, and the folder with their password.
+/// Starts a primary and its replica. Returns each with its admin client and address, and the folder
+/// with their password.
 async fn pair() -> Option<([(RedisServer, RedisAdmin, SocketAddr); 2], TempDir)> {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("password");
     std::fs::write(&file, PASSWORD).unwrap();
-    let ((first, one), (second, other)) = (start(&file).await?, start(&file).await?);
+    let (first, one) = start(&file).await?;
+    let (second, other) = start(&file).await?;
+
     // The configuration file starts a server as an unlinked replica.
     becomes("a replica without a primary", &one, |seen| {
         !seen.leads && !seen.linked
@@ -55,6 +59,7 @@ async fn pair() -> Option<([(RedisServer, RedisAdmin, SocketAddr); 2], TempDir)>
     .await;
     one.lead(false).await.unwrap();
     becomes("a primary", &one, |seen| seen.leads && !seen.paired).await;
+
     let [at_one, at_other] =
         [first.port(), second.port()].map(|port| ([127, 0, 0, 1], port).into());
     other.follow(at_one).await.unwrap();

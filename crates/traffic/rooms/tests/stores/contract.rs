@@ -102,6 +102,7 @@ async fn one_of_many_concurrent_placements_wins(bench: &mut impl StoreUnderTest)
         .collect();
     let all = futures_util::future::join_all(all).await;
     let mut places = BTreeSet::new();
+
     let mut chosen = 0;
     for answer in all {
         let Ok(Placement::At { pin, new }) = answer else {
@@ -175,12 +176,14 @@ async fn the_token_is_raised_again_in_a_store_that_forgot(bench: &mut impl Store
     let newest = bench.raise();
     bench.store().assert_token(newest);
     place(bench.store(), place_request(1, "one", newest)).await;
+
     let forgot = bench.forget().await;
     assert_eq!(
         forgot,
         bench.store().incarnations().is_some(),
         "it reports that it never evicts"
     );
+
     let store = bench.store();
     // The token is raised even though no writer uses the newest token meanwhile.
     let mut number = 10;
@@ -200,6 +203,7 @@ async fn a_refresh_adds_missing_pins_and_keeps_stored_ones(bench: &mut impl Stor
     let token = bench.raise();
     let store = bench.store();
     let (placed, _) = place(store, place_request(1, "one", token)).await;
+
     // A provisional pin ranks below every pin in the store.
     let guessed = |number| PinUpdate {
         room: room(number),
@@ -213,6 +217,7 @@ async fn a_refresh_adds_missing_pins_and_keeps_stored_ones(bench: &mut impl Stor
         .keep(vec![guessed(1), guessed(2)], token, ROOM_TTL)
         .await
         .unwrap();
+
     let places: Vec<_> = kept.iter().map(|pin| pin.upstream.clone()).collect();
     assert_eq!(places, [name("one"), name("two")]);
     assert!(!placed.outranks(&kept[0]), "{placed} before {}", kept[0]);
@@ -226,8 +231,8 @@ async fn a_refresh_adds_missing_pins_and_keeps_stored_ones(bench: &mut impl Stor
     );
 }
 
-/// The store was too slow when the room's instance died. After the store recovers, the room must not move
-/// back, regardless of other writes since.
+/// The store was too slow when the room's instance died. After the store recovers, the room must
+/// not move back, regardless of other writes since.
 async fn a_move_decided_without_the_store_is_written_later(bench: &mut impl StoreUnderTest) {
     let token = bench.raise();
     let store = bench.store();
@@ -280,6 +285,7 @@ async fn a_scan_finds_every_room(bench: &mut impl StoreUnderTest) {
     for number in 1..=100 {
         place(store, place_request(number, "one", token)).await;
     }
+
     let mut found = BTreeSet::new();
     let mut from = LoadCursor::default();
     loop {

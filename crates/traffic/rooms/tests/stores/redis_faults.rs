@@ -176,7 +176,8 @@ async fn a_paused_store_times_out_and_discards_late_commands() {
     let Some(server) = RedisServer::start(&[]).await else {
         return;
     };
-    let (mut config, limit) = (config(&server.url(), None), Duration::from_secs(2));
+    let mut config = config(&server.url(), None);
+    let limit = Duration::from_secs(2);
     config.response_timeout = limit;
     let store = RedisStore::start(config);
     up(&store).await;
@@ -268,6 +269,7 @@ async fn a_full_store_rejects_writes_and_then_recovers() {
     let Some(server) = RedisServer::start(&[]).await else {
         return;
     };
+
     let bench = RedisFixture::start(&server).await;
     let _: String = server.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
     let refusing = |status: &StoreStatus| {
@@ -280,6 +282,7 @@ async fn a_full_store_rejects_writes_and_then_recovers() {
         )
     };
     status(&bench.store, refusing).await;
+
     let _: String = server.ask(&["CONFIG", "SET", "maxmemory", "0"]).await;
     up(&bench.store).await;
     place(&bench.store, place_request(1, "one", TOKEN)).await;
@@ -290,9 +293,11 @@ async fn a_rooms_ttl_is_extended_and_never_shortened() {
     let Some(server) = RedisServer::start(&[]).await else {
         return;
     };
+
     let bench = RedisFixture::start(&server).await;
     let store = &bench.store;
-    let (short, long) = (Duration::from_mins(2), ROOM_TTL / 2);
+    let short = Duration::from_mins(2);
+    let long = ROOM_TTL / 2;
     let left = async || {
         let key = format!("twinsite:{{meet}}:pin:{}", room(1));
         Duration::from_millis(server.ask(&["PTTL", &key]).await)
@@ -303,15 +308,18 @@ async fn a_rooms_ttl_is_extended_and_never_shortened() {
     };
     let pin = place(store, new.clone()).await;
     assert!(left().await <= short);
+
     let update = PinUpdate { room: room(1), pin };
     store
         .keep(vec![update.clone()], TOKEN, ROOM_TTL)
         .await
         .unwrap();
     assert!(left().await > long);
+
     store.keep(vec![update], TOKEN, short).await.unwrap();
     place(store, new.clone()).await;
     assert!(left().await > long, "{:?}", left().await);
+
     place(
         store,
         PlaceRequest {
@@ -329,6 +337,7 @@ async fn foreign_data_under_our_keys_is_harmless() {
     let Some(server) = RedisServer::start(&[]).await else {
         return;
     };
+
     let bench = RedisFixture::start(&server).await;
     let key = |number| format!("twinsite:{{meet}}:pin:{}", room(number));
     let _: String = server.ask(&["SET", &key(1), "nonsense"]).await;
@@ -351,6 +360,7 @@ async fn foreign_data_under_our_keys_is_harmless() {
             .upstream,
         name("one")
     );
+
     let _: i64 = server.ask(&["LPUSH", &key(2), "a list"]).await;
     assert!(
         bench

@@ -49,8 +49,8 @@ impl RedisServer {
         Self::begin(Some(file.to_owned()), arguments).await
     }
 
-    /// Starts a server with these extra arguments and waits until it accepts connections. Returns `None` if
-    /// the test is skipped.
+    /// Starts a server with these extra arguments and waits until it accepts connections. Returns
+    /// `None` if the test is skipped.
     pub(crate) async fn start(arguments: &[&str]) -> Option<Self> {
         Self::begin(None, arguments).await
     }
@@ -58,6 +58,7 @@ impl RedisServer {
     async fn begin(file: Option<String>, arguments: &[&str]) -> Option<Self> {
         require("redis-server")?;
         let folder = Arc::new(tempfile::tempdir().unwrap());
+
         // Redis enters the file's `dir` immediately, and only an installed package has that folder.
         let file = file.map(|file| {
             let copy = folder.path().join("redis.conf");
@@ -70,6 +71,7 @@ impl RedisServer {
             .unwrap();
             copy.display().to_string()
         });
+
         let mut server = Self::spawn(reserved_port(), folder, file, own(arguments));
         assert!(
             server.answers().await,
@@ -100,6 +102,7 @@ impl RedisServer {
             .stdout(log)
             .spawn()
             .unwrap();
+
         Self {
             process: Process(process),
             folder,
@@ -194,7 +197,8 @@ fn log(folder: &Path) -> String {
     std::fs::read_to_string(folder.join("log")).unwrap_or_default()
 }
 
-/// Returns the default store configuration with faster retries, and with periods that outlast a test.
+/// Returns the default store configuration with faster retries, and with periods that outlast a
+/// test.
 pub(crate) fn config(url: &str, ca_file: Option<&Path>) -> RedisConfig {
     let mut config =
         RedisConfig::new(ClusterName::new("meet").unwrap(), NodeId(1), url, ca_file).unwrap();

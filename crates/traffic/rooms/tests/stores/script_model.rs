@@ -1,5 +1,6 @@
-//! Compares the Lua scripts with the simulation's model of them (`sim/src/cluster/redis_data.rs`). Both get
-//! the same commands, and must give the same responses and store the same data, to the millisecond.
+//! Compares the Lua scripts with the simulation's model of them (`sim/src/cluster/redis_data.rs`).
+//! Both get the same commands, and must give the same responses and store the same data, to the
+//! millisecond.
 
 #[path = "../../../../tools/sim/src/cluster/redis/data.rs"]
 mod redis_data;
@@ -16,7 +17,8 @@ use twinsite_model::{RoomKey, Token, UpstreamName};
 use twinsite_rooms::{PinUpdate, RoomPin};
 use twinsite_test_support::is_strict;
 
-/// Number of commands compared per seed, and the maximum number sent, because a busy machine needs more.
+/// Number of commands compared per seed, and the maximum number sent, because a busy machine needs
+/// more.
 const COMPARED: u32 = 3_000;
 const COMMANDS_MAX: u32 = 60_000;
 const PREFIX: &str = "twinsite:{meet}:";
@@ -67,8 +69,10 @@ impl Fixture {
     async fn dump(&mut self) -> Data {
         let mut dump = redis::cmd("EVAL");
         dump.arg(DUMP).arg(0).arg(PREFIX);
+
         let all: Vec<(String, String, Vec<String>)> =
             dump.query_async(&mut self.connection).await.unwrap();
+
         let mut data = Data::default();
         for (key, until, values) in all {
             let rest = key.strip_prefix(PREFIX).unwrap();
@@ -86,9 +90,11 @@ impl Fixture {
                 ));
                 continue;
             }
+
             if rest == "audit-refused" {
                 continue;
             }
+
             let until = until.parse().unwrap();
             if let Some(room) = rest.strip_prefix("pin:") {
                 let pin = ExpiringValue {
@@ -140,6 +146,7 @@ impl Fixture {
             .pins
             .get(&room)
             .map_or(now, |kept| kept.value.version);
+
         let version =
             [1, 2, known.saturating_sub(1), known, known, known + 1, now][self.random.usize(..7)];
         PinUpdate {
@@ -155,6 +162,7 @@ impl Fixture {
     fn call(&mut self, now: u64) -> Call {
         let not_after = [0, 0, now + 10_000, now - 1][self.random.usize(..4)];
         let ttl = self.ttl();
+
         let what = match self.random.u32(..10) {
             0..5 => ScriptCommand::Place {
                 room: self.room(),
@@ -185,6 +193,7 @@ impl Fixture {
                 }
             }
         };
+
         Call {
             token: self.token(),
             not_after,
@@ -192,7 +201,8 @@ impl Fixture {
         }
     }
 
-    /// Sends the command to the real server and returns its response, with the server's times before and after.
+    /// Sends the command to the real server and returns its response, with the server's times
+    /// before and after.
     async fn ask(&mut self, call: &Call) -> (u64, Vec<String>, u64) {
         let (script, keys) = match &call.what {
             ScriptCommand::Place { room, .. } => (&self.scripts.place, vec![pin_key(*room)]),
@@ -203,6 +213,7 @@ impl Fixture {
             ScriptCommand::Beat { key, .. } => (&self.scripts.beat, vec![key.clone()]),
             ScriptCommand::Replace { key, .. } => (&self.scripts.replace, vec![key.clone()]),
         };
+
         let mut script = script.prepare_invoke();
         for key in ["token", "audit", "audit-refused"] {
             script.key(format!("{PREFIX}{key}"));
@@ -213,6 +224,7 @@ impl Fixture {
             .arg(call.not_after)
             .arg(1)
             .arg(if self.audited { 100 } else { 0 });
+
         match &call.what {
             ScriptCommand::Place {
                 room,
@@ -249,13 +261,16 @@ impl Fixture {
                 }
             }
         }
-        // In one transaction, the three commands mostly share a millisecond, also on a busy machine.
+
+        // In one transaction, the three commands mostly share a millisecond, also on a busy
+        // machine.
         let mut timed = redis::pipe();
         timed
             .atomic()
             .cmd("TIME")
             .invoke_script(&script)
             .cmd("TIME");
+
         let (before, answer, after): (_, Vec<redis::Value>, _) =
             timed.query_async(&mut self.connection).await.unwrap();
         let answer = answer
@@ -302,6 +317,7 @@ async fn the_simulations_model_matches_the_scripts() {
     let Some(server) = RedisServer::start(&[]).await else {
         return;
     };
+
     let mut came: BTreeMap<String, u32> = BTreeMap::new();
     for seed in 1..=if is_strict() { 4 } else { 2 } {
         let mut bench = Fixture {
@@ -316,6 +332,7 @@ async fn the_simulations_model_matches_the_scripts() {
             .query_async(&mut bench.connection)
             .await
             .unwrap();
+
         for script in [
             &bench.scripts.place,
             &bench.scripts.keep,
@@ -324,8 +341,10 @@ async fn the_simulations_model_matches_the_scripts() {
         ] {
             script.load_async(&mut bench.connection).await.unwrap();
         }
+
         let mut compared = 0;
         let mut step = 0;
+
         while compared < COMPARED {
             step += 1;
             assert!(step < COMMANDS_MAX, "only {compared} could be compared");
@@ -336,16 +355,19 @@ async fn the_simulations_model_matches_the_scripts() {
                     .unwrap();
                 bench.data = Data::default();
             }
+
             bench.base += u64::from(bench.random.u32(..50) == 0);
             let now = bench.now().await;
             let call = bench.call(now);
             let (before, answer, after) = bench.ask(&call).await;
             bench.data.forget(before);
             if after != before {
-                // The command crossed a millisecond boundary, so the script's clock value is unknown.
+                // The command crossed a millisecond boundary, so the script's clock value is
+                // unknown.
                 bench.data = bench.dump().await;
                 continue;
             }
+
             let mut expected = words(bench.data.apply(&call, before));
             if matches!(call.what, ScriptCommand::Place { .. })
                 && expected.len() == 2
@@ -353,6 +375,7 @@ async fn the_simulations_model_matches_the_scripts() {
             {
                 expected.push(String::new());
             }
+
             assert_eq!(expected, answer, "seed {seed}, step {step}: {call:?}");
             *came
                 .entry(format!("{} {}", kind(&call.what), answer[0]))
@@ -367,6 +390,7 @@ async fn the_simulations_model_matches_the_scripts() {
             }
         }
     }
+
     for needed in [
         "place LATE",
         "place STALE",

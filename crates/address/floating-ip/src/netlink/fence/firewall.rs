@@ -1,8 +1,9 @@
 //! The dead-man switch: nftables tables that unblock an address for a short window at a time.
 //!
-//! Every change is a transaction. A transaction that unblocks an address names the rule set generation that
-//! it expects. The kernel rejects it if another program has changed a rule since (`nft flush ruleset`, a
-//! firewall restart). The rules are then verified, and the address is unblocked only if they are complete.
+//! Every change is a transaction. A transaction that unblocks an address names the rule set
+//! generation that it expects. The kernel rejects it if another program has changed a rule since
+//! (`nft flush ruleset`, a firewall restart). The rules are then verified, and the address is
+//! unblocked only if they are complete.
 
 mod installation;
 mod removal;
@@ -31,13 +32,14 @@ use std::time::Duration;
 
 /// Number of attempts while other programs keep changing the rule set.
 const TRIES: usize = 5;
-/// A deadline is written this much early, in nanoseconds. The rule can then stay until the lease is renewed, although
-/// each calculation of the deadline differs slightly.
+/// A deadline is written this much early, in nanoseconds. The rule can then stay until the lease is
+/// renewed, although each calculation of the deadline differs slightly.
 const DEADLINE_MARGIN: u64 = 1_000_000;
 /// Maximum number of addresses in one transaction, which must fit into the socket's send buffer.
 const TRANSACTION_ADDRESSES_MAX: usize = 25;
 
-/// Serializes the first installations, so that a late one cannot replace the tables of a held address.
+/// Serializes the first installations, so that a late one cannot replace the tables of a held
+/// address.
 static INSTALLING: Mutex<()> = Mutex::new(());
 
 /// Why an address could not be unblocked.
@@ -51,7 +53,8 @@ pub(crate) enum UnblockError {
     Refused(#[from] io::Error),
 }
 
-/// Returns an address's window immediately before the write; `None` if the address must not be unblocked.
+/// Returns an address's window immediately before the write; `None` if the address must not be
+/// unblocked.
 type WindowSource<'a> = &'a dyn Fn() -> Option<UnblockWindow>;
 
 /// The rules of one address.
@@ -75,15 +78,17 @@ pub(crate) struct Firewall {
 impl Firewall {
     /// Creates the tables in the blocked state, replacing those of an earlier incarnation.
     ///
-    /// Keeps the tables that this process has created, because replacing a hook waits for the kernel. They are verified
-    /// before the address is unblocked.
+    /// Keeps the tables that this process has created, because replacing a hook waits for the
+    /// kernel. They are verified before the address is unblocked.
     pub(crate) fn establish(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
-        let (mut firewall, installing) = (Self::open(name, address, interface)?, INSTALLING.lock());
+        let mut firewall = Self::open(name, address, interface)?;
+        let installing = INSTALLING.lock();
         let installed = firewall
             .rule_set
             .lock()
             .installation(&firewall.name)
             .cloned();
+
         match installed.filter(|it| it.address == address && it.interface == interface) {
             Some(installed) => {
                 drop(installing);
@@ -98,7 +103,8 @@ impl Firewall {
         Ok(firewall)
     }
 
-    /// Creates the rules in the blocked state, unless this process has created rules with this name.
+    /// Creates the rules in the blocked state, unless this process has created rules with this
+    /// name.
     ///
     /// Skips an address that should share its tables and may not do so yet.
     pub(crate) fn install_once(
@@ -107,8 +113,8 @@ impl Firewall {
         interface: &str,
         sharing: TableSharing,
     ) -> io::Result<()> {
-        let (mut firewall, _installing) =
-            (Self::open(name, address, interface)?, INSTALLING.lock());
+        let mut firewall = Self::open(name, address, interface)?;
+        let _installing = INSTALLING.lock();
         let mut rule_set = firewall.rule_set.lock();
         rule_set.may_share |= sharing == TableSharing::Allowed;
         let has_place = rule_set.may_share || rule_set.has_room_for_own_tables();
@@ -136,6 +142,7 @@ impl Firewall {
         let own = Self::open(name, address, interface)?;
         let mut shared = own.clone();
         shared.share_tables();
+
         // A transaction on a missing table would wait for the kernel.
         let block = |firewall: &Self| {
             if firewall.exists()? {
@@ -173,8 +180,8 @@ impl Firewall {
         self.usual_window = self.element_changes(Some(UNBLOCK_WINDOW_MAX));
     }
 
-    /// Unblocks the address for the window that `moment` returns immediately before the write. Returns false
-    /// if that is `None`.
+    /// Unblocks the address for the window that `moment` returns immediately before the write.
+    /// Returns false if that is `None`.
     pub(crate) fn unblock(
         &mut self,
         moment: impl Fn() -> Option<UnblockWindow>,
@@ -193,6 +200,7 @@ impl Firewall {
                     Err(error) => return Err(error.into()),
                 }
             }
+
             drop(rule_set);
             if !self.verify()? {
                 return Err(UnblockError::Unprotected);
@@ -212,6 +220,7 @@ impl Firewall {
             Some(UNBLOCK_WINDOW_MAX) => batch.append(&self.usual_window),
             timeout => batch.append(&self.element_changes(timeout)),
         }
+
         let sufficient = window.deadline_min.saturating_sub(2 * DEADLINE_MARGIN)..=window.deadline;
         rule_set
             .deadlines
@@ -225,6 +234,7 @@ impl Firewall {
                         self.deadline(table, deadline),
                     ]
                 };
+
                 batch.append(
                     &self
                         .tables
@@ -260,13 +270,16 @@ impl Firewall {
         Ok(self.verified.is_some())
     }
 
-    /// Blocks all traffic of the address. If the tables are missing, only removing the address blocks it.
+    /// Blocks all traffic of the address. If the tables are missing, only removing the address
+    /// blocks it.
     pub(crate) fn block(&self) -> io::Result<()> {
-        // The same transaction deletes this rule. It advances the generation if the address is already blocked.
+        // The same transaction deletes this rule. It advances the generation if the address is
+        // already blocked.
         let passed = self.tables.first().map(|table| self.deadline(table, 0));
         let batch = passed.into_iter().chain(self.block_changes()).collect();
         let mut rule_set = self.rule_set.lock();
         rule_set.deadlines.remove(&self.key);
+
         match rule_set.commit(batch) {
             // One table is missing; the others must still be blocked.
             Err(error) if is_errno(&error, Errno::NOENT) => {
@@ -352,6 +365,7 @@ impl Firewall {
                     .max(1),
             )
         }));
+
         let mut attributes = self.set_named(table);
         attributes.push(SetElementList::Elements(vec![ListAttribute::Element(
             element,
@@ -378,8 +392,8 @@ impl Firewall {
     }
 }
 
-/// Unblocks several addresses with few transactions. Returns for each whether it was unblocked. [`Firewall::unblock`]
-/// finds the cause of a failure.
+/// Unblocks several addresses with few transactions. Returns for each whether it was unblocked.
+/// [`Firewall::unblock`] finds the cause of a failure.
 pub(crate) fn unblock_together(addresses: &[(&Firewall, WindowSource<'_>)]) -> Vec<bool> {
     let mut unblocked = Vec::new();
     for of_namespace in
@@ -395,12 +409,15 @@ pub(crate) fn unblock_together(addresses: &[(&Firewall, WindowSource<'_>)]) -> V
     unblocked
 }
 
-/// Unblocks in one transaction each address that has verified rules and a window. Returns for each whether it did.
+/// Unblocks in one transaction each address that has verified rules and a window. Returns for each
+/// whether it did.
 fn write_windows(
     rule_set: &mut RuleSet,
     addresses: &[(&Firewall, WindowSource<'_>)],
 ) -> io::Result<Vec<bool>> {
-    let (mut batch, mut deadlines, mut unblocked) = (Batch::default(), Vec::new(), Vec::new());
+    let mut batch = Batch::default();
+    let mut deadlines = Vec::new();
+    let mut unblocked = Vec::new();
     for (firewall, window) in addresses {
         let window = (firewall.verified == Some(rule_set.period()))
             .then(window)
@@ -413,6 +430,7 @@ fn write_windows(
             ));
         }
     }
+
     // An empty transaction would keep the kernel's generation.
     if !deadlines.is_empty() {
         rule_set.commit_if_unchanged(batch)?;

@@ -1,11 +1,14 @@
-//! The thread that keeps an address unblocked, one short window at a time, while its lease is valid.
+//! The thread that keeps an address unblocked, one short window at a time, while its lease is
+//! valid.
 //!
-//! The windows are short, so this is a dedicated thread that other work cannot delay. The address is blocked
-//! as soon as the thread stops running. Calls that may wait long in the kernel run on two other threads, for
-//! the address's lifetime and for announcements. They wait for the lock over all interfaces, or for a grace
-//! period when a raw socket closes. That took seconds on a busy machine.
+//! The windows are short, so this is a dedicated thread that other work cannot delay. The address
+//! is blocked as soon as the thread stops running. Calls that may wait long in the kernel run on
+//! two other threads, for the address's lifetime and for announcements. They wait for the lock over
+//! all interfaces, or for a grace period when a raw socket closes. That took seconds on a busy
+//! machine.
 //!
-//! Between two commands, the thread leaves the refreshes to the group of all addresses (`refresh_group.rs`).
+//! Between two commands, the thread leaves the refreshes to the group of all addresses
+//! (`refresh_group.rs`).
 
 use super::firewall::{Firewall, UnblockError};
 use super::layers::Layers;
@@ -45,7 +48,8 @@ pub(crate) type EarlierConnections = Arc<dyn Fn(Token) -> Vec<ConnectionTuple> +
 type ResultSender = oneshot::Sender<io::Result<()>>;
 
 enum WorkerCommand {
-    /// Installs the rules in the blocked state, then adds the address for the duration of this lease.
+    /// Installs the rules in the blocked state, then adds the address for the duration of this
+    /// lease.
     Prepare(Lease, ResultSender),
     /// Unblocks the address for the duration of this lease.
     Unblock(Lease, ResultSender),
@@ -81,8 +85,8 @@ struct RefresherState {
 /// Another host that answers for the address, as detected during one holding period.
 #[derive(Default)]
 struct AddressConflict {
-    /// Number of the holding period. Reports from an earlier one are ignored: its thread may still be in the
-    /// kernel, closing a socket.
+    /// Number of the holding period. Reports from an earlier one are ignored: its thread may still
+    /// be in the kernel, closing a socket.
     holding: u64,
     known: Option<HardwareAddress>,
 }
@@ -93,7 +97,8 @@ enum ErrorSource {
     Address,
 }
 
-/// Installs the blocking rules and removes the address, replacing any state of an earlier incarnation.
+/// Installs the blocking rules and removes the address, replacing any state of an earlier
+/// incarnation.
 pub(crate) fn take_over(place: &InterfaceBinding) -> io::Result<(AddressHandle, Firewall)> {
     let mut address = AddressHandle::open(place.address, &place.interface)?;
     address.interface()?;
@@ -140,6 +145,7 @@ impl FirewallRefresher {
         thread::Builder::new()
             .name("floating-ip".to_owned())
             .spawn(move || worker.run(&given))?;
+
         Ok(Self {
             orders,
             link,
@@ -214,8 +220,8 @@ struct Worker {
     /// Present while the group refreshes the window.
     membership: Option<Membership>,
     announcing: Option<JoinHandle<()>>,
-    /// Whether the address has not been added since its last removal. The node may then have deleted the rules, and
-    /// another program may use the address.
+    /// Whether the address has not been added since its last removal. The node may then have
+    /// deleted the rules, and another program may use the address.
     is_removed: bool,
 }
 
@@ -246,6 +252,7 @@ impl Worker {
                 Some(due) => orders.recv_timeout(due.saturating_duration_since(Instant::now())),
                 None => orders.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
+
             // The group must not write a window while this thread changes the rules.
             self.membership = None;
             match order {
@@ -254,6 +261,7 @@ impl Worker {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
+
         if let Err(error) = self.remove() {
             tracing::error!(ip = %self.place.address, %error, "removing a floating IP failed");
         }
@@ -283,12 +291,17 @@ impl Worker {
             self.presence.lock().unguard()?;
             self.firewall.rebuild()?;
         }
+
         let mut presence = self.presence.lock();
         presence.guard()?;
         match stale_sockets::destroy_connections(self.place.address) {
             Ok(0) => {}
             Ok(count) => {
-                tracing::info!(ip = %self.place.address, count, "stale connections of an earlier incarnation destroyed");
+                tracing::info!(
+                    ip = %self.place.address,
+                    count,
+                    "stale connections of an earlier incarnation destroyed"
+                );
             }
             // An outage would be worse than a late response.
             Err(error) => tracing::warn!(
@@ -296,8 +309,10 @@ impl Worker {
                 "kernel cannot destroy stale connections; they may still send data"
             ),
         }
+
         presence.begin(lease.clone())?;
-        let (refreshed, shared) = (Arc::clone(&self.presence), Arc::clone(&self.shared));
+        let refreshed = Arc::clone(&self.presence);
+        let shared = Arc::clone(&self.shared);
         thread::Builder::new()
             .name("address".to_owned())
             .spawn(move || refresh_lifetime(&refreshed, &lease, &shared))?;
@@ -311,6 +326,7 @@ impl Worker {
                 "the lease expired before the address could be unblocked",
             ));
         }
+
         let interface = self.presence.lock().guard()?;
         let link = self.presence.lock().link_watch();
         self.holding = Some(ActiveLease {
@@ -318,20 +334,21 @@ impl Worker {
             unblocked_at: Instant::now(),
         });
         self.join_group(&lease);
+
         let announcing = AddressAnnouncer::new(self.place.address, &interface, link);
-        let (earlier, token) = (Arc::clone(&self.earlier), lease.token());
+        let earlier = Arc::clone(&self.earlier);
+        let token = lease.token();
         let orphans = Arc::new(move || earlier(token));
-        let (shared, noted, ip) = (
-            Arc::clone(&self.shared),
-            Arc::clone(&self.shared),
-            self.place.address,
-        );
+        let shared = Arc::clone(&self.shared);
+        let noted = Arc::clone(&self.shared);
+        let ip = self.place.address;
         let holding = self.shared.reset_conflict();
         let is_unblocked = move || {
             lease
                 .holds()
                 .then(|| shared.unblocked.load(Ordering::Acquire))
         };
+
         let announcing = thread::Builder::new()
             .name("announcements".to_owned())
             .spawn(move || {
@@ -348,6 +365,7 @@ impl Worker {
         if !self.shared.guarded.load(Ordering::Acquire) {
             self.restore_rules()?;
         }
+
         let layers = self.layers;
         let unblocked = match self.firewall.unblock(|| layers.window(lease)) {
             Err(UnblockError::Unprotected) => {
@@ -360,18 +378,22 @@ impl Worker {
         self.shared
             .unblocked
             .store(matches!(unblocked, Ok(true)), Ordering::Release);
+
         let unblocked = unblocked.map_err(io::Error::other)?;
         self.set_error(ErrorSource::Unblock, None);
         Ok(unblocked)
     }
 
-    /// Restores the rules. Removes the address first, because without rules a freeze would leave it unblocked.
+    /// Restores the rules. Removes the address first, because without rules a freeze would leave it
+    /// unblocked.
     fn restore_rules(&mut self) -> io::Result<()> {
         let mut presence = self.presence.lock();
         presence.unguard()?;
         tracing::error!(
-            ip = %self.place.address, interface = %self.place.interface,
-            "{}: the address was removed until they were restored; do not flush them (`nft flush ruleset`, a firewall restart)",
+            ip = %self.place.address,
+            interface = %self.place.interface,
+            "{}: the address was removed until they were restored; do not flush them (`nft \
+             flush ruleset`, a firewall restart)",
             UnblockError::Unprotected
         );
         self.firewall.rebuild()?;
@@ -384,6 +406,7 @@ impl Worker {
         let Some(holding) = &mut self.holding else {
             return;
         };
+
         holding.unblocked_at = Instant::now();
         let lease = holding.lease.clone();
         let unblocked = if lease.holds() {
@@ -400,13 +423,15 @@ impl Worker {
 
     /// Leaves the next refreshes to the group. This thread keeps them if the group cannot start.
     fn join_group(&mut self, lease: &Lease) {
-        let (lease, layers, guarded) =
-            (lease.clone(), self.layers, Arc::clone(&self.shared.guarded));
+        let lease = lease.clone();
+        let layers = self.layers;
+        let guarded = Arc::clone(&self.shared.guarded);
         let window = Box::new(move || {
             layers
                 .window(&lease)
                 .filter(|_| guarded.load(Ordering::Acquire))
         });
+
         let orders = Weak::clone(&self.orders);
         let on_return = Box::new(move || {
             drop(
@@ -423,12 +448,13 @@ impl Worker {
         .ok();
     }
 
-    /// Blocks the address with the rules, and takes it off the interface. The rules are no longer verified, so a
-    /// flush would let an address on the interface answer again.
+    /// Blocks the address with the rules, and takes it off the interface. The rules are no longer
+    /// verified, so a flush would let an address on the interface answer again.
     fn block(&mut self) -> io::Result<()> {
         if self.is_removed {
             return Ok(());
         }
+
         let held = self.holding.take();
         if let Some(holding) = &held {
             holding.lease.end();
@@ -438,20 +464,28 @@ impl Worker {
         if let Some(announcing) = &self.announcing {
             announcing.thread().unpark();
         }
+
         let blocked = self
             .firewall
             .block()
             .and_then(|()| self.firewall.is_complete());
+
         if held.is_some() {
             stale_sockets::discard_lists();
         }
         self.presence.lock().unguard()?;
+
         match blocked {
             Ok(true) => Ok(()),
-            // Otherwise sockets closed now would send packets: an IPv6 socket does so even without its address.
+            // Otherwise sockets closed now would send packets: an IPv6 socket does so even without
+            // its address.
             Ok(false) => self.firewall.rebuild(),
             Err(error) => {
-                tracing::warn!(ip = %self.place.address, %error, "blocking failed; the address was removed instead");
+                tracing::warn!(
+                    ip = %self.place.address,
+                    %error,
+                    "blocking failed; the address was removed instead"
+                );
                 Ok(())
             }
         }
@@ -462,6 +496,7 @@ impl Worker {
         if self.is_removed {
             return Ok(());
         }
+
         let blocked = self.block();
         self.presence.lock().clear()?;
         blocked?;
@@ -473,6 +508,7 @@ impl Worker {
             // Without the egress rule, only the announcer's own lease check stops its next frame.
             drop(announcing.join());
         }
+
         self.set_error(ErrorSource::Unblock, None);
         self.set_error(ErrorSource::Address, None);
         self.is_removed = true;
@@ -493,7 +529,8 @@ impl RefresherState {
         self.conflict.lock()
     }
 
-    /// Clears the conflict state when a holding period starts or ends. Returns the new period's number.
+    /// Clears the conflict state when a holding period starts or ends. Returns the new period's
+    /// number.
     fn reset_conflict(&self) -> u64 {
         let mut conflict = self.conflict();
         *conflict = AddressConflict {
@@ -509,12 +546,16 @@ impl RefresherState {
         if conflict.holding != holding || conflict.known == foreign_host {
             return;
         }
+
         conflict.known = foreign_host;
         drop(conflict);
         match foreign_host {
             Some(hardware) => tracing::error!(
-                %ip, %hardware,
-                "another host answers for a floating IP, so clients may reach either; find it by this hardware address (the switch knows its port) and remove the address from it"
+                %ip,
+                %hardware,
+                "another host answers for a floating IP, so clients may reach either; find it \
+                 by this hardware address (the switch knows its port) and remove the address \
+                 from it"
             ),
             None => tracing::info!(%ip, "address conflict resolved"),
         }

@@ -5,14 +5,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Minimum remaining lease for unblocking, because a kernel tick lasts up to ten milliseconds.
 const LAST: Duration = Duration::from_millis(20);
-/// Longest time by which the kernel removes an expired address late, on a processor that is awake. It checks at most
-/// once a second, so the change of another address can postpone the check (`check_lifetime`, `addrconf_verify_rtnl`).
+/// Longest time by which the kernel removes an expired address late, on a processor that is awake.
+/// It checks at most once a second, so the change of another address can postpone the check
+/// (`check_lifetime`, `addrconf_verify_rtnl`).
 const EXPIRY_DELAY_MAX: Duration = Duration::from_millis(1_100);
 /// Longest lifetime in seconds. The kernel's timers are coarser for longer ones.
 const LIFETIME_MAX: u32 = 10;
 /// A wall-clock deadline that never passes.
 const NEVER: u64 = u64::MAX;
-/// Longest window for which an address is unblocked. A frozen holder's kernel keeps answering for this long.
+/// Longest window for which an address is unblocked. A frozen holder's kernel keeps answering for
+/// this long.
 pub const UNBLOCK_WINDOW_MAX: Duration = Duration::from_millis(160);
 
 /// One layer of the dead-man switch.
@@ -50,9 +52,11 @@ impl Layers {
         }
     }
 
-    /// Returns the window for which the address may be unblocked now; `None` if the lease has expired or is about to.
+    /// Returns the window for which the address may be unblocked now; `None` if the lease has
+    /// expired or is about to.
     pub(crate) fn window(self, lease: &Lease) -> Option<UnblockWindow> {
-        // Read the wall clock first, so that a stall between the two reads makes the deadline earlier.
+        // Read the wall clock first, so that a stall between the two reads makes the deadline
+        // earlier.
         let wall = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
@@ -63,6 +67,7 @@ impl Layers {
                 .filter(|_| self.deadline)
                 .unwrap_or(NEVER)
         };
+
         (rest >= LAST).then(|| UnblockWindow {
             timeout: self.element.then_some(rest.min(UNBLOCK_WINDOW_MAX)),
             deadline: after(rest),
@@ -74,8 +79,9 @@ impl Layers {
         })
     }
 
-    /// Returns the longest lifetime, in seconds, with which the address is gone before the lease ends; `None` for an
-    /// infinite one. A short rest gets the kernel's minimum of one second, so that the whole lease can be used.
+    /// Returns the longest lifetime, in seconds, with which the address is gone before the lease
+    /// ends; `None` for an infinite one. A short rest gets the kernel's minimum of one second, so
+    /// that the whole lease can be used.
     pub(crate) fn lifetime(self, rest: Duration) -> Option<u32> {
         let seconds =
             u32::try_from(rest.saturating_sub(EXPIRY_DELAY_MAX).as_secs()).unwrap_or(u32::MAX);
@@ -90,7 +96,8 @@ pub(crate) struct UnblockWindow {
     pub(crate) timeout: Option<Duration>,
     /// Deadline on the wall clock, in nanoseconds since 1970.
     pub(crate) deadline: u64,
-    /// An earlier deadline in the rules may stay if it is at least this one, because the timeout comes first.
+    /// An earlier deadline in the rules may stay if it is at least this one, because the timeout
+    /// comes first.
     pub(crate) deadline_min: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Finds the own tables that earlier processes have left in the kernel, and the address that each one blocks.
+//! Finds the own tables that earlier processes have left in the kernel, and the address that each
+//! one blocks.
 
 use super::placement::OWN_PREFIX;
 use super::rule_label::RuleLabel;

@@ -1,10 +1,12 @@
 //! The names of an address's tables, chains and sets.
 //!
-//! Every packet passes the base chains of all tables, and the kernel searches its tables in a list. The first addresses
-//! of a host have their own tables. The others share a fixed number of tables, so that both costs stay constant.
+//! Every packet passes the base chains of all tables, and the kernel searches its tables in a list.
+//! The first addresses of a host have their own tables. The others share a fixed number of tables,
+//! so that both costs stay constant.
 //!
-//! A shared table has the same rules. Only its base chains are common: each address keeps its own set and its own
-//! regular chains. At most one address matches a packet in a base chain, so the order of the addresses is irrelevant.
+//! A shared table has the same rules. Only its base chains are common: each address keeps its own
+//! set and its own regular chains. At most one address matches a packet in a base chain, so the
+//! order of the addresses is irrelevant.
 
 use super::rules::is_base_chain;
 use netlink_packet_netfilter::NetfilterProtoFamily;
@@ -49,13 +51,15 @@ impl Placement {
         }
     }
 
-    /// Returns the shared tables of an address. They depend only on the arguments, so that the guardian finds them.
+    /// Returns the shared tables of an address. They depend only on the arguments, so that the
+    /// guardian finds them.
     pub(crate) fn shared(address: IpAddr, interface: &str) -> Self {
         let last = match address {
             IpAddr::V4(address) => address.octets()[3],
             IpAddr::V6(address) => address.octets()[15],
         };
         let table = format!("twinsite_{}", last % SHARED_TABLES);
+
         // `nft` cannot read a saved rule set with a colon in a name.
         let suffix = format!("-{address}").replace(':', ".");
         Self {
@@ -77,7 +81,8 @@ impl Placement {
         }
     }
 
-    /// Whether a table of any family is this placement's, also if it was created for another interface.
+    /// Whether a table of any family is this placement's, also if it was created for another
+    /// interface.
     pub(crate) fn is_table_on_any_interface(&self, table: &str) -> bool {
         table
             .strip_prefix(&self.table)
@@ -145,6 +150,7 @@ mod tests {
                 it.object("lit")
             )
         };
+
         let shared = |address: &str| names(Placement::shared(address.parse().unwrap(), "eth0"));
         assert_eq!(
             names(Placement::own("twinsite-public")),

@@ -1,9 +1,11 @@
 //! The thread that refreshes the windows of all unblocked addresses in shared transactions.
 //!
-//! The cost of a transaction grows with the number of tables. One for each address would thus cost the square of the addresses.
+//! The cost of a transaction grows with the number of tables. One for each address would thus cost
+//! the square of the addresses.
 //!
-//! The group handles only the regular case. It returns an address to its own thread (`firewall_refresher.rs`) when the
-//! lease ends, another program changes a rule, or a transaction fails.
+//! The group handles only the regular case. It returns an address to its own thread
+//! (`firewall_refresher.rs`) when the lease ends, another program changes a rule, or a transaction
+//! fails.
 
 use super::firewall::{Firewall, unblock_together};
 use super::layers::UnblockWindow;
@@ -87,6 +89,7 @@ fn run() {
             group.has_thread = false;
             return;
         }
+
         let addresses: Vec<_> = group
             .members
             .values()

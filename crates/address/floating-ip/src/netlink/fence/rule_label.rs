@@ -1,12 +1,14 @@
 //! Reads the table, chain, handle and comment of a listed rule.
 //!
-//! The library's message type also decodes the expressions. That takes longer than the kernel needs to list the rules.
+//! The library's message type also decodes the expressions. That takes longer than the kernel needs
+//! to list the rules.
 
 use super::rules::{ENTRY_RULES, is_base_chain};
 use netlink_packet_core::{DecodeError, NetlinkDeserializable, NetlinkHeader, NlasIterator};
 use std::net::IpAddr;
 
-/// Length of `struct nfgenmsg`, which precedes the attributes (`include/uapi/linux/netfilter/nfnetlink.h`).
+/// Length of `struct nfgenmsg`, which precedes the attributes
+/// (`include/uapi/linux/netfilter/nfnetlink.h`).
 const HEADER_BYTES: usize = 4;
 // Attribute types, from `include/uapi/linux/netfilter/nf_tables.h`.
 const NFTA_RULE_TABLE: u16 = 1;
@@ -42,6 +44,7 @@ impl NetlinkDeserializable for RuleLabel {
                 .trim_end_matches('\0')
                 .to_owned()
         };
+
         let mut label = Self::default();
         for attribute in NlasIterator::new(payload.get(HEADER_BYTES..).unwrap_or_default()) {
             let attribute = attribute?;
@@ -85,6 +88,7 @@ mod tests {
             RuleAttribute::Handle(9),
             RuleAttribute::UserData(comment("to the address 192.0.2.7")),
         ];
+
         let rule = message(
             NetfilterProtoFamily::Inet,
             NfTablesMessage::NewRule(RuleMessage { attributes }),

@@ -1,8 +1,8 @@
 //! Distinguishes this process's changes of the kernel's rule set from those of other programs.
 //!
-//! The kernel has one generation number for all rules of a network namespace, and every transaction advances
-//! it. The addresses therefore share the expected number. Otherwise each transaction would make all other
-//! addresses verify their rules.
+//! The kernel has one generation number for all rules of a network namespace, and every transaction
+//! advances it. The addresses therefore share the expected number. Otherwise each transaction would
+//! make all other addresses verify their rules.
 
 use super::leftover_tables;
 use super::placement::OWN_MAX;
@@ -21,7 +21,8 @@ use std::sync::Arc;
 /// The rule sets, by network namespace.
 static RULE_SETS: Mutex<BTreeMap<u64, Arc<Mutex<RuleSet>>>> = Mutex::new(BTreeMap::new());
 
-/// A period in which only this process has changed the rule set. Verified rules stay complete during it.
+/// A period in which only this process has changed the rule set. Verified rules stay complete
+/// during it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Period(u64);
 
@@ -38,7 +39,8 @@ pub(crate) struct Installation {
 
 /// This process's access to the rule set of one network namespace.
 pub(crate) struct RuleSet {
-    /// Never closed, because a close after a transaction waits for a grace period and stalls all other transactions.
+    /// Never closed, because a close after a transaction waits for a grace period and stalls all
+    /// other transactions.
     pub(crate) line: NetlinkSocket,
     /// The kernel's generation, unless another program has changed a rule.
     generation: u32,
@@ -47,7 +49,8 @@ pub(crate) struct RuleSet {
     pub(crate) may_share: bool,
     /// By the name of the own tables.
     installations: BTreeMap<String, Installation>,
-    /// The addresses that the tables of earlier processes block, by table name. `None` until they are read.
+    /// The addresses that the tables of earlier processes block, by table name. `None` until they
+    /// are read.
     leftovers: Option<BTreeMap<String, IpAddr>>,
     /// The deadline in the rules of each unblocked address, if it was written in this period.
     pub(crate) deadlines: BTreeMap<String, u64>,
@@ -85,14 +88,16 @@ impl RuleSet {
         Ok(self.period)
     }
 
-    /// Applies the changes. At least one must have an effect, because an empty transaction keeps the generation.
+    /// Applies the changes. At least one must have an effect, because an empty transaction keeps
+    /// the generation.
     pub(crate) fn commit(&mut self, changes: Vec<Change>) -> io::Result<()> {
         nftables::commit(&mut self.line, None, changes)?;
         self.advance();
         Ok(())
     }
 
-    /// Like [`Self::commit`], but fails with `ERESTART` if another program has changed a rule in this period.
+    /// Like [`Self::commit`], but fails with `ERESTART` if another program has changed a rule in
+    /// this period.
     pub(crate) fn commit_if_unchanged(&mut self, changes: Batch) -> io::Result<()> {
         nftables::commit(&mut self.line, Some(self.generation), changes)?;
         self.advance();
@@ -112,7 +117,8 @@ impl RuleSet {
             < OWN_MAX
     }
 
-    /// Reads the own tables of earlier processes, once. Call it before this process creates a table.
+    /// Reads the own tables of earlier processes, once. Call it before this process creates a
+    /// table.
     pub(crate) fn read_leftovers(&mut self) -> io::Result<()> {
         if self.leftovers.is_none() {
             self.leftovers = Some(leftover_tables::list(&mut self.line)?);
@@ -120,7 +126,8 @@ impl RuleSet {
         Ok(())
     }
 
-    /// Records new rules. A new period begins if they replace the rules of another address or interface.
+    /// Records new rules. A new period begins if they replace the rules of another address or
+    /// interface.
     pub(crate) fn record(&mut self, table: &str, installation: Installation) {
         if let Some(leftovers) = self.leftovers.as_mut().filter(|_| !installation.is_shared) {
             leftovers.remove(table);
@@ -196,6 +203,7 @@ pub(crate) fn read_generation(line: &mut NetlinkSocket) -> io::Result<u32> {
         }
         _ => Vec::new(),
     });
+
     let mut generations = attributes.filter_map(|attribute| match attribute {
         GenAttribute::Id(id) => Some(id),
         _ => None,

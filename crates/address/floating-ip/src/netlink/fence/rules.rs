@@ -1,11 +1,14 @@
-//! The tables, chains and rules that block or unblock a floating IP, as data. `firewall.rs` installs them in the kernel.
+//! The tables, chains and rules that block or unblock a floating IP, as data. `firewall.rs`
+//! installs them in the kernel.
 //!
-//! A packet with the address passes only while the address is in the set `lit` *and* the wall clock is before
-//! the time in the chain `deadline`. Elements expire on the kernel's monotonic clock. A missing element, a
-//! missing deadline and an expired deadline all drop the packet. The address is thus blocked if the process
-//! fails, or if any rule other than the jumps to these chains is removed.
+//! A packet with the address passes only while the address is in the set `lit` *and* the wall clock
+//! is before the time in the chain `deadline`. Elements expire on the kernel's monotonic clock. A
+//! missing element, a missing deadline and an expired deadline all drop the packet. The address is
+//! thus blocked if the process fails, or if any rule other than the jumps to these chains is
+//! removed.
 //!
-//! Packets on a relay's device always pass, because that device leads to a process and not to the network.
+//! Packets on a relay's device always pass, because that device leads to a process and not to the
+//! network.
 
 use netlink_packet_core::DefaultNla;
 use netlink_packet_netfilter::NetfilterProtoFamily;
@@ -174,8 +177,8 @@ pub(crate) fn is_base_chain(name: &str) -> bool {
     matches!(name, "in" | "out")
 }
 
-/// Returns all tables for an address on an interface. With `egress` (since Linux 5.16) they also drop raw
-/// frames, such as a gratuitous ARP from a process that froze before sending it.
+/// Returns all tables for an address on an interface. With `egress` (since Linux 5.16) they also
+/// drop raw frames, such as a gratuitous ARP from a process that froze before sending it.
 pub(crate) fn tables(address: IpAddr, interface: &str, egress: bool) -> Vec<Table> {
     match address {
         IpAddr::V4(address) => {
@@ -203,6 +206,7 @@ fn ipv4(key: Vec<u8>) -> Table {
         &[load(IPV4_DESTINATION), equals(&key), jump("gate-in")],
     ]
     .concat();
+
     let mut rules = vec![
         Rule {
             chain: "out",
@@ -218,6 +222,7 @@ fn ipv4(key: Vec<u8>) -> Table {
     rules.extend(relayed());
     rules.extend(gate("gate-out", IPV4_SOURCE));
     rules.extend(gate("gate-in", IPV4_DESTINATION));
+
     Table {
         family: NetfilterProtoFamily::Inet,
         key,
@@ -248,9 +253,9 @@ fn ipv4(key: Vec<u8>) -> Table {
     }
 }
 
-/// Gates all ARP with the address as its sender. Otherwise an open socket on a blocked host would announce
-/// the address when it resolves its peer. The kernel's ARP is gated on all interfaces, because it answers on
-/// each for all addresses.
+/// Gates all ARP with the address as its sender. Otherwise an open socket on a blocked host would
+/// announce the address when it resolves its peer. The kernel's ARP is gated on all interfaces,
+/// because it answers on each for all addresses.
 fn arp(key: Vec<u8>, seen: HookPoint) -> Table {
     let sender = [load(ARP_SENDER), equals(&key), jump("gate-out")];
     let (family, expressions) = match seen {
@@ -263,12 +268,14 @@ fn arp(key: Vec<u8>, seen: HookPoint) -> Table {
         }
         _ => (NetfilterProtoFamily::ARP, sender.to_vec()),
     };
+
     let mut rules = vec![Rule {
         chain: "out",
         name: "ARP from the address",
         expressions,
     }];
     rules.extend(gate("gate-out", ARP_SENDER));
+
     Table {
         family,
         key,
@@ -304,8 +311,9 @@ fn ipv6(key: Vec<u8>) -> Table {
     };
     let about_us = [load(ND_TARGET), equals(&key), jump("gate-target")];
     let advertised = [&neighbour(NEIGHBOUR_ADVERTISEMENT)[..], &about_us].concat();
-    // Duplicate address detection uses the unspecified source address. A solicitation from another address
-    // claims no ownership, and other nodes send those for their external probes.
+
+    // Duplicate address detection uses the unspecified source address. A solicitation from another
+    // address claims no ownership, and other nodes send those for their external probes.
     let nobody = [load(IPV6_SOURCE), equals(&[0; 16])];
     let duplicate = [&neighbour(NEIGHBOUR_SOLICITATION)[..], &nobody, &about_us].concat();
     let out = [
@@ -313,11 +321,13 @@ fn ipv6(key: Vec<u8>) -> Table {
         &[load(IPV6_SOURCE), equals(&key), jump("gate-out")],
     ]
     .concat();
+
     let to_us = [
         &version[..],
         &[load(IPV6_DESTINATION), equals(&key), jump("gate-in")],
     ]
     .concat();
+
     let mut rules = vec![
         Rule {
             chain: "out",
@@ -340,10 +350,12 @@ fn ipv6(key: Vec<u8>) -> Table {
             expressions: to_us,
         },
     ];
+
     rules.extend(relayed());
     rules.extend(gate("gate-target", ND_TARGET));
     rules.extend(gate("gate-out", IPV6_SOURCE));
     rules.extend(gate("gate-in", IPV6_DESTINATION));
+
     Table {
         family: NetfilterProtoFamily::Inet,
         key,
@@ -406,6 +418,7 @@ fn gate(chain: &'static str, place: PacketField) -> [Rule; 2] {
         Lookup::Set(UNBLOCKED_SET.to_owned()),
         Lookup::SourceRegister(REGISTER),
     ]);
+
     [
         Rule {
             chain,
@@ -434,6 +447,7 @@ pub(crate) fn before(nanos: u64) -> Rule {
             byteorder(NFTA_BYTEORDER_SIZE, 8),
         ],
     };
+
     let earlier = compare(Operator::LessThan, nanos.to_be_bytes().to_vec());
     let accept = verdict(Verdict::Other(NF_ACCEPT), None);
     let expressions = vec![meta(MetaKey::TimeNs), in_order, earlier, accept];
@@ -499,7 +513,8 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// Every chain that a rule is in or jumps to exists, and precedes the base chains that jump to it.
+    /// Every chain that a rule is in or jumps to exists, and precedes the base chains that jump to
+    /// it.
     #[test]
     fn rules_refer_only_to_existing_chains() {
         let addresses: [IpAddr; 2] = ["192.0.2.7".parse().unwrap(), "2001:db8::7".parse().unwrap()];
@@ -515,6 +530,7 @@ mod tests {
                             .iter()
                             .all(|chain| is_base_chain(chain.name) == chain.seen.is_some())
                     );
+
                     assert!(
                         table
                             .rules
@@ -522,11 +538,13 @@ mod tests {
                             .all(|rule| is_base_chain(rule.chain)
                                 == ENTRY_RULES.contains(&rule.name))
                     );
+
                     let gates: Vec<_> = chains
                         .iter()
                         .filter(|name| name.starts_with("gate"))
                         .collect();
                     assert!(!gates.is_empty());
+
                     for gate in gates {
                         let of_gate: Vec<_> = table
                             .rules

@@ -1,18 +1,19 @@
 //! Destroys the TCP connections that an earlier incarnation left in this kernel.
 //!
-//! After a process is killed, its kernel retransmits unsent data for minutes, with growing delays. The rules
-//! drop that data while the address is blocked. If this host regains the address in that time, a client could
-//! read a response under an old token after responses under newer ones. A drill showed this 27 s after the
-//! write and 8 s after the next token.
+//! After a process is killed, its kernel retransmits unsent data for minutes, with growing delays.
+//! The rules drop that data while the address is blocked. If this host regains the address in that
+//! time, a client could read a response under an old token after responses under newer ones. A
+//! drill showed this 27 s after the write and 8 s after the next token.
 //!
-//! These connections are therefore destroyed before the address is unblocked, while the rules still drop the
-//! resulting resets. See `SOCK_DESTROY` in `sock_diag(7)`; it needs Linux 4.5 with
+//! These connections are therefore destroyed before the address is unblocked, while the rules still
+//! drop the resulting resets. See `SOCK_DESTROY` in `sock_diag(7)`; it needs Linux 4.5 with
 //! `CONFIG_INET_DIAG_DESTROY`.
 //!
-//! Kept connections are spared. Their sockets are bound to a relay's device, and cannot reach the network.
+//! Kept connections are spared. Their sockets are bound to a relay's device, and cannot reach the
+//! network.
 //!
-//! Listing the connections takes milliseconds, because the kernel scans its whole table. A blocked address gains no
-//! connections, so the addresses of one takeover share a list.
+//! Listing the connections takes milliseconds, because the kernel scans its whole table. A blocked
+//! address gains no connections, so the addresses of one takeover share a list.
 
 use super::rules::RELAY_PREFIX;
 use crate::netlink::kernel::socket::{NetlinkSocket, is_errno, network_namespace};
@@ -36,7 +37,8 @@ const MAY_SPEAK: StateFlags = StateFlags::ESTABLISHED
     .union(StateFlags::LAST_ACK)
     .union(StateFlags::CLOSING);
 
-/// Time for which a list is used. Another program may use the address before it becomes a floating IP.
+/// Time for which a list is used. Another program may use the address before it becomes a floating
+/// IP.
 const LIST_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The latest lists, by network namespace and address family.
@@ -48,7 +50,8 @@ struct ConnectionList {
     addresses: BTreeSet<IpAddr>,
 }
 
-/// Discards the lists. Call it after an address was unblocked, because it may have gained connections.
+/// Discards the lists. Call it after an address was unblocked, because it may have gained
+/// connections.
 pub(super) fn discard_lists() {
     LISTS.lock().clear();
 }
@@ -68,14 +71,18 @@ pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
             socket_id,
         })
     };
-    let (key, mut lists) = ((network_namespace(), family), LISTS.lock());
+
+    let key = (network_namespace(), family);
+    let mut lists = LISTS.lock();
     let list = lists
         .get(&key)
         .filter(|list| list.began.elapsed() < LIST_LIFETIME);
     if list.is_some_and(|list| !list.addresses.contains(&address)) {
         return Ok(0);
     }
-    let (mut line, began) = (NetlinkSocket::open(NETLINK_SOCK_DIAG)?, Instant::now());
+
+    let mut line = NetlinkSocket::open(NETLINK_SOCK_DIAG)?;
+    let began = Instant::now();
     let sockets = line
         .list(about(anything))?
         .into_iter()
@@ -87,7 +94,9 @@ pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
     let addresses = sockets.iter().map(|socket| socket.source_address).collect();
     lists.insert(key, ConnectionList { began, addresses });
     drop(lists);
-    let (mut broken_off, mut relays) = (0, BTreeMap::new());
+
+    let mut broken_off = 0;
+    let mut relays = BTreeMap::new();
     let mut is_kept = |index| index != 0 && *relays.entry(index).or_insert_with(|| is_relay(index));
     for socket in sockets
         .into_iter()
@@ -100,6 +109,7 @@ pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
             Err(error) => return Err(error),
         }
     }
+
     Ok(broken_off)
 }
 

@@ -1,7 +1,8 @@
-//! This host's own evidence on the path between clients and a floating IP: carrier, route and gateway.
+//! This host's own evidence on the path between clients and a floating IP: carrier, route and
+//! gateway.
 //!
-//! It works on a standby too, which does not have the address. The only packets are the kernel's ARP requests or
-//! neighbour solicitations for the gateway.
+//! It works on a standby too, which does not have the address. The only packets are the kernel's
+//! ARP requests or neighbour solicitations for the gateway.
 
 use super::gateway_check::{GatewayState, check_gateway};
 use super::preflight::{down_message, lookup_failure_message};
@@ -17,8 +18,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The addresses that stand for a distant client in route lookups. No packet is sent to them. They belong to the sink
-/// AS112 (RFC 7535), so a host has no special route for them, as it may have for the documentation ranges.
+/// The addresses that stand for a distant client in route lookups. No packet is sent to them. They
+/// belong to the sink AS112 (RFC 7535), so a host has no special route for them, as it may have for
+/// the documentation ranges.
 const CLIENT_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 31, 196, 77));
 const CLIENT_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 4, 0x112, 0, 0, 0, 0, 0x77));
 pub(crate) const DISTANT_CLIENTS: [IpAddr; 2] = [CLIENT_V4, CLIENT_V6];
@@ -30,7 +32,8 @@ pub(crate) const DISTANT_CLIENTS: [IpAddr; 2] = [CLIENT_V4, CLIENT_V6];
 pub enum ClientPath {
     /// The host has a carrier and a route, and the gateway answers.
     Good,
-    /// The host has no evidence: the address is a loopback address, the gateway's reply is pending, or a lookup failed.
+    /// The host has no evidence: the address is a loopback address, the gateway's reply is pending,
+    /// or a lookup failed.
     Unknown,
     /// The interface of the address, or else of the route, is missing, is down, or has no carrier.
     NoCarrier(String),
@@ -56,7 +59,8 @@ pub fn is_beyond_router(address: IpAddr) -> Option<bool> {
     Some(route.hops.iter().any(|hop| hop.gateway.is_some()))
 }
 
-/// One reading of the host's interfaces, routing rules and gateways, which many addresses can share.
+/// One reading of the host's interfaces, routing rules and gateways, which many addresses can
+/// share.
 ///
 /// It reads each of them only once, so every round of checks needs a new reading.
 #[derive(Default)]
@@ -71,10 +75,11 @@ pub struct NetworkReading {
 }
 
 impl NetworkReading {
-    /// Returns the state of the path for an address on an interface. Without an interface, only the route's counts.
+    /// Returns the state of the path for an address on an interface. Without an interface, only the
+    /// route's counts.
     ///
-    /// The call blocks, but waits for no packet. Repeat it about once a second or more often, because a silent
-    /// gateway shows only in a series of calls, after seven to eleven seconds.
+    /// The call blocks, but waits for no packet. Repeat it about once a second or more often,
+    /// because a silent gateway shows only in a series of calls, after seven to eleven seconds.
     pub fn client_path(&mut self, address: IpAddr, interface: Option<&str>) -> ClientPath {
         if address.is_loopback() {
             return ClientPath::Unknown;
@@ -96,21 +101,25 @@ impl NetworkReading {
         if let Some(fault) = link.as_ref().and_then(carrier_fault) {
             return Ok(fault);
         }
+
         let Some(route) = self
             .route(address)?
             .filter(|route| route.kind == RouteType::Unicast)
         else {
             let option = if address.is_ipv4() { "" } else { " -6" };
             return Ok(ClientPath::NoRoute(format!(
-                "this host has no route from {address} to clients beyond its network: add a default route (`ip{option} route`, `ip{option} rule`)"
+                "this host has no route from {address} to clients beyond its network: add a \
+                 default route (`ip{option} route`, `ip{option} rule`)"
             )));
         };
+
         if let Some(fault) = link
             .filter(|_| address.is_ipv4())
             .and_then(|link| self.filter_fault(&link, &route))
         {
             return Ok(fault);
         }
+
         // One working next hop serves some clients, and a move could make that worse.
         let paths = route
             .hops
@@ -138,6 +147,7 @@ impl NetworkReading {
         if route.is_some() || source.is_ipv6() {
             return Ok(route);
         }
+
         let routes = self
             .policy_routes
             .take()
@@ -145,9 +155,12 @@ impl NetworkReading {
         self.policy_routes.insert(routes).route(socket, source)
     }
 
-    /// Strict reverse path filtering drops a client's packets if the reply would leave by another interface.
+    /// Strict reverse path filtering drops a client's packets if the reply would leave by another
+    /// interface.
     fn filter_fault(&mut self, link: &Link, route: &RouteEntry) -> Option<ClientPath> {
-        let (index, name) = (link.header.index, link.name.as_deref()?);
+        let index = link.header.index;
+        let name = link.name.as_deref()?;
+
         // No packet arrives on a loopback or dummy interface.
         let receives = !link
             .header
@@ -161,9 +174,11 @@ impl NetworkReading {
                 .filters
                 .entry(index)
                 .or_insert_with(|| has_strict_filter(name));
+
         is_dropped.then(|| {
             ClientPath::NoRoute(format!(
-                "the route to clients does not leave by `{name}`, so `rp_filter` drops their packets there: set `gateway` in the [[floating_ip]]"
+                "the route to clients does not leave by `{name}`, so `rp_filter` drops their \
+                 packets there: set `gateway` in the [[floating_ip]]"
             ))
         })
     }
@@ -190,15 +205,19 @@ impl NetworkReading {
         {
             return Ok(ClientPath::Good);
         }
-        let (socket, index) = (opened(&mut self.socket)?, link.header.index);
+
+        let socket = opened(&mut self.socket)?;
+        let index = link.header.index;
         match check_gateway(socket, index, gateway)? {
             GatewayState::Answering => return Ok(ClientPath::Good),
             GatewayState::Unknown => return Ok(ClientPath::Unknown),
             GatewayState::Silent => {}
         }
+
         let name = link.name.as_deref().unwrap_or_default();
         Ok(ClientPath::GatewaySilent(format!(
-            "the gateway {gateway} does not answer on `{name}`: check the switch port, its VLAN and the router (`ip neighbour show {gateway}`)"
+            "the gateway {gateway} does not answer on `{name}`: check the switch port, its VLAN \
+             and the router (`ip neighbour show {gateway}`)"
         )))
     }
 

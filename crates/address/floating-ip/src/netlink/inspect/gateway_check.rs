@@ -1,7 +1,8 @@
 //! Whether a gateway answers ARP or neighbour solicitations.
 //!
-//! Left alone, the kernel needs up to a minute to notice a silent gateway, and an idle host never notices it. So
-//! this check makes the kernel verify the entry, unless traffic has just confirmed it.
+//! Left alone, the kernel needs up to a minute to notice a silent gateway, and an idle host never
+//! notices it. So this check makes the kernel verify the entry, unless traffic has just confirmed
+//! it.
 
 use crate::netlink::address::list_addresses;
 use crate::netlink::kernel::routing_message::{
@@ -19,7 +20,8 @@ use std::time::{Duration, Instant};
 
 /// Age of the last confirmation at which the kernel is made to verify the entry.
 const VERIFY_AFTER: Duration = Duration::from_secs(3);
-/// Time for which an entry stays unresolved before the gateway counts as silent. The kernel sends three requests in it.
+/// Time for which an entry stays unresolved before the gateway counts as silent. The kernel sends
+/// three requests in it.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// Longest pause between two checks of one outage. The gateway may have answered in a longer one.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -29,7 +31,8 @@ const ANSWER_DELAY_MAX: Duration = Duration::from_secs(1);
 /// A network namespace, an interface index and a gateway.
 type GatewayKey = (u64, u32, IpAddr);
 
-/// The kernel alternates between `INCOMPLETE` and `FAILED`, and does not report for how long it has done so.
+/// The kernel alternates between `INCOMPLETE` and `FAILED`, and does not report for how long it has
+/// done so.
 static OUTAGES: Mutex<BTreeMap<GatewayKey, GatewayOutage>> = Mutex::new(BTreeMap::new());
 
 struct GatewayOutage {
@@ -37,10 +40,12 @@ struct GatewayOutage {
     last_check: Instant,
 }
 
-/// A router may ignore an ARP request whose sender is outside its network. These are the gateways that get such requests.
+/// A router may ignore an ARP request whose sender is outside its network. These are the gateways
+/// that get such requests.
 static FOREIGN_SENDERS: Mutex<BTreeMap<GatewayKey, Senders>> = Mutex::new(BTreeMap::new());
 
-/// The addresses of an interface, of which the kernel chooses the sender. An owner has more of them than a standby.
+/// The addresses of an interface, of which the kernel chooses the sender. An owner has more of them
+/// than a standby.
 struct Senders {
     current: BTreeSet<IpAddr>,
     since: Instant,
@@ -48,7 +53,8 @@ struct Senders {
     answered: Option<BTreeSet<IpAddr>>,
 }
 
-/// Whether the gateway would answer this host if it worked. `confirmed` is the age of its last answer.
+/// Whether the gateway would answer this host if it worked. `confirmed` is the age of its last
+/// answer.
 fn must_answer(
     socket: &mut NetlinkSocket,
     key: GatewayKey,
@@ -58,12 +64,15 @@ fn must_answer(
     if gateway.is_ipv6() {
         return Ok(true);
     }
+
     let mut own = list_addresses(socket, family(gateway))?;
     own.retain(|own| own.interface == interface);
     if own.iter().any(|own| own.network.contains(gateway)) {
         return Ok(true);
     }
-    let (current, since) = (own.iter().map(|own| own.address).collect(), Instant::now());
+
+    let current = own.iter().map(|own| own.address).collect();
+    let since = Instant::now();
     let mut all = FOREIGN_SENDERS.lock();
     let senders = all.entry(key).or_insert(Senders {
         current: BTreeSet::new(),
@@ -73,6 +82,7 @@ fn must_answer(
     if senders.current != current {
         (senders.current, senders.since) = (current, since);
     }
+
     if senders
         .answered
         .as_ref()
@@ -80,6 +90,7 @@ fn must_answer(
     {
         return Ok(true);
     }
+
     let has_answered =
         confirmed.is_some_and(|age| age + ANSWER_DELAY_MAX < senders.since.elapsed());
     if has_answered {
@@ -96,7 +107,8 @@ pub(super) enum GatewayState {
     Silent,
 }
 
-/// Reads the gateway's entry, and starts its verification if that is due. It does not wait for the reply.
+/// Reads the gateway's entry, and starts its verification if that is due. It does not wait for the
+/// reply.
 pub(super) fn check_gateway(
     socket: &mut NetlinkSocket,
     interface: u32,
@@ -140,7 +152,8 @@ pub(super) fn check_gateway(
     let verification = match state {
         _ if is_fixed || is_recent || is_managed => Ok(()),
         NeighbourState::Probe | NeighbourState::Incomplete => Ok(()),
-        // Packets keep flowing in this state. `NTF_USE` would not verify an entry that counts as reachable.
+        // Packets keep flowing in this state. `NTF_USE` would not verify an entry that counts as
+        // reachable.
         _ if is_resolved => socket.change(
             request(RTM_NEWNEIGH, NeighbourState::Probe, NeighbourFlags::empty()),
             0,
@@ -157,11 +170,13 @@ pub(super) fn check_gateway(
         key,
         (is_recent && !is_fixed).then_some(confirmation_age),
     )?;
-    let (now, mut outages) = (Instant::now(), OUTAGES.lock());
+    let now = Instant::now();
+    let mut outages = OUTAGES.lock();
     outages.retain(|_, outage| now - outage.last_check < PAUSE_MAX);
     // Without `CAP_NET_ADMIN` the entry is not verified, so an unresolved one may be outdated.
     let is_unverifiable = verification.is_err_and(|error| is_errno(&error, Errno::PERM));
-    // A request from the gateway also resolves the entry, but does not show that the gateway receives packets.
+    // A request from the gateway also resolves the entry, but does not show that the gateway
+    // receives packets.
     let is_confirmed = is_fixed || is_recent || state == NeighbourState::Reachable;
     if is_unverifiable || !must_answer || is_confirmed || is_resolved && !outages.contains_key(&key)
     {

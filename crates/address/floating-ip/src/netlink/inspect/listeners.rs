@@ -150,6 +150,7 @@ mod tests {
         if passed_in_own_process() {
             return;
         }
+
         let listener = TcpListener::bind("127.44.7.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let found = HostListeners::read().unwrap();
@@ -159,6 +160,7 @@ mod tests {
             one.program().map(|program| program.id),
             Some(std::process::id())
         );
+
         let elsewhere = SocketAddr::new("127.44.7.2".parse().unwrap(), address.port());
         assert_eq!(
             found.in_the_way(elsewhere).count(),
@@ -175,15 +177,18 @@ mod tests {
         let port = v4.local_addr().unwrap().port();
         assert_eq!(in_the_way(&format!("127.44.7.3:{port}")).len(), 1);
         assert_eq!(in_the_way(&format!("[::1]:{port}")), []);
+
         for only_v6 in [false, true] {
             let Ok(socket) = Socket::new(Domain::IPV6, Type::STREAM, None) else {
                 return skip("this machine has no IPv6");
             };
+
             socket.set_only_v6(only_v6).unwrap();
             let any: SocketAddr = "[::]:0".parse().unwrap();
             if socket.bind(&any.into()).is_err() {
                 return skip("this machine has no IPv6");
             }
+
             socket.listen(1).unwrap();
             let port = socket.local_addr().unwrap().as_socket().unwrap().port();
             let v4: SocketAddr = format!("127.44.7.3:{port}").parse().unwrap();

@@ -38,12 +38,14 @@ pub struct OpenConnection {
     pub is_bound: bool,
 }
 
-/// Lists the established connections with one of these local addresses. It blocks while the kernel reports all connections of the host.
+/// Lists the established connections with one of these local addresses. It blocks while the kernel
+/// reports all connections of the host.
 pub fn open_connections(addresses: &BTreeSet<IpAddr>) -> io::Result<Vec<OpenConnection>> {
     list(addresses, StateFlags::ESTABLISHED, connection)
 }
 
-/// Lists the connections of a local address that have unacknowledged data, also those that their program has closed. It blocks too.
+/// Lists the connections of a local address that have unacknowledged data, also those that their
+/// program has closed. It blocks too.
 pub fn sending_connections(address: IpAddr) -> io::Result<Vec<OpenConnection>> {
     let closed = StateFlags::FIN_WAIT1 | StateFlags::CLOSING | StateFlags::LAST_ACK;
     let states = StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT | closed;
@@ -52,9 +54,11 @@ pub fn sending_connections(address: IpAddr) -> io::Result<Vec<OpenConnection>> {
     })
 }
 
-/// Returns the time since the peer of an established connection last acknowledged a packet. It blocks too.
+/// Returns the time since the peer of an established connection last acknowledged a packet. It
+/// blocks too.
 ///
-/// A peer with a full window is probed less and less often. It counts as acknowledging until it misses a probe.
+/// A peer with a full window is probed less and less often. It counts as acknowledging until it
+/// misses a probe.
 pub fn last_ack_age(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<Duration>> {
     let read = |response: &InetResponse| {
         let age = connection(response)
@@ -68,6 +72,7 @@ pub fn last_ack_age(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<Du
             age
         })
     };
+
     Ok(list_at_port(
         &BTreeSet::from([local.ip()]),
         local.port(),
@@ -77,7 +82,8 @@ pub fn last_ack_age(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<Du
     .pop())
 }
 
-/// Returns the age of each handshake at a local address that has not lost a packet yet. It blocks too.
+/// Returns the age of each handshake at a local address that has not lost a packet yet. It blocks
+/// too.
 pub(crate) fn handshake_ages(address: IpAddr) -> io::Result<Vec<Duration>> {
     list(
         &BTreeSet::from([address]),
@@ -104,7 +110,9 @@ fn list_at_port<T>(
     states: StateFlags,
     read: impl Fn(&InetResponse) -> Option<T>,
 ) -> io::Result<Vec<T>> {
-    let (mut socket, mut found) = (NetlinkSocket::open(NETLINK_SOCK_DIAG)?, Vec::new());
+    let mut socket = NetlinkSocket::open(NETLINK_SOCK_DIAG)?;
+    let mut found = Vec::new();
+
     for (family, socket_id) in [
         (AF_INET, SocketId::new_v4()),
         (AF_INET6, SocketId::new_v6()),
@@ -115,7 +123,9 @@ fn list_at_port<T>(
         {
             continue;
         }
-        let (extensions, states) = (ExtensionFlags::INFO, states.clone());
+
+        let extensions = ExtensionFlags::INFO;
+        let states = states.clone();
         let socket_id = SocketId {
             source_port,
             ..socket_id
@@ -127,6 +137,7 @@ fn list_at_port<T>(
             states,
             socket_id,
         };
+
         for response in socket.list(SockDiagMessage::InetRequest(request))? {
             if let SockDiagMessage::InetResponse(response) = response
                 && addresses.contains(&response.header.socket_id.source_address)
@@ -138,14 +149,16 @@ fn list_at_port<T>(
     Ok(found)
 }
 
-/// Aborts the connections from some hosts to local servers, and returns their number. It needs `CAP_NET_ADMIN`.
+/// Aborts the connections from some hosts to local servers, and returns their number. It needs
+/// `CAP_NET_ADMIN`.
 pub fn abort_connections(servers: &[SocketAddr], hosts: &[IpAddr]) -> io::Result<usize> {
     abort(servers, &StateFlags::ESTABLISHED, |peer| {
         hosts.contains(&peer)
     })
 }
 
-/// Closes the listeners of another process, and resets the connections in their queues. It needs `CAP_NET_ADMIN`.
+/// Closes the listeners of another process, and resets the connections in their queues. It needs
+/// `CAP_NET_ADMIN`.
 pub fn abort_listeners(servers: &[SocketAddr]) -> io::Result<usize> {
     abort(servers, &StateFlags::LISTEN, |_| true)
 }
@@ -155,7 +168,9 @@ fn abort(
     states: &StateFlags,
     has_peer: impl Fn(IpAddr) -> bool,
 ) -> io::Result<usize> {
-    let (mut socket, mut count) = (NetlinkSocket::open(NETLINK_SOCK_DIAG)?, 0);
+    let mut socket = NetlinkSocket::open(NETLINK_SOCK_DIAG)?;
+    let mut count = 0;
+
     for (family, anything) in [
         (AF_INET, SocketId::new_v4()),
         (AF_INET6, SocketId::new_v6()),
@@ -169,6 +184,7 @@ fn abort(
                 socket_id,
             })
         };
+
         for response in socket.list(about(anything))? {
             let SockDiagMessage::InetResponse(response) = response else {
                 continue;
@@ -222,7 +238,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         stream.set_nonblocking(true).unwrap();
-        let (local, peer) = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
+        let local = stream.local_addr().unwrap();
+        let peer = stream.peer_addr().unwrap();
         let deadline = Instant::now() + Duration::from_secs(30);
         let is_long_silent =
             |it: &OpenConnection| it.local == local && it.last_ack_age.as_millis() > 450;
@@ -232,10 +249,12 @@ mod tests {
                 .unwrap()
                 .iter()
                 .any(is_long_silent);
+
             // The peer's kernel answers at most two probes a second, so it ignores an early one.
             if is_silent && last_ack_age(local, peer).unwrap() == Some(Duration::ZERO) {
                 break;
             }
+
             assert!(
                 Instant::now() < deadline,
                 "the peer counts as silent between two probes"

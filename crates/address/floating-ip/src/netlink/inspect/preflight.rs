@@ -34,8 +34,8 @@ pub struct HostFinding {
     pub what: String,
 }
 
-/// Returns why this host could not add the address to the interface now, in one line with the remedy. The
-/// check is read-only and sends no packets, so it may run at any time.
+/// Returns why this host could not add the address to the interface now, in one line with the
+/// remedy. The check is read-only and sends no packets, so it may run at any time.
 pub fn obstacle(ip: IpAddr, interface: &InterfaceName) -> Option<String> {
     let look = || {
         let mut address = AddressHandle::open(ip, interface.as_str())?;
@@ -83,28 +83,33 @@ pub fn preflight_check(
                 .filter(|_| expected != ExpectedHolder::AnotherHost)
             {
                 let what = format!(
-                    "{ip} is answered for by the host with the hardware address {holder}: remove the address from that host, unless it is the node that owns it now"
+                    "{ip} is answered for by the host with the hardware address {holder}: \
+                     remove the address from that host, unless it is the node that owns it now"
                 );
                 findings.push(HostFinding {
                     forbids: false,
                     what,
                 });
             }
+
             if !state.is_up {
                 findings.push(HostFinding {
                     forbids: true,
                     what: down_message(interface.as_str()),
                 });
             }
+
             if !state.hardware {
                 let what = format!(
-                    "the interface `{interface}` has no Ethernet address, so the floating IP cannot be announced on it"
+                    "the interface `{interface}` has no Ethernet address, so the floating IP \
+                     cannot be announced on it"
                 );
                 findings.push(HostFinding {
                     forbids: false,
                     what,
                 });
             }
+
             if let Some(what) = state.foreign {
                 // A node cannot remove a foreign assignment, and refuses to start.
                 let what = format!("{ip} is on this host now: {what}");
@@ -114,7 +119,8 @@ pub fn preflight_check(
                 });
             } else if state.has_address && expected != ExpectedHolder::ThisHost {
                 let what = format!(
-                    "{ip} is on this host now: unless a twinsite node holds it here, remove it from the network configuration"
+                    "{ip} is on this host now: unless a twinsite node holds it here, remove it \
+                     from the network configuration"
                 );
                 findings.push(HostFinding {
                     forbids: false,
@@ -129,6 +135,7 @@ pub fn preflight_check(
             });
         }
     }
+
     findings.extend(capabilities().into_iter().map(|what| HostFinding {
         forbids: false,
         what,
@@ -154,8 +161,10 @@ fn state_of(ip: IpAddr, interface: &str) -> io::Result<State> {
     let mut address = AddressHandle::open(ip, interface)?;
     let found = address.interface()?;
     let hardware = found.hardware.filter(|hardware| *hardware != [0; 6]);
-    let (has_address, foreign) = (address.is_assigned()?, address.foreign()?);
+    let has_address = address.is_assigned()?;
+    let foreign = address.foreign()?;
     let probe_source = hardware.filter(|_| found.is_up && !has_address);
+
     // Without the capability the probe fails. The missing capability is reported separately.
     let answered_by =
         probe_source.and_then(|hardware| find_responder(ip, found.index, hardware).ok()?);
@@ -176,6 +185,7 @@ fn capabilities() -> Vec<String> {
     else {
         return vec!["/proc/self/status does not list the capabilities of this process".to_owned()];
     };
+
     let missing = NEEDED.iter().filter(|(bit, ..)| effective >> bit & 1 == 0);
     missing
         .map(|(_, name, why)| {
@@ -196,18 +206,22 @@ pub fn is_virtual_machine() -> bool {
     flags.split_whitespace().any(|flag| flag == "hypervisor")
 }
 
-/// Warns about a virtual machine: a paused guest's clocks may stop, and the lease deadline with them.
+/// Warns about a virtual machine: a paused guest's clocks may stop, and the lease deadline with
+/// them.
 fn virtual_machine() -> Option<String> {
     if !is_virtual_machine() {
         return None;
     }
+
     let clock = if Path::new("/dev/ptp0").exists() {
         "/dev/ptp0 shows the host's time"
     } else {
         "there is no /dev/ptp0 to show the host's time"
     };
     Some(format!(
-        "this is a virtual machine: while the hypervisor pauses it, its clocks may stop, so a lease may not expire in time ({clock}); disable live migration and snapshots of running guests, or choose a lease longer than their pauses"
+        "this is a virtual machine: while the hypervisor pauses it, its clocks may stop, so a \
+         lease may not expire in time ({clock}); disable live migration and snapshots of running \
+         guests, or choose a lease longer than their pauses"
     ))
 }
 
@@ -217,10 +231,8 @@ mod tests {
 
     #[test]
     fn an_obstacle_is_reported_with_its_remedy() {
-        let (ip, lo) = (
-            "192.0.2.7".parse().unwrap(),
-            InterfaceName::new("lo").unwrap(),
-        );
+        let ip = "192.0.2.7".parse().unwrap();
+        let lo = InterfaceName::new("lo").unwrap();
         let missing = obstacle(ip, &InterfaceName::new("nothing7").unwrap()).unwrap();
         assert!(missing.contains("`ip link` lists"), "{missing}");
         assert_eq!(obstacle(ip, &lo), None);
@@ -243,6 +255,7 @@ mod tests {
             missing[0].forbids && missing[0].what.contains("no interface `nothing7`"),
             "{missing:?}"
         );
+
         let loopback = preflight_check(
             "127.0.0.1".parse().unwrap(),
             &InterfaceName::new("lo").unwrap(),
@@ -254,6 +267,7 @@ mod tests {
                 .any(|finding| finding.what.contains(part) && !finding.forbids)
         };
         assert!(warns_about("no Ethernet address"), "{loopback:?}");
+
         let configured = loopback.iter().find(|finding| finding.forbids).unwrap();
         assert!(
             configured

@@ -43,6 +43,7 @@ pub(crate) fn kernel_route(
         flags: RouteFlags::FibMatch | with_table,
         ..RouteHeader::default()
     };
+
     let request = RawMessage::new(RTM_GETROUTE, &header).with_address(RTA_DST, destination);
     let request = source.into_iter().fold(request, |request, source| {
         request.with_address(RTA_SRC, source)
@@ -68,6 +69,7 @@ pub(crate) fn list_rules(
             ..RuleHeader::default()
         },
     );
+
     let found: Vec<RawMessage> = match socket.list(request) {
         // The kernel has no policy routing.
         Err(error)
@@ -77,6 +79,7 @@ pub(crate) fn list_rules(
         }
         found => found?,
     };
+
     found
         .iter()
         .map(|rule| RoutingRule::decode(&rule.payload).map_err(invalid))
@@ -108,7 +111,8 @@ pub(crate) fn list_routes(
 
 /// The IPv4 routes to one destination, for source addresses that the host does not have.
 ///
-/// The kernel rejects a lookup with such a source. So this type applies the rules itself, as `fib_rules_lookup` does.
+/// The kernel rejects a lookup with such a source. So this type applies the rules itself, as
+/// `fib_rules_lookup` does.
 pub(crate) struct PolicyRoutes {
     destination: IpAddr,
     rules: Vec<RoutingRule>,
@@ -141,6 +145,7 @@ impl PolicyRoutes {
         if self.rules.iter().all(|rule| rule.source.length == 0) {
             return Ok(self.without_source.clone());
         }
+
         let mut priority_min = 0;
         for rule in self
             .rules
@@ -171,6 +176,7 @@ impl PolicyRoutes {
                 _ => return Ok(None),
             }
         }
+
         Ok(None)
     }
 }

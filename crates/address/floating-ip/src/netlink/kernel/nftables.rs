@@ -16,7 +16,8 @@ use std::io;
 
 /// `NFNL_SUBSYS_NFTABLES`: the subsystem that a batch addresses.
 const NFTABLES: u16 = 10;
-/// `NFNL_MSG_BATCH_BEGIN` and its attribute, the generation of the rule set (`include/uapi/linux/netfilter/nfnetlink.h`).
+/// `NFNL_MSG_BATCH_BEGIN` and its attribute, the generation of the rule set
+/// (`include/uapi/linux/netfilter/nfnetlink.h`).
 const BATCH_BEGIN: u8 = 16;
 const NFNL_BATCH_GENID: u16 = 1;
 /// Offset of `nlmsg_flags` in a message (`include/uapi/linux/netlink.h`).
@@ -27,7 +28,8 @@ const COMMENT: u8 = 0;
 /// One change, with the flags of its message.
 pub(crate) type Change = (NetfilterProtoFamily, NfTablesMessage, u16);
 
-/// Encoded changes. Encoding takes longer than the kernel's work, so repeated changes are kept in this form.
+/// Encoded changes. Encoding takes longer than the kernel's work, so repeated changes are kept in
+/// this form.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Batch {
     bytes: Vec<u8>,
@@ -69,11 +71,13 @@ pub(crate) fn commit(
         bytes: mut changes,
         last,
     } = changes.into();
+
     // The kernel responds after the whole batch, so one acknowledgement is enough.
     let flags = changes
         .get_mut(last + FLAGS_AT..)
         .and_then(|rest| rest.first_chunk_mut());
     let Some(flags) = flags else { return Ok(()) };
+
     *flags = (u16::from_ne_bytes(*flags) | NLM_F_ACK).to_ne_bytes();
     let generation = generation
         .map(|generation| DefaultNla::new(NFNL_BATCH_GENID, generation.to_be_bytes().to_vec()));
@@ -81,6 +85,7 @@ pub(crate) fn commit(
         message_type: BATCH_BEGIN,
         attributes: generation.into_iter().collect(),
     };
+
     let control = |what| {
         NetfilterMessage::new(
             NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, NFTABLES),

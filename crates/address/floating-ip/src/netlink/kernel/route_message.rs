@@ -1,7 +1,7 @@
 //! The messages of `NETLINK_ROUTE` that this program uses.
 //!
-//! The library's own message type decodes every attribute of every kind of link. That code has 400 kB, and an
-//! attribute that a newer kernel has changed would fail the whole response.
+//! The library's own message type decodes every attribute of every kind of link. That code has
+//! 400 kB, and an attribute that a newer kernel has changed would fail the whole response.
 
 use super::routing_message;
 use netlink_packet_core::{
@@ -88,6 +88,7 @@ impl RouteMessage {
             bytes.resize(start + part.buffer_len(), 0);
             part.emit(&mut bytes[start..]);
         };
+
         match self {
             Self::GetLink(link) | Self::NewLink(link) => {
                 append(&link.header);
@@ -177,6 +178,7 @@ fn link(payload: &[u8]) -> Result<Link, DecodeError> {
         header: LinkHeader::parse(payload)?,
         ..Link::default()
     };
+
     for attribute in NlasIterator::new(payload.get(link.header.buffer_len()..).unwrap_or_default())
     {
         let attribute = attribute?;
@@ -228,7 +230,8 @@ mod tests {
     }
 
     fn assignment(ip: &str) -> AddressMessage {
-        let (mut message, ip) = (AddressMessage::default(), ip.parse().unwrap());
+        let mut message = AddressMessage::default();
+        let ip = ip.parse().unwrap();
         (message.header.index, message.header.prefix_len) = (7, 24);
         message.attributes = vec![AddressAttribute::Address(ip), AddressAttribute::Local(ip)];
         message
@@ -240,7 +243,8 @@ mod tests {
             let mut labelled = expected.clone();
             labelled
                 .attributes
-                .insert(1, AddressAttribute::Label("eth".to_owned())); // four bytes, like an address
+                // four bytes, like an address
+                .insert(1, AddressAttribute::Label("eth".to_owned()));
             assert_eq!(
                 address(&RouteMessage::NewAddress(labelled).encode()).unwrap(),
                 expected

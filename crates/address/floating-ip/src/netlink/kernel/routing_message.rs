@@ -72,7 +72,8 @@ impl RawMessage {
         .append(header)
     }
 
-    /// Begins the request to add or delete a routing rule. systemd-networkd deletes foreign rules, except the kernel's.
+    /// Begins the request to add or delete a routing rule. systemd-networkd deletes foreign rules,
+    /// except the kernel's.
     pub(crate) fn own_rule(kind: u16, header: &RuleHeader) -> Self {
         let message = Self::new(kind, header);
         // Without a protocol, a deletion also finds the rule of an earlier version.
@@ -202,6 +203,7 @@ impl RouteEntry {
             metric: 0,
             hops: Vec::new(),
         };
+
         let attributes = attributes(payload, header.buffer_len())?;
         for (kind, value) in &attributes {
             match *kind {
@@ -246,7 +248,8 @@ fn next_hops(mut bytes: &[u8]) -> Result<Vec<NextHop>, DecodeError> {
 fn gateway(attributes: &[(u16, Vec<u8>)]) -> Option<IpAddr> {
     attributes.iter().find_map(|(kind, value)| match *kind {
         RTA_GATEWAY => address(value),
-        RTA_VIA => address(value.get(2..)?), // a gateway of the other family, after the number of that family
+        // a gateway of the other family, after the number of that family
+        RTA_VIA => address(value.get(2..)?),
         _ => None,
     })
 }
@@ -288,6 +291,7 @@ impl RoutingRule {
             has_other_selector: header.tos != 0,
             is_inverted: header.flags.contains(RuleFlags::Invert),
         };
+
         for (kind, value) in attributes(payload, header.buffer_len())? {
             match kind {
                 FRA_DST => rule.destination.base = address(&value),

@@ -1,7 +1,7 @@
 //! A netlink socket with one request in flight at a time.
 //!
-//! The kernel handles a request within `sendmsg`, so the whole response is ready when that call returns. No
-//! call here waits for another process.
+//! The kernel handles a request within `sendmsg`, so the whole response is ready when that call
+//! returns. No call here waits for another process.
 
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
@@ -35,7 +35,8 @@ impl NetlinkSocket {
     /// Opens a `NETLINK_ROUTE` socket on which the kernel filters dumps, such as by routing table.
     pub(crate) fn open_strict() -> io::Result<Self> {
         let open = Self::open(NETLINK_ROUTE)?;
-        drop(open.socket.set_netlink_get_strict_chk(true)); // before Linux 4.20, only the caller filters
+        // before Linux 4.20, only the caller filters
+        drop(open.socket.set_netlink_get_strict_chk(true));
         Ok(open)
     }
 
@@ -78,7 +79,8 @@ impl NetlinkSocket {
         self.responses::<M>().map(drop)
     }
 
-    /// Reads one datagram that the kernel has sent without a request. Fails with `WouldBlock` if none is waiting.
+    /// Reads one datagram that the kernel has sent without a request. Fails with `WouldBlock` if
+    /// none is waiting.
     pub(crate) fn notifications<M: NetlinkDeserializable>(&self) -> io::Result<Vec<M>> {
         let payloads = decode(&self.socket.recv_from_full()?.0)?.into_iter();
         let messages = payloads.filter_map(|payload| match payload {
@@ -129,6 +131,7 @@ impl NetlinkSocket {
                 }
             }
         }
+
         match failed {
             Some(code) => Err(io::Error::from_raw_os_error(code.abs())),
             None if over => Ok(found),

@@ -1,9 +1,10 @@
-//! Announces an address's new location: gratuitous ARP (RFC 5227, section 3) and unsolicited neighbour
-//! advertisements (RFC 4861, section 7.2.6). Also drives tickle ACKs (`tickle.rs`) and conflict detection
-//! (`conflict.rs`).
+//! Announces an address's new location: gratuitous ARP (RFC 5227, section 3) and unsolicited
+//! neighbour advertisements (RFC 4861, section 7.2.6). Also drives tickle ACKs (`tickle.rs`) and
+//! conflict detection (`conflict.rs`).
 //!
-//! The frames are built here. The firewall rules drop them like any other traffic while the address is
-//! blocked. For IPv4 that happens at the interface, since Linux 5.16; IPv6 frames pass through the kernel.
+//! The frames are built here. The firewall rules drop them like any other traffic while the address
+//! is blocked. For IPv4 that happens at the interface, since Linux 5.16; IPv6 frames pass through
+//! the kernel.
 
 use super::arp_socket::ArpSubscription;
 use super::conflict::ConflictDetector;
@@ -18,8 +19,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 use twinsite_model::HardwareAddress;
 
-/// Times of the first announcements after a takeover. They repeat because a frame may be lost, and switches
-/// that are still learning lose the first ones.
+/// Times of the first announcements after a takeover. They repeat because a frame may be lost, and
+/// switches that are still learning lose the first ones.
 const BURST: [Duration; 5] = [
     Duration::ZERO,
     Duration::from_millis(50),
@@ -31,7 +32,8 @@ const BURST: [Duration; 5] = [
 const FIRST_PROBE: Duration = BURST[2];
 /// Interval between later announcements.
 const AGAIN: Duration = Duration::from_secs(30);
-/// Shortest time from an announcement to a requested one. Two hosts that answer each other thus cause no storm.
+/// Shortest time from an announcement to a requested one. Two hosts that answer each other thus
+/// cause no storm.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two rounds of work, while tickle ACKs or probes are pending.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
@@ -43,7 +45,8 @@ const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 /// The Override flag: the receiver replaces its cached entry.
 const OVERRIDE: u8 = 0x20;
 const TARGET_LINK_LAYER_ADDRESS: u8 = 2;
-/// Hop limit. Receivers discard a lower one, because the packet has crossed a router (RFC 4861, section 7.1.2).
+/// Hop limit. Receivers discard a lower one, because the packet has crossed a router (RFC 4861,
+/// section 7.1.2).
 const HOPS: u32 = 255;
 
 /// Checks in advance that this process may open the socket for announcements.
@@ -118,10 +121,11 @@ impl AddressAnnouncer {
         }
     }
 
-    /// Announces the address, often at first and then periodically. Starts again when the link returns or changes,
-    /// because switches and neighbours may have lost the address or know an old hardware address. Pauses while `is_unblocked` returns
-    /// `Some(false)`, and stops at `None`. `orphans` lists the connections of earlier owners. `conflicting_host`
-    /// receives the conflicting host, or `None` if there is none.
+    /// Announces the address, often at first and then periodically. Starts again when the link
+    /// returns or changes, because switches and neighbours may have lost the address or know an old
+    /// hardware address. Pauses while `is_unblocked` returns `Some(false)`, and stops at `None`.
+    /// `orphans` lists the connections of earlier owners. `conflicting_host` receives the
+    /// conflicting host, or `None` if there is none.
     pub(crate) fn run(
         mut self,
         is_unblocked: impl Fn() -> Option<bool>,
@@ -129,7 +133,8 @@ impl AddressAnnouncer {
         foreign_host: impl Fn(Option<HardwareAddress>),
     ) {
         let taken_over = Instant::now();
-        let (mut began, mut announced) = (taken_over, taken_over);
+        let mut began = taken_over;
+        let mut announced = taken_over;
         let may = || is_unblocked() == Some(true);
         let mut tickling = TickleSender::new(self.address, orphans);
         let mut listening = self.hardware.and_then(|hardware| self.listen(hardware));
@@ -139,6 +144,7 @@ impl AddressAnnouncer {
                 .chain((1..).map(|times| BURST[BURST.len() - 1] + AGAIN * times))
                 .peekable()
         };
+
         let mut due = schedule();
         while let Some(unblocked) = is_unblocked() {
             if let Some(Interface {
@@ -151,21 +157,25 @@ impl AddressAnnouncer {
                     listening = hardware.and_then(|hardware| self.listen(hardware));
                 }
             }
+
             let is_due = unblocked && due.next_if(|due| began.elapsed() >= *due).is_some();
             let may_repeat = is_due || unblocked && announced.elapsed() >= REQUEST_INTERVAL;
             let announces = may_repeat && self.link.take_request() || is_due;
             if announces {
                 announced = Instant::now();
             }
+
             if let Some(hardware) = self.hardware.filter(|_| announces)
                 && let Err(error) = self.announce(hardware, &may)
             {
                 tracing::warn!(ip = %self.address, %error, "floating IP announcement failed");
             }
+
             // After the announcement, so that the clients' responses reach this host.
             if unblocked && let Err(error) = tickling.send_due(taken_over.elapsed(), &may) {
                 tracing::warn!(ip = %self.address, %error, "sending tickle ACKs failed");
             }
+
             // The first announcements leave the network to the clients, so they carry no probe.
             if let Some(listening) = listening.as_mut().filter(|_| unblocked)
                 && let Err(error) = check_for_conflicts(
@@ -174,18 +184,25 @@ impl AddressAnnouncer {
                     is_due && began.elapsed() >= FIRST_PROBE,
                 )
             {
-                tracing::debug!(ip = %self.address, %error, "conflict probe for a floating IP failed");
+                tracing::debug!(
+                    ip = %self.address,
+                    %error,
+                    "conflict probe for a floating IP failed"
+                );
             }
+
             foreign_host(
                 listening
                     .as_ref()
                     .and_then(ConflictDetector::conflicting_host),
             );
+
             let is_busy = !unblocked
                 || tickling.is_sending()
                 || listening
                     .as_ref()
                     .is_some_and(ConflictDetector::has_suspect);
+
             let announcement = due.peek().map(|due| due.saturating_sub(began.elapsed()));
             let round = tickling
                 .next_round()
@@ -207,12 +224,17 @@ impl AddressAnnouncer {
     fn listen(&self, hardware: [u8; 6]) -> Option<ConflictDetector> {
         let listening = ConflictDetector::open(self.address, self.index, hardware);
         let failed = |error: &io::Error| {
-            tracing::warn!(ip = %self.address, %error, "conflict detection is not available for a floating IP");
+            tracing::warn!(
+                ip = %self.address,
+                %error,
+                "conflict detection is not available for a floating IP"
+            );
         };
         listening.inspect_err(failed).ok()
     }
 
-    /// Sends one announcement. Preparation may be slow, so `may` is checked immediately before each frame.
+    /// Sends one announcement. Preparation may be slow, so `may` is checked immediately before each
+    /// frame.
     fn announce(&self, hardware: [u8; 6], may: &dyn Fn() -> bool) -> io::Result<()> {
         match self.address {
             IpAddr::V4(address) => gratuitous_arp(address, self.index, hardware, may),
@@ -273,10 +295,12 @@ fn advertise(
     socket.set_multicast_if_v6(index)?;
     socket.set_multicast_loop_v6(false)?;
     socket.bind(&SockAddr::from(SocketAddr::new(IpAddr::V6(address), 0)))?;
+
     let to = SocketAddrV6::new(ALL_NODES, 0, 0, index);
     if !may() {
         return Ok(());
     }
+
     // The kernel fills in the checksum (RFC 3542, section 3.1).
     socket
         .send_to(&advertisement(address, hardware), &SockAddr::from(to))

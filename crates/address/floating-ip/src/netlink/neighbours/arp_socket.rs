@@ -1,7 +1,7 @@
 //! One socket for each interface, on which all addresses of this process send and receive ARP.
 //!
-//! Closing a packet socket waits for a grace period. With one for each address, a killed process would take seconds to
-//! exit, and its guardian could not release the addresses until then.
+//! Closing a packet socket waits for a grace period. With one for each address, a killed process
+//! would take seconds to exit, and its guardian could not release the addresses until then.
 
 use crate::netlink::kernel::socket::network_namespace;
 use parking_lot::Mutex;
@@ -55,7 +55,10 @@ impl ArpSubscription {
             .upgrade()
             .map_or_else(|| ArpSocket::open(interface), Ok)?;
         *known = Arc::downgrade(&socket);
-        let (inbox, mut shared) = (Arc::default(), socket.lock());
+
+        let inbox = Arc::default();
+        let mut shared = socket.lock();
+
         // Earlier messages may come from the former owner.
         shared.distribute()?;
         shared.inboxes.retain(|(_, inbox)| inbox.strong_count() > 0);
@@ -84,11 +87,15 @@ impl ArpSubscription {
 
 impl ArpSocket {
     fn open(index: u32) -> io::Result<Arc<Mutex<Self>>> {
-        // Linux adds and removes the link header. Without a protocol, binding waits for no grace period.
+        // Linux adds and removes the link header. Without a protocol, binding waits for no grace
+        // period.
         let receiver = Socket::new(Domain::PACKET, Type::DGRAM, None)?;
         receiver.set_nonblocking(true)?;
+
         // The library binds the socket to the index, and sends to the hardware address.
-        let (name, description, mac) = (String::new(), String::new(), Some(MacAddr::broadcast()));
+        let name = String::new();
+        let description = String::new();
+        let mac = Some(MacAddr::broadcast());
         let destination = NetworkInterface {
             name,
             description,
@@ -97,6 +104,7 @@ impl ArpSocket {
             ips: Vec::new(),
             flags: 0,
         };
+
         let config = Config {
             channel_type: ChannelType::Layer3(ETHERTYPE_ARP),
             socket_fd: Some(receiver.try_clone()?.into_raw_fd()),
@@ -107,6 +115,7 @@ impl ArpSocket {
         let Channel::Ethernet(sender, _) = pnet_datalink::channel(&destination, config)? else {
             return Err(io::Error::other("the interface has no link layer"));
         };
+
         Ok(Arc::new(Mutex::new(Self {
             receiver,
             sender,
@@ -125,6 +134,7 @@ impl ArpSocket {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }
+
             let subscribers = self
                 .inboxes
                 .iter()

@@ -1,13 +1,13 @@
 //! Detects another host that answers for an address held here.
 //!
-//! Leases stop two nodes from answering together. They cannot stop a host outside the cluster, such as a
-//! clone or one configured by hand. The holder therefore sends ARP probes without a sender address (RFC 5227,
-//! section 2.1.1). For IPv6 it sends neighbour solicitations from another local address (RFC 4861, section
-//! 7.2.2). It also listens for packets that claim the address (RFC 5227, section 2.4). Every other node is
-//! blocked, so any reply comes from a foreign host.
+//! Leases stop two nodes from answering together. They cannot stop a host outside the cluster, such
+//! as a clone or one configured by hand. The holder therefore sends ARP probes without a sender
+//! address (RFC 5227, section 2.1.1). For IPv6 it sends neighbour solicitations from another local
+//! address (RFC 4861, section 7.2.2). It also listens for packets that claim the address (RFC 5227,
+//! section 2.4). Every other node is blocked, so any reply comes from a foreign host.
 //!
-//! A takeover never waits for the result, because that would delay it, and a foreign host could prevent it. A
-//! conflict raises an alarm, and the holder announces the address again.
+//! A takeover never waits for the result, because that would delay it, and a foreign host could
+//! prevent it. A conflict raises an alarm, and the holder announces the address again.
 
 use super::arp_socket::ArpSubscription;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
@@ -21,14 +21,15 @@ const NEIGHBOUR_SOLICITATION: u8 = 135;
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 const SOURCE_LINK_LAYER_ADDRESS: u8 = 1;
 const TARGET_LINK_LAYER_ADDRESS: u8 = 2;
-/// Hop limit. Receivers discard a lower one, because the packet has crossed a router (RFC 4861, section 7.1.1).
+/// Hop limit. Receivers discard a lower one, because the packet has crossed a router (RFC 4861,
+/// section 7.1.1).
 const HOPS: u32 = 255;
 /// Maximum number of messages read per call, which bounds the cost of a flood.
 const READ_MAX: usize = 64;
 /// Bytes read of each message. The data after the addresses is not needed.
 const MESSAGE_BYTES: usize = 256;
-/// Number of probes that a host must answer to count as a conflict. A single frame may be a delayed one from
-/// an earlier holder.
+/// Number of probes that a host must answer to count as a conflict. A single frame may be a delayed
+/// one from an earlier holder.
 const QUESTIONS_TO_BELIEVE: u32 = 2;
 /// Delay before the next probe after a first reply.
 const AGAIN: Duration = Duration::from_millis(500);
@@ -65,6 +66,7 @@ impl ConflictDetector {
                 ReplySource::NeighbourDiscovery(address, line)
             }
         };
+
         let hardware = HardwareAddress(hardware);
         Ok(Self {
             index,
@@ -110,6 +112,7 @@ impl ConflictDetector {
                 .collect(),
             ReplySource::NeighbourDiscovery(address, line) => advertisers(*address, line)?,
         };
+
         for said_by in senders {
             // Other interfaces of this host may be in the same network, and reply too.
             let is_ours = |said_by: HardwareAddress| {
@@ -134,7 +137,8 @@ impl ConflictDetector {
 
 /// Reads the waiting messages, and returns the hosts that advertise the address.
 fn advertisers(address: Ipv6Addr, mut line: &Socket) -> io::Result<Vec<HardwareAddress>> {
-    let (mut message, mut found) = ([0; MESSAGE_BYTES], Vec::new());
+    let mut message = [0; MESSAGE_BYTES];
+    let mut found = Vec::new();
     for _ in 0..READ_MAX {
         match line.read(&mut message) {
             Ok(length) => found.extend(advertiser(address, &message[..length])),
@@ -145,7 +149,8 @@ fn advertisers(address: Ipv6Addr, mut line: &Socket) -> io::Result<Vec<HardwareA
     Ok(found)
 }
 
-/// Returns the host, node or not, that answers for an address not held here. Blocks while it waits for replies.
+/// Returns the host, node or not, that answers for an address not held here. Blocks while it waits
+/// for replies.
 pub(crate) fn find_responder(
     address: IpAddr,
     index: u32,
@@ -237,7 +242,8 @@ fn solicited_node_address(address: Ipv6Addr) -> Ipv6Addr {
     Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00 | high & 0xff, low)
 }
 
-/// Builds a neighbour solicitation (RFC 4861, section 4.3). The kernel fills in the checksum (RFC 3542, section 3.1).
+/// Builds a neighbour solicitation (RFC 4861, section 4.3). The kernel fills in the checksum (RFC
+/// 3542, section 3.1).
 fn solicitation(address: Ipv6Addr, hardware: HardwareAddress) -> Vec<u8> {
     [
         &[NEIGHBOUR_SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..],
@@ -248,8 +254,8 @@ fn solicitation(address: Ipv6Addr, hardware: HardwareAddress) -> Vec<u8> {
     .concat()
 }
 
-/// Returns the host that advertises the address (RFC 4861, section 4.4). An advertisement without a hardware
-/// address is ignored.
+/// Returns the host that advertises the address (RFC 4861, section 4.4). An advertisement without a
+/// hardware address is ignored.
 fn advertiser(address: Ipv6Addr, message: &[u8]) -> Option<HardwareAddress> {
     let is_of_it =
         *message.first()? == NEIGHBOUR_ADVERTISEMENT && message.get(8..24)? == address.octets();

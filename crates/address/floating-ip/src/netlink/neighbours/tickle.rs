@@ -1,23 +1,23 @@
 //! Tickle ACKs make the clients of a lost owner notice immediately that their connections are gone.
 //!
 //! A client that waits for data from a dead owner would wait indefinitely. The new owner knows the
-//! connections, and sends each client an ACK from the address with numbers outside the window. The client
-//! must respond with an ACK that carries the expected numbers (RFC 9293, section 3.10.7.4; the challenge ACK
-//! of RFC 5961, section 5). This kernel does not know the connection, and responds with a reset (RFC 9293,
-//! section 3.10.7.1; with a listener, section 3.10.7.2). The reset has the expected number, so the client
-//! accepts it (RFC 5961, section 3.2).
+//! connections, and sends each client an ACK from the address with numbers outside the window. The
+//! client must respond with an ACK that carries the expected numbers (RFC 9293, section 3.10.7.4;
+//! the challenge ACK of RFC 5961, section 5). This kernel does not know the connection, and
+//! responds with a reset (RFC 9293, section 3.10.7.1; with a listener, section 3.10.7.2). The reset
+//! has the expected number, so the client accepts it (RFC 5961, section 3.2).
 //!
-//! No sequence number has to be known, and the client alone decides. A client without such a connection sends
-//! a harmless reset. A client that has reconnected to this host with the same ports keeps its connection.
-//! CTDB has used this method for twenty years.
+//! No sequence number has to be known, and the client alone decides. A client without such a
+//! connection sends a harmless reset. A client that has reconnected to this host with the same
+//! ports keeps its connection. CTDB has used this method for twenty years.
 //!
-//! Most clients are behind a NAT router, which tracks sequence numbers. It drops segments that are ahead, and
-//! forwards those that are behind as late ones (`tcp_in_window` in Linux's
-//! `net/netfilter/nf_conntrack_proto_tcp.c`). Of two numbers half the sequence space apart, one is behind. So
-//! one of the four combinations of sequence and acknowledgement number always passes.
+//! Most clients are behind a NAT router, which tracks sequence numbers. It drops segments that are
+//! ahead, and forwards those that are behind as late ones (`tcp_in_window` in Linux's
+//! `net/netfilter/nf_conntrack_proto_tcp.c`). Of two numbers half the sequence space apart, one is
+//! behind. So one of the four combinations of sequence and acknowledgement number always passes.
 //!
-//! The segments go through a raw socket with a supplied header. They thus use the kernel's routes and
-//! neighbours, and the rules drop them while the address is blocked.
+//! The segments go through a raw socket with a supplied header. They thus use the kernel's routes
+//! and neighbours, and the rules drop them while the address is blocked.
 
 use crate::connection::{ConnectionTuple, Flow};
 use crate::netlink::connection_tracking::ConnectionTracker;
@@ -34,15 +34,16 @@ use std::time::{Duration, Instant};
 /// Returns the current list of the earlier owners' connections.
 pub(crate) type StaleConnections = Arc<dyn Fn() -> Vec<ConnectionTuple> + Send + Sync>;
 
-/// Start times of the rounds after the address is unblocked. They repeat because a segment or its response
-/// may be lost. They are over half a second apart, because a kernel responds only that often per connection
-/// (`tcp_invalid_ratelimit` in Linux).
+/// Start times of the rounds after the address is unblocked. They repeat because a segment or its
+/// response may be lost. They are over half a second apart, because a kernel responds only that
+/// often per connection (`tcp_invalid_ratelimit` in Linux).
 const ROUNDS: [Duration; 3] = [
     Duration::ZERO,
     Duration::from_millis(700),
     Duration::from_millis(2_500),
 ];
-/// From this number of connections on, repetitions take processor time that the returning clients need.
+/// From this number of connections on, repetitions take processor time that the returning clients
+/// need.
 const RUSH: usize = 1_000;
 /// Start time of the round for the connections whose repetition has been deferred.
 const LATE_ROUND: Duration = Duration::from_secs(15);
@@ -92,13 +93,14 @@ impl TickleSender {
         }
     }
 
-    /// Sends the next batch if one is due. `since` is the time since unblocking. `may` is checked immediately
-    /// before each segment.
+    /// Sends the next batch if one is due. `since` is the time since unblocking. `may` is checked
+    /// immediately before each segment.
     pub(crate) fn send_due(&mut self, since: Duration, may: &dyn Fn() -> bool) -> io::Result<()> {
         if self.left.is_empty() {
             if self.next_round().is_none_or(|at| since < at) {
                 return Ok(());
             }
+
             let own = BTreeSet::from([self.address]);
             self.begin_round(|| {
                 open_connections(&own)
@@ -110,24 +112,34 @@ impl TickleSender {
             if self.left.is_empty() {
                 return Ok(());
             }
-            tracing::info!(ip = %self.address, round = self.begun, connections = self.left.len(), "tickling clients");
+
+            tracing::info!(
+                ip = %self.address,
+                round = self.begun,
+                connections = self.left.len(),
+                "tickling clients"
+            );
         }
+
         let socket = match self.socket.take() {
             Some(socket) => socket,
             None => open(self.address)?,
         };
         self.send(&socket, may);
+
         // Keep the socket until the round ends, because opening one is costly.
         self.socket = (!self.left.is_empty()).then_some(socket);
         Ok(())
     }
 
-    /// Chooses the connections of the next round. `present` returns the client address of each open connection.
+    /// Chooses the connections of the next round. `present` returns the client address of each open
+    /// connection.
     fn begin_round(&mut self, present: impl FnOnce() -> Vec<IpAddr>) {
         self.begun += 1;
         if self.begun > ROUNDS.len() {
             return self.left.extend(std::mem::take(&mut self.deferred));
         }
+
         // Fetch the list for each round, because updates from other nodes may arrive late.
         self.left = (self.orphans)();
         self.left
@@ -135,7 +147,9 @@ impl TickleSender {
         if self.begun == 1 || self.left.len() < RUSH {
             return;
         }
-        // An address with as many connections as before is probably back. Behind NAT, the new ones may be other people's.
+
+        // An address with as many connections as before is probably back. Behind NAT, the new ones
+        // may be other people's.
         let mut missing = BTreeMap::<IpAddr, i32>::new();
         let former = self.left.iter().map(|connection| (connection.client, 1));
         for (client, change) in former.chain(present().into_iter().map(|client| (client, -1))) {
@@ -165,14 +179,17 @@ impl TickleSender {
             let Some(connection) = self.left.last() else {
                 return;
             };
+
             self.tracker.track(Flow {
                 address: self.address,
                 tuple: *connection,
             });
+
             for numbers in NUMBERS {
                 if !may() {
                     return;
                 }
+
                 let to = SockAddr::from(SocketAddr::new(connection.client, 0));
                 match socket.send_to(&packet(self.address, *connection, numbers), &to) {
                     Err(error) if is_buffer_full(&error) => return,
@@ -188,7 +205,8 @@ impl TickleSender {
     }
 }
 
-/// Sends all rounds for an address that this host serves. It blocks for some seconds, and sends only while `may` holds.
+/// Sends all rounds for an address that this host serves. It blocks for some seconds, and sends
+/// only while `may` holds.
 pub fn tickle_clients(
     address: IpAddr,
     earlier: impl Fn() -> Vec<ConnectionTuple> + Send + Sync + 'static,
@@ -197,10 +215,9 @@ pub fn tickle_clients(
     const PAUSE: Duration = Duration::from_millis(25);
     /// Enough for a full list. It ends the work if the buffers never empty.
     const TIME_MAX: Duration = Duration::from_secs(90);
-    let (mut sender, began) = (
-        TickleSender::new(address, Arc::new(earlier)),
-        Instant::now(),
-    );
+
+    let mut sender = TickleSender::new(address, Arc::new(earlier));
+    let began = Instant::now();
     while (sender.is_sending() || sender.next_round().is_some())
         && began.elapsed() < TIME_MAX
         && may()
@@ -208,6 +225,7 @@ pub fn tickle_clients(
         sender.send_due(began.elapsed(), may)?;
         std::thread::sleep(PAUSE);
     }
+
     Ok(())
 }
 
@@ -266,6 +284,7 @@ fn segment(
         &[0; 4], // checksum and urgent pointer
     ]
     .concat();
+
     let pseudo = [
         &octets(address)[..],
         &octets(connection.client),
@@ -303,10 +322,8 @@ mod tests {
 
     #[test]
     fn a_rush_defers_only_the_repetitions_for_addresses_that_are_back() {
-        let (school, home) = (
-            IpAddr::from([198, 51, 100, 1]),
-            IpAddr::from([198, 51, 100, 2]),
-        );
+        let school = IpAddr::from([198, 51, 100, 1]);
+        let home = IpAddr::from([198, 51, 100, 2]);
         let rounds = |pupils: u16| {
             let clients = (0..pupils)
                 .map(|port| (school, port))
@@ -391,10 +408,8 @@ mod tests {
     fn one_segment_is_behind_any_sequence_numbers() {
         let is_behind = |number: u32, at: u32| at.wrapping_sub(number) < HALF;
         for seed in 0..100_000_u32 {
-            let (ours, theirs) = (
-                seed.wrapping_mul(0x9e37_79b9),
-                seed.wrapping_mul(0x85eb_ca6b),
-            );
+            let ours = seed.wrapping_mul(0x9e37_79b9);
+            let theirs = seed.wrapping_mul(0x85eb_ca6b);
             let behind =
                 |(own, acknowledged)| is_behind(own, ours) && is_behind(acknowledged, theirs);
             assert!(NUMBERS.into_iter().any(behind), "{ours} {theirs}");
@@ -415,6 +430,7 @@ mod tests {
             send_checks.set(send_checks.get() + 1);
             false
         };
+
         for millis in [0, 25, 699, 700, 725, 2_500, 2_525, 60_000] {
             tickling
                 .send_due(Duration::from_millis(millis), &may)

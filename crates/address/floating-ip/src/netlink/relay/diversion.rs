@@ -70,6 +70,7 @@ impl Diversion {
             .filter(|flow| self.flows.contains(flow) != is_diverted)
             .copied()
             .collect();
+
         for flows in Vec::from_iter(changed).chunks(TRANSACTION_FLOWS_MAX) {
             let element = |flow| {
                 ListAttribute::Element(vec![SetElementAttribute::Key(DataAttribute::Value(key(
@@ -81,6 +82,7 @@ impl Diversion {
                 SetElementList::Set(SET.to_owned()),
                 SetElementList::Elements(flows.iter().map(element).collect()),
             ];
+
             let message = SetElementMessage { attributes };
             if is_diverted {
                 self.table.change(
@@ -91,6 +93,7 @@ impl Diversion {
                 self.table
                     .change(NfTablesMessage::DeleteSetElement(message), 0)?;
             }
+
             for flow in flows {
                 if is_diverted {
                     self.flows.insert(*flow)
@@ -109,6 +112,7 @@ fn new_set(table: &str, is_ipv6: bool) -> NfTablesMessage {
     } else {
         (TYPE_IPV4, 16)
     };
+
     let key_type = [address, TYPE_PORT, address, TYPE_PORT]
         .into_iter()
         .fold(0, |all, next| all << TYPE_BITS | next);
@@ -157,6 +161,7 @@ fn set_mark(index: u32, mark: u32) -> Vec<Expressions> {
 /// Copies a TCP packet of a connection in the set to the device, and drops the original.
 fn divert(index: u32, is_ipv6: bool) -> Vec<Expressions> {
     use Register::{Reg1, Reg2, Reg32_01, Reg32_02, Reg32_03, Reg32_04, Reg32_05, Reg32_09};
+
     let key = if is_ipv6 {
         [
             (Reg1, IPV6_SOURCE),
@@ -172,6 +177,7 @@ fn divert(index: u32, is_ipv6: bool) -> Vec<Expressions> {
             (Reg32_03, DESTINATION_PORT),
         ]
     };
+
     let source = |kind, register: Register| {
         DefaultNla::new(kind, u32::from(register).to_be_bytes().to_vec())
     };

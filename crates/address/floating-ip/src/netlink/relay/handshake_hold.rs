@@ -1,6 +1,7 @@
 //! Makes new clients of a routed address wait while a reload replaces its listeners.
 //!
-//! Without a listener, the kernel refuses a client. A client that gets no answer tries again after a second.
+//! Without a listener, the kernel refuses a client. A client that gets no answer tries again after
+//! a second.
 
 use super::diversion::IPPROTO_TCP;
 use super::table::OwnedTable;
@@ -62,6 +63,7 @@ fn drop_opening(to: SocketAddr, flags: u8) -> Vec<Expressions> {
         [load(destination), equals(&octets(to.ip()))],
         [load(DESTINATION_PORT), equals(&to.port().to_be_bytes())],
     ];
+
     conditions
         .into_iter()
         .flatten()

@@ -1,4 +1,5 @@
-//! The routes of a relay's device. Rules select them by that device or its mark, so no other traffic of the host is affected.
+//! The routes of a relay's device. Rules select them by that device or its mark, so no other
+//! traffic of the host is affected.
 
 use crate::netlink::fence::rules::RELAY_PREFIX;
 use crate::netlink::kernel::route_message::RouteMessage;
@@ -22,13 +23,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 const RULE_PRIORITY: u32 = 10;
 /// Each device has two tables from here on, below those of `reply_routes.rs`.
 const FIRST_TABLE: u32 = 0x3f00_0000;
-/// Replies are at most this large, which fits every IPv6 path. IPv4 routers may fragment them, so ICMP needs no relay.
+/// Replies are at most this large, which fits every IPv6 path. IPv4 routers may fragment them, so
+/// ICMP needs no relay.
 const REPLY_MTU: u32 = 1_280;
 /// A diverted packet may have any size.
 const DEVICE_MTU: u32 = 65_535;
 /// Packets that wait for the process. Thousands of sockets may send together.
 const QUEUE_PACKETS: u32 = 16_384;
-/// The dummy address of RFC 7600. Loose reverse path filtering passes only packets on a device with an address.
+/// The dummy address of RFC 7600. Loose reverse path filtering passes only packets on a device with
+/// an address.
 const DEVICE_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 
 // From `rtnetlink.h`, `if_link.h` and `ip.h` in `include/uapi/linux`.
@@ -59,9 +62,12 @@ pub(super) fn add(name: &str, index: u32, is_ipv6: bool) -> io::Result<()> {
     if !is_ipv6 {
         unless_present(socket.change(device_address(index), NLM_F_CREATE | NLM_F_EXCL))?;
     }
-    let (gateway, [outgoing, incoming]) = (gateway(is_ipv6), tables(name));
+
+    let gateway = gateway(is_ipv6);
+    let [outgoing, incoming] = tables(name);
     let through_device = |table, kind, scope, destination| {
-        let (address_family, protocol) = (family(gateway), RouteProtocol::Static);
+        let address_family = family(gateway);
+        let protocol = RouteProtocol::Static;
         let header = RouteHeader {
             address_family,
             protocol,
@@ -71,10 +77,9 @@ pub(super) fn add(name: &str, index: u32, is_ipv6: bool) -> io::Result<()> {
         };
         route(RTM_NEWROUTE, header, table, destination).with_number(RTA_OIF, index)
     };
-    let (all, next_hop) = (
-        Selector::default(),
-        Selector::network(gateway, host_prefix(gateway)),
-    );
+    let all = Selector::default();
+    let next_hop = Selector::network(gateway, host_prefix(gateway));
+
     // A locked MTU clears the flag "don't fragment".
     let metrics = [(RTAX_MTU, REPLY_MTU), (RTAX_LOCK, 1 << RTAX_MTU)];
     let metrics = metrics
@@ -101,7 +106,8 @@ pub(super) fn remove(name: &str, is_ipv6: bool) {
     }
 }
 
-/// The numbers follow from the name, so that a later device with this name reuses the rules of a crashed process.
+/// The numbers follow from the name, so that a later device with this name reuses the rules of a
+/// crashed process.
 fn tables(name: &str) -> [u32; 2] {
     let number = name
         .trim_start_matches(RELAY_PREFIX)
@@ -110,7 +116,8 @@ fn tables(name: &str) -> [u32; 2] {
     [0, 1].map(|table| FIRST_TABLE + 2 * number + table)
 }
 
-/// Returns the mark of the packets that arrive on a device. With it, a firewall's reverse path lookup finds that device.
+/// Returns the mark of the packets that arrive on a device. With it, a firewall's reverse path
+/// lookup finds that device.
 pub(super) fn mark(name: &str) -> u32 {
     tables(name)[0]
 }
@@ -128,6 +135,7 @@ fn rules(kind: u16, name: &str, is_ipv6: bool) -> [RawMessage; 3] {
             .with_number(FRA_PRIORITY, RULE_PRIORITY)
             .with_number(FRA_TABLE, table)
     };
+
     [
         rule(FRA_OIFNAME, name, outgoing),
         rule(FRA_IIFNAME, name, incoming),
@@ -143,7 +151,9 @@ fn link_settings(index: u32) -> RawMessage {
         change_mask: LinkFlags::Up,
         ..LinkHeader::default()
     };
-    // The kernel takes the higher of the host's and the device's value. A strict filter would drop the clients' packets.
+
+    // The kernel takes the higher of the host's and the device's value. A strict filter would drop
+    // the clients' packets.
     let filter = attribute(IPV4_DEVCONF_RP_FILTER, LOOSE.to_ne_bytes().to_vec());
     RawMessage::new(RTM_SETLINK, &header)
         .with_number(IFLA_MTU, DEVICE_MTU)
@@ -155,7 +165,8 @@ fn link_settings(index: u32) -> RawMessage {
 }
 
 fn device_address(index: u32) -> RouteMessage {
-    let (address, mut message) = (IpAddr::V4(DEVICE_ADDRESS), AddressMessage::default());
+    let address = IpAddr::V4(DEVICE_ADDRESS);
+    let mut message = AddressMessage::default();
     (message.header.family, message.header.prefix_len) = (family(address), host_prefix(address));
     (message.header.scope, message.header.index) = (AddressScope::Host, index);
     message.attributes.push(AddressAttribute::Local(address));

@@ -41,6 +41,7 @@ impl OwnedTable {
         table
             .attributes
             .push(TableAttribute::Flags(TableFlags::Owner));
+
         let mut changes: Vec<Change> = vec![(
             family,
             NfTablesMessage::NewTable(table),
@@ -56,6 +57,7 @@ impl OwnedTable {
                 .into_iter()
                 .map(|rule| (family, new_rule(name, rule), NLM_F_CREATE | NLM_F_APPEND)),
         );
+
         let rule_set = RuleSet::of_this_namespace()?;
         rule_set.lock().commit(changes)?;
         Ok(Self {
@@ -76,6 +78,7 @@ impl OwnedTable {
             NetfilterMessageInner::NfTables(NfTablesMessage::NewRule(rule)) => rule.attributes,
             _ => Vec::new(),
         });
+
         let expressions = attributes.flat_map(|attribute| match attribute {
             RuleAttribute::Expressions(expressions) => expressions,
             _ => Vec::new(),
@@ -123,6 +126,7 @@ fn packets_of_counter(part: ExpressionAttribute) -> Option<u64> {
     else {
         return None;
     };
+
     let mut number = [0; size_of::<u64>()];
     let is_packets =
         |it: &&DefaultNla| it.kind() == NFTA_COUNTER_PACKETS && it.value_len() == size_of::<u64>();

@@ -35,14 +35,17 @@ impl MockZones {
                 vec![("retry-after", "0".to_owned())],
             );
         }
+
         let (zone, path) = path.split_once('/').unwrap();
         if !["example.org", "own.example.org"].contains(&zone) {
             return json_response(403, &json!({ "errorCode": "NOT_GRANTED_CALL" }));
         }
+
         let of_zone = self.records.iter().filter(|(_, record)| record[0] == zone);
         let id = path
             .strip_prefix("record/")
             .map(|id| id.parse::<u64>().unwrap());
+
         let body = match (request.method.as_str(), path, id) {
             (_, _, Some(id)) if !self.records.contains_key(&id) => {
                 return json_response(404, &json!({}));
@@ -98,16 +101,16 @@ async fn start() -> (StrictServer, Arc<Mutex<MockZones>>) {
 }
 
 fn client(server: &StrictServer, budgets: &RequestBudgets) -> OvhClient {
-    let (secret, consumer) = (
-        server.secret("secret", "AS"),
-        server.secret("consumer", "CK"),
-    );
+    let secret = server.secret("secret", "AS");
+    let consumer = server.secret("consumer", "CK");
     let login = OvhLogin::Application {
         key: "AK".to_owned(),
         secret,
         consumer,
     };
-    let (endpoint, authorities) = (server.endpoint("/1.0"), Some(server.authorities()));
+
+    let endpoint = server.endpoint("/1.0");
+    let authorities = Some(server.authorities());
     OvhClient::new(
         OvhClientConfig {
             endpoint,
@@ -121,8 +124,10 @@ fn client(server: &StrictServer, budgets: &RequestBudgets) -> OvhClient {
 
 #[tokio::test]
 async fn each_value_is_published_once_and_removed_alone() {
-    let ((server, zones), budgets) = (start().await, RequestBudgets::default());
-    let (first, successor) = (client(&server, &budgets), client(&server, &budgets));
+    let (server, zones) = start().await;
+    let budgets = RequestBudgets::default();
+    let first = client(&server, &budgets);
+    let successor = client(&server, &budgets);
     for (client, value, is_present, published) in [
         (&first, "a", true, &["a"][..]),
         (&first, "a", true, &["a"]),
@@ -146,6 +151,7 @@ async fn a_record_goes_to_the_longest_zone_of_its_name() {
         .set_txt(&records, true)
         .await
         .unwrap();
+
     let expected = [
         ["example.org", "_acme-challenge.meet", "a"],
         ["own.example.org", "_acme-challenge", "b"],
@@ -157,7 +163,8 @@ async fn a_record_goes_to_the_longest_zone_of_its_name() {
 
 #[tokio::test]
 async fn many_records_wait_for_the_budget_and_displace_no_other_request() {
-    let ((server, zones), budgets) = (start().await, RequestBudgets::default());
+    let (server, zones) = start().await;
+    let budgets = RequestBudgets::default();
     let client = client(&server, &budgets);
     let names: Vec<_> = (0..15)
         .map(|number| format!("_acme-challenge.n{number}.example.org"))
@@ -168,6 +175,7 @@ async fn many_records_wait_for_the_budget_and_displace_no_other_request() {
         assert_eq!(zones.lock().published["example.org"].len(), 15);
         client.set_txt(&records, false).await.unwrap();
     };
+
     let count = |text: &str| {
         server
             .lines()
@@ -175,6 +183,7 @@ async fn many_records_wait_for_the_budget_and_displace_no_other_request() {
             .filter(|line| line.contains(text))
             .count()
     };
+
     let minutes = async {
         let budget = budgets.budget("ovh AK".to_owned(), 60, Duration::from_mins(1));
         for minute in 1..=4 {
@@ -187,6 +196,7 @@ async fn many_records_wait_for_the_budget_and_displace_no_other_request() {
             budgets.expire();
         }
     };
+
     timeout(Duration::from_secs(50), async {
         tokio::join!(change, minutes)
     })
@@ -204,6 +214,7 @@ async fn a_rejection_keeps_its_cause_and_a_rate_limit_only_delays() {
         zones.lock().rejection = rejection;
         client.set_txt(&[(name, "a")], true).await
     };
+
     let error = add(
         NAME,
         Some((403, json!({ "errorCode": "INVALID_CREDENTIAL" }))),
@@ -214,6 +225,7 @@ async fn a_rejection_keeps_its_cause_and_a_rate_limit_only_delays() {
         error.contains("has expired") && !error.contains("no DNS zone"),
         "{error}"
     );
+
     let foreign = "_acme-challenge.example.net";
     let error = add(
         foreign,
@@ -222,6 +234,7 @@ async fn a_rejection_keeps_its_cause_and_a_rate_limit_only_delays() {
     .await
     .unwrap_err();
     assert!(error.contains("This key is invalid"), "{error}");
+
     for rejection in [None, Some((404, json!({})))] {
         let error = add(foreign, rejection).await.unwrap_err();
         assert!(error.ends_with("/domain/zone/ZONE/*"), "{error}");

@@ -1,10 +1,10 @@
-//! The connection log of one address and token, and its replica on a peer. The log is a set of connections
-//! with a history of changes. This module is pure and does no I/O.
+//! The connection log of one address and token, and its replica on a peer. The log is a set of
+//! connections with a history of changes. This module is pure and does no I/O.
 //!
-//! Every change has a sequence number. A peer reports the last number that it has. It then receives the later
-//! changes, or a full snapshot if those are no longer kept. Lost messages are therefore sent again, and
-//! duplicate or late ones are ignored. Changes carry a checksum of all connections, and a replica with a
-//! different checksum is reset.
+//! Every change has a sequence number. A peer reports the last number that it has. It then receives
+//! the later changes, or a full snapshot if those are no longer kept. Lost messages are therefore
+//! sent again, and duplicate or late ones are ignored. Changes carry a checksum of all connections,
+//! and a replica with a different checksum is reset.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::Hasher;
@@ -12,7 +12,8 @@ use std::ops::Bound;
 use twinsite_floating_ip::ConnectionTuple;
 use xxhash_rust::xxh64::Xxh64;
 
-/// Maximum number of connections in a log. New connections are left out above it, because the older ones are the tunnels.
+/// Maximum number of connections in a log. New connections are left out above it, because the older
+/// ones are the tunnels.
 pub(super) const ROLL_MAX: usize = 100_000;
 /// Number of changes kept. A peer that lags further receives a snapshot.
 const CHANGES_KEPT: usize = 32_768;
@@ -33,7 +34,8 @@ pub enum SyncChunk {
     },
     /// One part of a snapshot.
     Part {
-        /// Number of the last change when the snapshot began. Replication continues from there after the last part.
+        /// Number of the last change when the snapshot began. Replication continues from there
+        /// after the last part.
         at: u64,
         /// Index of this part, starting at zero.
         number: u32,
@@ -121,6 +123,7 @@ impl ConnectionLog {
         {
             return false;
         }
+
         if self.open.set(connection, is_open) {
             self.number += 1;
             self.changes.push_back((connection, is_open, self.open.sum));
@@ -128,6 +131,7 @@ impl ConnectionLog {
                 self.changes.pop_front();
             }
         }
+
         true
     }
 
@@ -194,10 +198,11 @@ impl PeerCursor {
         self.parts.is_none() && self.has == connection_log.number
     }
 
-    /// Returns the next message for this peer. A peer that is up to date gets an empty delta, so that it can
-    /// check its replica.
+    /// Returns the next message for this peer. A peer that is up to date gets an empty delta, so
+    /// that it can check its replica.
     pub(super) fn next(&mut self, connection_log: &ConnectionLog) -> SyncChunk {
-        // Restart the snapshot if the changes since its start are no longer kept, because they must follow the last part.
+        // Restart the snapshot if the changes since its start are no longer kept, because they must
+        // follow the last part.
         self.parts
             .take_if(|parts| connection_log.changes_after(parts.at).is_none());
         if self.parts.is_none()
@@ -205,6 +210,7 @@ impl PeerCursor {
         {
             return changes;
         }
+
         let parts = self.parts.get_or_insert(SnapshotCursor {
             at: connection_log.number,
             number: 0,
@@ -213,7 +219,8 @@ impl PeerCursor {
         connection_log.part(parts)
     }
 
-    /// Records that the peer received `piece` and is now at change `has`. Returns whether that is the expected progress.
+    /// Records that the peer received `piece` and is now at change `has`. Returns whether that is
+    /// the expected progress.
     pub(super) fn record_ack(&mut self, piece: &SyncChunk, has: u64) -> bool {
         match piece {
             SyncChunk::Part {
@@ -250,7 +257,8 @@ pub(super) struct ConnectionReplica {
     open: ConnectionSet,
     /// Number of the last applied change.
     number: u64,
-    /// The replica may contain changes up to this number, because snapshot parts are read at different times.
+    /// The replica may contain changes up to this number, because snapshot parts are read at
+    /// different times.
     mixed_until: u64,
     filling: Option<PartialSnapshot>,
 }
@@ -274,8 +282,10 @@ impl ConnectionReplica {
             SyncChunk::Changes { from, changes, sum } if from == self.number => {
                 self.change(changes, sum)?
             }
-            SyncChunk::Changes { .. } => {} // Out of sequence. The response gives the sender the right position.
-            // Already applied: the part arrived late, or was sent again because the last response was lost.
+            // Out of sequence. The response gives the sender the right position.
+            SyncChunk::Changes { .. } => {}
+            // Already applied: the part arrived late, or was sent again because the last response
+            // was lost.
             SyncChunk::Part { at, .. } if at <= self.number => {}
             SyncChunk::Part {
                 at,
@@ -291,6 +301,7 @@ impl ConnectionReplica {
                         open: ConnectionSet::default(),
                     });
                 }
+
                 let fits =
                     |filling: &&mut PartialSnapshot| (filling.at, filling.next) == (at, number);
                 if let Some(filling) = self.filling.as_mut().filter(fits) {
@@ -318,20 +329,24 @@ impl ConnectionReplica {
     ) -> Result<(), TooManyConnections> {
         self.number += changes.len() as u64;
         let number = self.number;
+
         // Drop a snapshot started by a late part, because the sender will not continue it.
         self.filling.take_if(|filling| filling.at <= number);
         for (connection, is_open) in changes {
             self.open.set(connection, is_open);
         }
+
         if self.open.connections.len() > ROLL_MAX {
             *self = Self::default();
             return Err(TooManyConnections);
         }
+
         if self.number >= self.mixed_until && self.open.sum != sum {
             // A mismatch should be impossible. Reset the replica to repair it anyway.
             metrics::counter!("twinsite_connection_copies_wrong_total").increment(1);
             *self = Self::default();
         }
+
         Ok(())
     }
 
@@ -344,7 +359,8 @@ impl ConnectionReplica {
                 .map_or(0, |filling| filling.open.connections.len())
     }
 
-    /// Returns all connections that may be open. During a snapshot transfer this includes the previous contents.
+    /// Returns all connections that may be open. During a snapshot transfer this includes the
+    /// previous contents.
     pub(super) fn connections(&self) -> impl Iterator<Item = ConnectionTuple> {
         let filling = self
             .filling

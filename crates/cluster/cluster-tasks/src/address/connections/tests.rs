@@ -75,8 +75,8 @@ fn sync_event() -> impl Strategy<Value = SyncEvent> {
 }
 
 proptest! {
-    /// Under loss, delay and restarts, a replica never overstates its position. Once the network is healthy,
-    /// it converges within twice as many messages as there are chunks.
+    /// Under loss, delay and restarts, a replica never overstates its position. Once the network is
+    /// healthy, it converges within twice as many messages as there are chunks.
     #[test]
     fn a_replica_converges_to_the_log(history in prop::collection::vec(sync_event(), 0..200), changes in 1_usize..12, piece in 1_usize..5) {
         let mut connection_log = log_with_limits(changes, piece);
@@ -113,8 +113,9 @@ proptest! {
                 SyncEvent::Forgotten => copy = ConnectionReplica::default(),
             }
         }
-        // The sender may overestimate the peer's position, or the peer may have lost earlier parts. Allow for
-        // the wasted rest of that snapshot, a new snapshot, and the changes made during it.
+        // The sender may overestimate the peer's position, or the peer may have lost earlier parts.
+        // Allow for the wasted rest of that snapshot, a new snapshot, and the changes made during
+        // it.
         let enough = 4 + 2 * (connection_log.len() / piece + 1) + changes;
         let mut messages = 0;
         loop {
@@ -138,7 +139,9 @@ fn changes_during_a_snapshot_are_replicated() {
     for number in 0..8 {
         connection_log.record(connection(number), true);
     }
-    let (mut cursor, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
+
+    let mut cursor = PeerCursor::default();
+    let mut copy = ConnectionReplica::default();
     let mut changes = [(7, false), (100, true), (0, false)].into_iter();
     let mut messages = 0;
     while !cursor.is_up_to_date(&connection_log) {
@@ -154,11 +157,13 @@ fn changes_during_a_snapshot_are_replicated() {
     assert_eq!(all(copy.connections()), all(connection_log.connections()));
 }
 
-/// The replica keeps its old contents during a snapshot transfer, because the owner may crash halfway.
+/// The replica keeps its old contents during a snapshot transfer, because the owner may crash
+/// halfway.
 #[test]
 fn a_replica_keeps_its_contents_during_a_snapshot() {
     let mut connection_log = log_with_limits(1, 1);
-    let (mut cursor, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
+    let mut cursor = PeerCursor::default();
+    let mut copy = ConnectionReplica::default();
     let sync_once =
         |connection_log: &ConnectionLog, cursor: &mut PeerCursor, copy: &mut ConnectionReplica| {
             let piece = cursor.next(connection_log);
@@ -166,6 +171,7 @@ fn a_replica_keeps_its_contents_during_a_snapshot() {
             cursor.record_ack(&piece, has);
             piece
         };
+
     for number in 0..3 {
         connection_log.record(connection(number), true);
         sync_once(&connection_log, &mut cursor, &mut copy);
@@ -173,6 +179,7 @@ fn a_replica_keeps_its_contents_during_a_snapshot() {
     for number in 3..6 {
         connection_log.record(connection(number), true);
     }
+
     let first = sync_once(&connection_log, &mut cursor, &mut copy);
     assert!(
         matches!(
@@ -185,6 +192,7 @@ fn a_replica_keeps_its_contents_during_a_snapshot() {
         ),
         "{first:?}"
     );
+
     for number in 0..3 {
         assert!(copy.connections().any(|known| known == connection(number)));
     }
@@ -194,10 +202,12 @@ fn a_replica_keeps_its_contents_during_a_snapshot() {
 fn a_checksum_mismatch_resets_the_replica() {
     let mut connection_log = ConnectionLog::default();
     connection_log.record(connection(1), true);
-    let (mut cursor, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
+    let mut cursor = PeerCursor::default();
+    let mut copy = ConnectionReplica::default();
     let SyncChunk::Changes { from, changes, sum } = cursor.next(&connection_log) else {
         panic!("one change is kept")
     };
+
     let wrong = SyncChunk::Changes {
         from,
         changes,
@@ -205,6 +215,7 @@ fn a_checksum_mismatch_resets_the_replica() {
     };
     assert_eq!(copy.apply(wrong.clone()), Ok(0));
     assert!(!cursor.record_ack(&wrong, 0));
+
     let right = cursor.next(&connection_log);
     assert_eq!(copy.apply(right), Ok(1));
     assert_eq!(all(copy.connections()), [connection(1)]);
@@ -368,6 +379,7 @@ impl ConnectionSync for LossyTransport {
         if number == 0 {
             return Err("lost on its way");
         }
+
         let there = self.others[&to].lock().clone();
         let has = there
             .receive(HOLDER, call, TokioRuntime::boot_now())
@@ -400,7 +412,8 @@ impl LossyTransport {
     }
 }
 
-/// Runs the real task over a lossy network. It needs no store and no quorum, and the replicas outlive the owner.
+/// Runs the real task over a lossy network. It needs no store and no quorum, and the replicas
+/// outlive the owner.
 #[tokio::test(start_paused = true)]
 async fn replication_survives_message_loss_and_the_owner_stopping() {
     let others = [NodeId(2), NodeId(3)].map(|node| (node, Mutex::default()));
@@ -408,7 +421,8 @@ async fn replication_survives_message_loss_and_the_owner_stopping() {
         others: Arc::new(others.into()),
         sent: Arc::default(),
     };
-    let (proxy, stop) = (FakeProxy::default(), CancellationToken::new());
+    let proxy = FakeProxy::default();
+    let stop = CancellationToken::new();
     let connections = Connections::default();
     let spreading = ConnectionReplicator {
         connections,

@@ -43,7 +43,8 @@ fn only_the_latest_grant_is_queued() {
     assert!(orders.take().is_none());
 
     orders.hold(token(1), until(2_000));
-    let (first, second) = (oneshot::channel(), oneshot::channel());
+    let first = oneshot::channel();
+    let second = oneshot::channel();
     orders.stop(token(1), LeaseStopReason::Involuntary, first.0);
     orders.stop(token(2), LeaseStopReason::Planned, second.0);
     orders.hold(token(3), until(3_000));
@@ -81,7 +82,8 @@ enum Fault {
     ClosingHangs,
 }
 
-/// The provider, the proxy and the guardian of a driver. Each connection takes a millisecond to close.
+/// The provider, the proxy and the guardian of a driver. Each connection takes a millisecond to
+/// close.
 struct FakeHost {
     fault: Fault,
     lease_end: BootTime,
@@ -181,7 +183,8 @@ enum Fate {
     Killed { after_lease: Duration },
 }
 
-/// Stops a holder whose connections need ten seconds to close. A planned stop begins in the middle of the lease.
+/// Stops a holder whose connections need ten seconds to close. A planned stop begins in the middle
+/// of the lease.
 async fn stop_busy_holder(why: LeaseStopReason, fault: Fault) -> Fate {
     let host = Arc::new(FakeHost {
         fault,

@@ -1,4 +1,5 @@
-//! Tests of one lease task with a real log, a real controller and a driver that only records its calls.
+//! Tests of one lease task with a real log, a real controller and a driver that only records its
+//! calls.
 
 use super::*;
 use crate::single_node::{NoPeers, SingleNode, TIMEOUT};
@@ -21,7 +22,8 @@ struct RecordingDriver {
 
 impl RecordingDriver {
     fn new(gone: bool) -> Arc<Self> {
-        let (gone, failed) = (watch::Sender::new(gone), watch::Sender::new(None));
+        let gone = watch::Sender::new(gone);
+        let failed = watch::Sender::new(None);
         Arc::new(Self {
             held: Mutex::default(),
             stopped: Mutex::default(),
@@ -74,6 +76,7 @@ impl LeaseFixture {
             &Supervisor::new::<twinsite_consensus::TokioRuntime>(stop.clone()),
             stop.clone(),
         );
+
         let assigned_driver =
             watch::Sender::new(Some(Arc::clone(ip_driver) as Arc<dyn FloatingIpDriver>));
         let identity = LeaseIdentity {
@@ -82,6 +85,7 @@ impl LeaseFixture {
             incarnation: INCARNATION,
             is_reloading: Arc::default(),
         };
+
         let agent = LeaseTask::new(
             identity,
             lead.raft.clone(),
@@ -91,6 +95,7 @@ impl LeaseFixture {
             Timing::of(Profile::Lan),
             Margins::default(),
         );
+
         let owners = crate::address::owner_watches::OwnerWatches::default();
         tokio::spawn(owners.clone().run(lead.raft.clone()));
         tokio::spawn(agent.run(owners.watch(&lead.ip()), stop.clone()));
@@ -106,6 +111,7 @@ impl LeaseFixture {
     async fn assign(&self) -> Token {
         let ip = self.lead.ip();
         let deadline = Instant::now() + TIMEOUT;
+
         let before = self.lead.raft.state().owner(&ip).map(|owner| owner.token);
         let operation = loop {
             let owner = self.lead.raft.state().owner(&ip).cloned();
@@ -114,6 +120,7 @@ impl LeaseFixture {
             } else {
                 OperationKind::Placement
             };
+
             let begin = Command::BeginOperation {
                 ip: ip.clone(),
                 kind,
@@ -125,6 +132,7 @@ impl LeaseFixture {
                 detection: Duration::ZERO,
                 overrides: Vec::new(),
             };
+
             match self.lead.propose(begin).await {
                 Ok(Effect::Began(operation)) => break operation,
                 // The previous move is still running; the controller may be working on it too.
@@ -132,13 +140,16 @@ impl LeaseFixture {
                 Err(Refusal::OwnerChanged { .. }) => {}
                 other => panic!("{other:?}"),
             }
+
             assert!(
                 Instant::now() < deadline,
                 "the move before this one never ends"
             );
         };
+
         // The controller drives the move too; the later proposal is rejected.
-        let (fence, detail) = (Fence::Released, String::new());
+        let fence = Fence::Released;
+        let detail = String::new();
         drop(
             self.lead
                 .propose(Command::CompleteFence {
@@ -149,6 +160,7 @@ impl LeaseFixture {
                 })
                 .await,
         );
+
         drop(
             self.lead
                 .propose(Command::Assign {
@@ -157,6 +169,7 @@ impl LeaseFixture {
                 })
                 .await,
         );
+
         let given = || {
             let state = self.lead.raft.state();
             state
@@ -177,7 +190,8 @@ impl Drop for LeaseFixture {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_driver_starts_after_the_old_one_has_released() {
-    let (old, new) = (RecordingDriver::new(false), RecordingDriver::new(true));
+    let old = RecordingDriver::new(false);
+    let new = RecordingDriver::new(true);
     let alone = LeaseFixture::start(&old).await;
     let first = alone.assign().await;
     until("held", || old.holds(first)).await;
@@ -226,7 +240,8 @@ async fn a_token_that_cannot_be_held_is_released() {
 /// An address that was removed and added again gets its token and its new driver in any order.
 #[tokio::test(start_paused = true)]
 async fn a_token_that_arrives_before_its_driver_is_held() {
-    let (old, new) = (RecordingDriver::new(true), RecordingDriver::new(true));
+    let old = RecordingDriver::new(true);
+    let new = RecordingDriver::new(true);
     let alone = LeaseFixture::start(&old).await;
     alone.assigned_driver.send_replace(None);
     let token = alone.assign().await;

@@ -1,7 +1,8 @@
 //! Decides when this node reads the routing of an address.
 //!
-//! One node reads for the whole cluster, and its view reaches the others through the leader. Every other node waits a
-//! little longer than the one before it. So it reads only if all earlier ones have stopped, and then becomes the reader.
+//! One node reads for the whole cluster, and its view reaches the others through the leader. Every
+//! other node waits a little longer than the one before it. So it reads only if all earlier ones
+//! have stopped, and then becomes the reader.
 
 use std::time::Duration;
 use twinsite_controller::RoutingView;
@@ -49,6 +50,7 @@ impl PollSchedule {
             after_call,
             stagger,
         } = intervals;
+
         let is_awaited = self.is_awaited(view);
         if let Some((at, failures @ 1..)) = self.attempt {
             // A failing node retries regardless of the others, so that its error clears.
@@ -62,12 +64,14 @@ impl PollSchedule {
                     .saturating_mul(1 << (failures - 1).min(8))
                     .min(longest);
         }
+
         let (call, ended) = self.last_call;
         let due = match view {
             None => ended,
             Some(view) if view.after < call => ended + if rank == 0 { after_call } else { awaited },
             Some(view) => now + if view.busy { awaited } else { idle }.saturating_sub(view.age),
         };
+
         // An overdue view has used up a part of the stagger.
         let overdue = view
             .filter(|view| view.after >= call)
@@ -130,6 +134,7 @@ mod tests {
             [0, 1, 2].map(|rank| due(Some(view(5, false, 34)), rank, None)),
             [1_000, 1_000, 1_002]
         );
+
         assert_eq!(
             [0, 1, 2].map(|rank| due(Some(view(5, true, 1)), rank, None)),
             [1_001, 1_004, 1_007]

@@ -18,7 +18,8 @@ pub struct ProviderStatusMap {
 /// Provider status of one address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProviderCallStatus {
-    /// The newest known routing, read by any node. It stays after a failed read, and may have expired.
+    /// The newest known routing, read by any node. It stays after a failed read, and may have
+    /// expired.
     pub routing: Option<RoutingView>,
     /// Time at which `routing` had its stated age.
     pub(super) routing_at: BootTime,
@@ -111,17 +112,19 @@ impl ProviderStatusMap {
         self.budgets.log(M::wall_now())
     }
 
-    /// Adopts newer routings and the other nodes' requests. Ages count from `requested`, because this node may have been
-    /// suspended since.
+    /// Adopts newer routings and the other nodes' requests. Ages count from `requested`, because
+    /// this node may have been suspended since.
     pub(crate) fn adopt(&self, requested: BootTime, digest: &ProviderDigest) {
         let mut all = self.all();
         if !all.is_empty() {
             self.budgets.merge(&digest.requests);
         }
+
         for (ip, status) in all.iter_mut() {
             let Some(shared) = digest.views.get(ip) else {
                 continue;
             };
+
             let at = requested.max(status.routing_at);
             let shared = shared.older_by(at.since(requested));
             if status
@@ -134,7 +137,8 @@ impl ProviderStatusMap {
         }
     }
 
-    /// Stores the findings of a preflight check; an empty list means that it passed. Returns whether the status changed.
+    /// Stores the findings of a preflight check; an empty list means that it passed. Returns
+    /// whether the status changed.
     pub fn set_findings(&self, ip: &FloatingIpName, findings: Vec<String>) -> bool {
         self.update(ip, |status| {
             if findings.is_empty() && !status.findings.is_empty() {
@@ -145,7 +149,8 @@ impl ProviderStatusMap {
         })
     }
 
-    /// Clears the status of an address whose provider client was removed. Keeps the outcome of the last call.
+    /// Clears the status of an address whose provider client was removed. Keeps the outcome of the
+    /// last call.
     pub fn forget(&self, ip: &FloatingIpName) {
         if let Some(status) = self.all().get_mut(ip) {
             *status = ProviderCallStatus {
@@ -177,16 +182,15 @@ mod tests {
 
     #[test]
     fn only_a_newer_routing_is_adopted() {
-        let (map, ip): (_, FloatingIpName) =
-            (ProviderStatusMap::default(), "public".parse().unwrap());
+        let map = ProviderStatusMap::default();
+        let ip: FloatingIpName = "public".parse().unwrap();
         let at = |seconds| BootTime(Duration::from_secs(seconds));
         map.update(&ip, |_| {});
+
         let offer = |requested, by, after, age| {
-            let (after, age, lifetime) = (
-                ProviderCallId(after),
-                Duration::from_secs(age),
-                Duration::from_secs(35),
-            );
+            let after = ProviderCallId(after);
+            let age = Duration::from_secs(age);
+            let lifetime = Duration::from_secs(35);
             let view = RoutingView {
                 to: None,
                 busy: false,
@@ -195,6 +199,7 @@ mod tests {
                 age,
                 lifetime,
             };
+
             map.adopt(
                 at(requested),
                 &ProviderDigest {
@@ -205,10 +210,12 @@ mod tests {
             map.all()[&ip].routing.as_ref().unwrap().by.0
         };
         assert_eq!(offer(100, 1, 4, 10), 1);
+
         assert_eq!(offer(110, 2, 4, 21), 1, "read earlier");
         assert_eq!(offer(110, 3, 4, 19), 3, "read later");
         assert_eq!(offer(50, 4, 4, 0), 3, "a late response");
         assert_eq!(offer(110, 5, 5, 30), 5, "read after a newer call");
+
         // A host that resumes from a suspend must not announce an address based on stale routing.
         let is_current = |now| map.all()[&ip].at(at(now)).routing.unwrap().is_current();
         assert_eq!((is_current(114), is_current(115)), (true, false));

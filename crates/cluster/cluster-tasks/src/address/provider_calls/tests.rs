@@ -84,7 +84,9 @@ impl RunnerFixture {
             format: Format::NEWEST,
         })
         .await;
-        let (ip, me) = (lead.ip(), lead.spec.nodes[0].id);
+
+        let ip = lead.ip();
+        let me = lead.spec.nodes[0].id;
         let begun = lead
             .commit(Command::BeginOperation {
                 ip: ip.clone(),
@@ -101,7 +103,9 @@ impl RunnerFixture {
         let twinsite_model::Effect::Began(operation) = begun else {
             panic!("{begun:?}")
         };
-        let (fence, detail) = (Fence::NoOwner, String::new());
+
+        let fence = Fence::NoOwner;
+        let detail = String::new();
         lead.commit(Command::CompleteFence {
             ip: ip.clone(),
             operation,
@@ -118,12 +122,11 @@ impl RunnerFixture {
     }
 
     fn run(lead: SingleNode) -> Self {
-        let (ip, me) = (lead.ip(), lead.spec.nodes[0].id);
-        let (provider, provider_statuses, stop) = (
-            Arc::<FakeProvider>::default(),
-            ProviderStatusMap::default(),
-            CancellationToken::new(),
-        );
+        let ip = lead.ip();
+        let me = lead.spec.nodes[0].id;
+        let provider = Arc::<FakeProvider>::default();
+        let provider_statuses = ProviderStatusMap::default();
+        let stop = CancellationToken::new();
         let runner = ProviderCallRunner {
             ip,
             me,
@@ -135,6 +138,7 @@ impl RunnerFixture {
             changed: Arc::default(),
         };
         tokio::spawn(runner.run(stop.clone()));
+
         Self {
             lead,
             provider,
@@ -149,7 +153,8 @@ impl RunnerFixture {
 
     /// Assigns a provider call with the given timeout to the node.
     async fn send(&self, timeout: Duration) -> ProviderCallId {
-        let (ip, me) = (self.lead.ip(), self.lead.spec.nodes[0].id);
+        let ip = self.lead.ip();
+        let me = self.lead.spec.nodes[0].id;
         let token = self.token();
         let command = Command::SendProviderCall {
             ip,
@@ -216,9 +221,11 @@ async fn a_call_is_made_once_and_later_polls_show_it() {
         away.status().routing.is_some_and(|seen| seen.to.is_none())
     })
     .await;
+
     let call = away.send(LONG).await;
     away.ends(call, ProviderCallOutcome::Accepted).await;
     assert_eq!(away.provider.calls(), [call]);
+
     // Queries made before the outcome is committed do not count as later than the call.
     assert!(away.status().routing.is_none_or(|seen| seen.after < call));
     away.end(call, ProviderCallOutcome::Accepted).await;
@@ -253,8 +260,8 @@ async fn cancelled_or_revoked_calls_are_not_made() {
     away.provider.hangs.send_replace(true);
     let first = away.send(LONG).await;
     until("the call", || away.provider.calls() == [first]).await;
-    // While the first call hangs, a second one is assigned and cancelled. The log allows that once the first
-    // has an outcome.
+    // While the first call hangs, a second one is assigned and cancelled. The log allows that once
+    // the first has an outcome.
     away.end(first, ProviderCallOutcome::Unanswered).await;
     let second = away.send(LONG).await;
     away.lead
@@ -305,6 +312,7 @@ async fn a_failed_read_keeps_the_last_routing_across_a_rejected_call() {
     until("a read", || away.status().routing.is_some()).await;
     away.provider.is_limited.store(true, Ordering::Relaxed);
     away.provider.refuses.store(true, Ordering::Relaxed);
+
     let call = away.send(LONG).await;
     away.ends(call, ProviderCallOutcome::Refused).await;
     away.end(call, ProviderCallOutcome::Refused).await;
@@ -313,6 +321,7 @@ async fn a_failed_read_keeps_the_last_routing_across_a_rejected_call() {
     })
     .await;
     assert!(away.status().read_error.unwrap().contains("429"));
+
     away.provider.is_limited.store(false, Ordering::Relaxed);
     until("the end of the error", || {
         away.status().read_error.is_none()

@@ -12,8 +12,8 @@ use twinsite_model::{ClusterSpec, DisabledRule, DisabledRules, NodeId};
 const CAUGHT_UP: u64 = 20;
 
 impl<M: NodeRuntime> MembershipReconciler<M> {
-    /// Completes an interrupted membership change. Only this task changes the membership on the leader, so an
-    /// earlier leader or a timed-out call left it.
+    /// Completes an interrupted membership change. Only this task changes the membership on the
+    /// leader, so an earlier leader or a timed-out call left it.
     async fn finish_change(&self) {
         match self.raft.finish_change().await {
             Ok(()) => tracing::info!("interrupted membership change completed"),
@@ -21,7 +21,8 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         }
     }
 
-    /// Whether a learner and the running voters reach each other. Otherwise its vote would lower the tolerance.
+    /// Whether a learner and the running voters reach each other. Otherwise its vote would lower
+    /// the tolerance.
     async fn is_connected(&self, learner: NodeId, status: &RaftStatus) -> bool {
         let state = self.raft.state();
         let read = move |controller: &Controller| {
@@ -37,7 +38,8 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         reach_each_other(learner, self.me, status.voters(), &peers.collect())
     }
 
-    /// Reconciles the membership with the specification. A round changes at most one voter, and any number of edge nodes.
+    /// Reconciles the membership with the specification. A round changes at most one voter, and any
+    /// number of edge nodes.
     pub(super) async fn compare_members(
         &self,
         spec: &ClusterSpec,
@@ -50,6 +52,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             }
             return;
         }
+
         let wanted: BTreeMap<NodeId, _> = spec.nodes.iter().map(|node| (node.id, node)).collect();
         for (id, node) in &wanted {
             let address = node.peer.to_string();
@@ -70,10 +73,14 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                 }
                 Some(_) => continue,
             };
+
             match changed {
                 Ok(()) => {
                     complaints.remove(id);
-                    tracing::info!(node = %node.name, "membership updated to match the specification");
+                    tracing::info!(
+                        node = %node.name,
+                        "membership updated to match the specification"
+                    );
                     if node.kind.votes() {
                         return;
                     }
@@ -87,11 +94,13 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                 }
             }
         }
+
         // A leader cannot remove itself; its successor does.
         if !wanted.contains_key(&self.me) {
             transfer_leadership(self.me, &self.raft, &self.controller_task).await;
             return;
         }
+
         let gone = status.members.keys().find(|id| !wanted.contains_key(id));
         if let Some(id) = gone {
             match self.raft.remove(*id).await {
@@ -161,6 +170,7 @@ mod tests {
             is_promoted(&[(1, &[2, 4]), (2, &[1, 4]), (4, &[1, 2])]),
             "voter 3 is down"
         );
+
         assert!(
             !is_promoted(&[(1, &[2, 4]), (2, &[1, 4])]),
             "the leader's firewall drops its reports"

@@ -8,8 +8,9 @@ use twinsite_model::certificates::WITHDRAWN_MAX;
 use twinsite_model::{Command, Format, MoveKind, MoveRequest, MoveTarget};
 
 impl<M: NodeRuntime> MembershipReconciler<M> {
-    /// Raises the generation and retires the lost nodes. If an operator attested that they are powered off,
-    /// their addresses move without waiting. Failed steps are retried in the next pass.
+    /// Raises the generation and retires the lost nodes. If an operator attested that they are
+    /// powered off, their addresses move without waiting. Failed steps are retried in the next
+    /// pass.
     pub(super) async fn finish_recovery(&self) -> Result<(), ReconcileError> {
         let note = self.bootstrap_input.recovery.as_ref();
         let left = pending_recovery(note, self.raft.generation(), &self.raft.state());
@@ -21,6 +22,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             .await?;
             tracing::warn!(%generation, %statement, "forced recovery completed");
         }
+
         let left = pending_recovery(note, self.raft.generation(), &self.raft.state());
         for ip in left.moves {
             let request = OperatorRequest {
@@ -40,15 +42,18 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                 tracing::warn!(%ip, %refusal, "forced move after recovery rejected");
             }
         }
+
         for node in left.retire {
             self.propose(Command::RetireNode { node }).await?;
         }
         Ok(())
     }
 
-    /// Commits the exclusions that this node has from a backup, so that later members learn of them.
+    /// Commits the exclusions that this node has from a backup, so that later members learn of
+    /// them.
     pub(super) async fn record_exclusions(&self) -> Result<(), ReconcileError> {
-        let (known, state) = (self.raft.membership_check().exclusions(), self.raft.state());
+        let known = self.raft.membership_check().exclusions();
+        let state = self.raft.state();
         for node in known
             .removed
             .keys()
@@ -57,12 +62,14 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         {
             self.propose(Command::RetireNode { node }).await?;
         }
+
         // A full list must not block the rest of the leader's duties.
         let room = WITHDRAWN_MAX.saturating_sub(state.withdrawn_certificates.len());
         let missing = known
             .withdrawn
             .iter()
             .filter(|(serial, _)| !state.withdrawn_certificates.contains_key(serial));
+
         for (serial, withdrawal) in missing
             .take(room)
             .filter(|_| state.format >= Format::AVAILABILITY)
@@ -73,6 +80,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             };
             self.propose_as(withdrawal.by.clone(), command).await?;
         }
+
         Ok(())
     }
 }

@@ -5,9 +5,11 @@ use twinsite_model::ClusterSpec;
 
 /// When an address falls silent or moves, probes run this many times faster.
 const SILENCE_FACTOR: u32 = 4;
-/// Time for each address in a round of probes. Many addresses thus lengthen the round, and do not raise the load.
+/// Time for each address in a round of probes. Many addresses thus lengthen the round, and do not
+/// raise the load.
 const TIME_PER_ADDRESS: Duration = Duration::from_millis(20);
-/// Minimum time between the probes of two responding addresses. It delays the last step of 100 moves by up to a second.
+/// Minimum time between the probes of two responding addresses. It delays the last step of 100
+/// moves by up to a second.
 const GAP: Duration = Duration::from_millis(10);
 
 /// The timing of the probes.
@@ -17,7 +19,8 @@ pub(super) struct ProbePace {
     pub(super) interval: Duration,
     /// Interval while it is silent.
     pub(super) silent_interval: Duration,
-    /// Delay of the first probe after a change of the owner. The other responding addresses pause for the same time.
+    /// Delay of the first probe after a change of the owner. The other responding addresses pause
+    /// for the same time.
     pub(super) move_delay: Duration,
     /// [`GAP`], or zero if the probes are not spread.
     pub(super) gap: Duration,
@@ -27,7 +30,8 @@ pub(super) struct ProbePace {
 impl ProbePace {
     pub(super) fn of(spec: &ClusterSpec) -> Self {
         let pace = Self::of_unit(spec.timing().detection_unit());
-        // Only a regular probe notices that a provider has completed a route, so routed addresses keep the full pace.
+        // Only a regular probe notices that a provider has completed a route, so routed addresses
+        // keep the full pace.
         let has_routed = spec.floating_ips.iter().any(|ip| ip.provider.needs_calls());
         if has_routed {
             pace
@@ -40,7 +44,8 @@ impl ProbePace {
     fn of_unit(unit: Duration) -> Self {
         let interval = (unit / 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
         let timeout = (unit / 2).clamp(Duration::from_millis(150), Duration::from_secs(1));
-        let (move_delay, gap) = (Duration::ZERO, Duration::ZERO);
+        let move_delay = Duration::ZERO;
+        let gap = Duration::ZERO;
         Self {
             interval,
             silent_interval: interval / SILENCE_FACTOR,
@@ -50,8 +55,8 @@ impl ProbePace {
         }
     }
 
-    /// Limits the rate of the probes of this many responding addresses. Silent ones keep their pace, so that a brief
-    /// silence is corrected before it causes a move.
+    /// Limits the rate of the probes of this many responding addresses. Silent ones keep their
+    /// pace, so that a brief silence is corrected before it causes a move.
     fn shared_by(self, addresses: usize) -> Self {
         let round = TIME_PER_ADDRESS.saturating_mul(u32::try_from(addresses).unwrap_or(u32::MAX));
         // The addresses move together, and the new owner first has to take them all.
@@ -75,7 +80,9 @@ mod tests {
         let pace = ProbePace::of_unit(Duration::from_secs(3));
         assert_eq!(pace.shared_by(1), pace);
         assert_eq!(pace.shared_by(37).interval, pace.interval);
-        let (interval, move_delay) = (Duration::from_secs(2), Duration::from_millis(495));
+
+        let interval = Duration::from_secs(2);
+        let move_delay = Duration::from_millis(495);
         assert_eq!(
             pace.shared_by(100),
             ProbePace {

@@ -17,7 +17,8 @@ pub struct PortResults {
 /// The latest probes of one address.
 #[derive(Debug, Default)]
 pub(super) struct PortHistory {
-    /// Whether this node owns the address. Its probes then pass no network, and do not count as having reached a port.
+    /// Whether this node owns the address. Its probes then pass no network, and do not count as
+    /// having reached a port.
     pub(super) is_local: bool,
     /// The response at the port that has the identity page.
     identity: Option<ExternalProbeResult>,

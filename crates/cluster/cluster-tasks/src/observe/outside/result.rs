@@ -24,8 +24,8 @@ pub enum ExternalProbeResult {
 pub type ExternalProbeResults = Arc<BTreeMap<FloatingIpName, ExternalProbeResult>>;
 
 impl ExternalProbeResult {
-    /// Returns the result as this cluster sees it. A node of another cluster counts as silence, because its ID and
-    /// token have no meaning here.
+    /// Returns the result as this cluster sees it. A node of another cluster counts as silence,
+    /// because its ID and token have no meaning here.
     pub fn view(&self, ours: &ClusterName) -> OutsideView {
         match self {
             Self::Answered(Responder { cluster, .. }) if cluster != ours.as_str() => {

@@ -1,4 +1,5 @@
-//! Start times for the probes of many floating IPs, which would otherwise come in bursts and compete with a takeover.
+//! Start times for the probes of many floating IPs, which would otherwise come in bursts and
+//! compete with a takeover.
 
 use std::time::Duration;
 use twinsite_model::BootTime;
@@ -23,7 +24,8 @@ impl ProbeSlots {
         slot
     }
 
-    /// Starts a pause, unless the last one ended less than a `round` ago. Frequent moves thus cannot stop the probes.
+    /// Starts a pause, unless the last one ended less than a `round` ago. Frequent moves thus
+    /// cannot stop the probes.
     pub(super) fn pause(&mut self, now: BootTime, length: Duration, round: Duration) {
         if self.pause_end.is_none_or(|end| now >= end + round) {
             self.pause_end = Some(now + length);
@@ -46,7 +48,8 @@ mod tests {
 
     #[test]
     fn probes_that_are_due_together_start_a_gap_apart() {
-        let (mut slots, begin) = (ProbeSlots::default(), BootTime::default());
+        let mut slots = ProbeSlots::default();
+        let begin = BootTime::default();
         let starts =
             [0, 0, 5, 100, 100].map(|due| slots.reserve(begin + ms(due), ms(10)).since(begin));
         assert_eq!(starts, [0, 10, 20, 100, 110].map(ms));
@@ -54,7 +57,8 @@ mod tests {
 
     #[test]
     fn frequent_moves_leave_a_round_between_two_pauses() {
-        let (mut slots, begin) = (ProbeSlots::default(), BootTime::default());
+        let mut slots = ProbeSlots::default();
+        let begin = BootTime::default();
         slots.pause(begin, ms(500), ms(2_000));
         assert_eq!(slots.reserve(begin, ms(10)), begin + ms(500));
         let is_paused = [400, 500, 2_499, 2_500].map(|at| {

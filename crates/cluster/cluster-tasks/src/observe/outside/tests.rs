@@ -24,10 +24,8 @@ impl ProbeSender for Owner {
         address: SocketAddr,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Responder, String>> {
-        let (cluster, token) = (
-            example::spec().cluster.to_string(),
-            Token::new(1, self.0.lock().0),
-        );
+        let cluster = example::spec().cluster.to_string();
+        let token = Token::new(1, self.0.lock().0);
         let responder = Responder {
             cluster,
             node: NodeId(1),
@@ -59,7 +57,8 @@ fn start(
     provider: ProviderKind,
     is_bound_here: bool,
 ) -> (ExternalProber, Arc<Owner>) {
-    let (mut spec, owner) = (example::spec(), Arc::new(Owner(Mutex::new((1, closed)))));
+    let mut spec = example::spec();
+    let owner = Arc::new(Owner(Mutex::new((1, closed))));
     let ip = &mut spec.floating_ips[0];
     (ip.ports, ip.tls_ports, ip.provider) = (vec![80, 443], vec![443], provider);
     let prober = ExternalProber::new(Arc::clone(&owner) as _);
@@ -79,6 +78,7 @@ async fn a_new_owner_inherits_no_open_port() {
     assert!(
         matches!(view("other"), OutsideView::Silent { port: None, detail } if detail.contains(&ours))
     );
+
     *owner.0.lock() = (2, Some(443));
     answers.changed().await.unwrap();
     assert!(matches!(

@@ -29,6 +29,7 @@ impl OwnPath {
             !matches!(quality, PathQuality::Good | PathQuality::Unsteady)
         });
         self.target_fails_since = fails.then(|| self.target_fails_since.unwrap_or(now));
+
         let broken = |fault, why| PathView::Broken { fault, why };
         match (local, self.silent_target(target, now)) {
             (ClientPath::NoCarrier(why), _) => broken(PathFault::NoCarrier, why),
@@ -53,7 +54,10 @@ impl OwnPath {
     ) -> Option<String> {
         let (address, _) = target?;
         (now.since(self.target_fails_since?) >= TARGET_SILENCE).then(|| {
-            format!("the probe target {address} does not respond: check this host's uplink, then the target")
+            format!(
+                "the probe target {address} does not respond: check this host's uplink, then \
+                 the target"
+            )
         })
     }
 }
@@ -72,7 +76,8 @@ mod tests {
 
     #[test]
     fn only_a_route_that_worked_can_be_lost() {
-        let (mut path, now) = (OwnPath::default(), BootTime::default());
+        let mut path = OwnPath::default();
+        let now = BootTime::default();
         let faults = |path: &mut OwnPath| {
             [ClientPath::NoRoute, ClientPath::GatewaySilent]
                 .map(|local| fault(path.judge(local(String::new()), None, now)))
@@ -87,7 +92,8 @@ mod tests {
 
     #[test]
     fn one_lost_probe_of_the_target_is_no_fault() {
-        let (mut path, began) = (OwnPath::default(), BootTime::default());
+        let mut path = OwnPath::default();
+        let began = BootTime::default();
         let mut judge = |quality, seconds| {
             let target = Some(("192.0.2.1:443".parse().unwrap(), quality));
             fault(path.judge(
@@ -104,6 +110,7 @@ mod tests {
             ],
             [None; 3]
         );
+
         assert_eq!(
             [
                 judge(PathQuality::Unknown, 3),

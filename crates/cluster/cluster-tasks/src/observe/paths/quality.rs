@@ -1,11 +1,13 @@
-//! Judges a network path by probes of several full packets. Unlike small probes, they find heavy loss and MTU black holes.
+//! Judges a network path by probes of several full packets. Unlike small probes, they find heavy
+//! loss and MTU black holes.
 
 use crate::runtime::NodeRuntime;
 use std::collections::VecDeque;
 use std::time::Duration;
 use twinsite_controller::PathQuality;
 
-/// Interval between a host's checks of its carrier, route and gateway. A flap of half a second must look shorter than a second.
+/// Interval between a host's checks of its carrier, route and gateway. A flap of half a second must
+/// look shorter than a second.
 pub const PATH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between the probes of a good path.
 pub(super) const PATH_PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -13,15 +15,17 @@ pub(super) const PATH_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 pub const PATH_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of probes that are remembered.
 const WINDOW: usize = 8;
-/// Number of failures in the window that make a path bad. A loss of 1 % reaches it about once in ten days.
+/// Number of failures in the window that make a path bad. A loss of 1 % reaches it about once in
+/// ten days.
 const FAILURES_MIN: usize = 4;
 /// Number of successes in a row that end a loss.
 const SUCCESSES_MIN: usize = 3;
-/// Number of interruptions that make a path unsteady, and the number of successes in a row that ends their count.
+/// Number of interruptions that make a path unsteady, and the number of successes in a row that
+/// ends their count.
 const INTERRUPTIONS_MIN: usize = 3;
 const STEADY_AFTER: usize = 12;
-/// Factor by which probes run faster until a failure is judged. A lasting failure keeps the normal pace, because its cause
-/// may be a rate limit.
+/// Factor by which probes run faster until a failure is judged. A lasting failure keeps the normal
+/// pace, because its cause may be a rate limit.
 const DOUBT_FACTOR: u32 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +64,7 @@ pub(super) async fn probe_path<M: NodeRuntime, F: Future<Output = ProbeOutcome>>
             send(ProbeSize::Large).await
         };
         publish(history.record(outcome));
+
         let is_undecided = history.is_in_doubt() && !history.quality.is_bad();
         let next = began
             + if is_undecided {
@@ -96,11 +101,13 @@ impl ProbeHistory {
             self.recent.pop_front();
         }
         self.recent.push_back(outcome);
+
         let quality = self.judge();
         if quality == PathQuality::Good && (self.quality.is_bad() || is_first_contact) {
             self.recent.clear();
         }
         self.quality = quality;
+
         let is_success = outcome == ProbeOutcome::Complete;
         self.interruptions += usize::from(!is_success && self.successes > 0);
         self.successes = if is_success {
@@ -111,6 +118,7 @@ impl ProbeHistory {
         if self.successes >= STEADY_AFTER {
             self.interruptions = 0;
         }
+
         if self.recent == [ProbeOutcome::Connected; WINDOW] {
             PathQuality::BlackHole
         } else if self.interruptions >= INTERRUPTIONS_MIN && !quality.is_bad() {
@@ -149,8 +157,8 @@ impl ProbeHistory {
 mod tests {
     use super::*;
 
-    /// Returns the first letter of the quality after each outcome: `+` complete, `c` connected, `-` unconnected.
-    /// `n` stands for never reached, and `~` for unsteady.
+    /// Returns the first letter of the quality after each outcome: `+` complete, `c` connected, `-`
+    /// unconnected. `n` stands for never reached, and `~` for unsteady.
     fn qualities(outcomes: &str) -> String {
         let mut history = ProbeHistory::default();
         let outcome = |letter| match letter {

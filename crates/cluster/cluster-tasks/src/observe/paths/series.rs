@@ -10,7 +10,8 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_controller::PathQuality;
 
-/// Number of targets that are probed at the full pace. More targets lengthen the interval, and do not raise the load.
+/// Number of targets that are probed at the full pace. More targets lengthen the interval, and do
+/// not raise the load.
 const TARGETS_PER_INTERVAL: usize = 8;
 
 /// The running series.
@@ -39,6 +40,7 @@ impl PathProbes {
         self.interval
             .send_replace(PATH_PROBE_INTERVAL.saturating_mul(rounds.max(1)));
         self.running.retain(|target, _| targets.contains(target));
+
         for (position, target) in targets.iter().enumerate() {
             if !self.running.contains_key(target) {
                 self.running.insert(
@@ -55,11 +57,11 @@ impl PathProbes {
         target: ProbeTarget,
         phase: f64,
     ) -> (watch::Receiver<PathQuality>, DropGuard) {
-        let ((publish, quality), stop) = (
-            watch::channel(PathQuality::Unknown),
-            CancellationToken::new(),
-        );
-        let (sender, shared_interval) = (Arc::clone(&self.sender), self.interval.subscribe());
+        let (publish, quality) = watch::channel(PathQuality::Unknown);
+        let stop = CancellationToken::new();
+        let sender = Arc::clone(&self.sender);
+        let shared_interval = self.interval.subscribe();
+
         // A probe target decides moves alone, so it keeps the full pace.
         let interval = move || {
             if matches!(target, ProbeTarget::Handshake(_)) {
@@ -68,8 +70,10 @@ impl PathProbes {
                 *shared_interval.borrow()
             }
         };
+
         let series = async move {
-            // Many addresses move together. Their probes must not add to the new owner's work in that moment.
+            // Many addresses move together. Their probes must not add to the new owner's work in
+            // that moment.
             M::sleep(
                 interval()
                     .saturating_sub(PATH_PROBE_INTERVAL)

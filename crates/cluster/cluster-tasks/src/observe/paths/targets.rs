@@ -17,8 +17,8 @@ pub(super) struct Targets {
 }
 
 impl Targets {
-    /// Only voters send large probes, so that many edge nodes do not multiply them. `hosts` has the public addresses of
-    /// the other running nodes.
+    /// Only voters send large probes, so that many edge nodes do not multiply them. `hosts` has the
+    /// public addresses of the other running nodes.
     pub(super) fn choose(
         spec: &ClusterSpec,
         ip: &FloatingIpSpec,
@@ -41,17 +41,21 @@ impl Targets {
         let Some(port) = ip.probe_port().filter(|_| is_observer) else {
             return targets;
         };
+
         targets.address =
             owner.map(|owner| ProbeTarget::Floating((ip.address, port).into(), owner.token));
+
         // With a gateway of its own, the address does not take the way of the hosts' addresses.
         if ip.gateway.is_some() {
             return targets;
         }
+
         for node in spec.candidates(ip) {
             let mut addresses = hosts.get(&node.id).into_iter().flatten().copied();
             let Some(address) = addresses.find(|own| is_comparable(*own, ip.address)) else {
                 continue;
             };
+
             // Without a listener, the host's refusal answers the probe.
             let first = node
                 .http
@@ -68,6 +72,7 @@ impl Targets {
                 );
             }
         }
+
         targets
     }
 
@@ -81,8 +86,8 @@ impl Targets {
     }
 }
 
-/// Whether probes of a host's own address can stand for those of a floating IP. A private address behind a NAT may
-/// belong to an unrelated host at the observer's site.
+/// Whether probes of a host's own address can stand for those of a floating IP. A private address
+/// behind a NAT may belong to an unrelated host at the observer's site.
 fn is_comparable(own: IpAddr, floating: IpAddr) -> bool {
     let is_private = |address: IpAddr| match address {
         // The second range is 100.64.0.0/10, for carriers' NATs.

@@ -1,6 +1,7 @@
 //! Tracks which of this node's health votes the leader lacks.
 //!
-//! A changed vote is part of every list until the leader acknowledges it. A list may therefore be lost or overtaken.
+//! A changed vote is part of every list until the leader acknowledges it. A list may therefore be
+//! lost or overtaken.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -8,7 +9,8 @@ use twinsite_model::{Generation, NodeId, UpstreamName};
 
 /// Maximum number of changed votes in one report. The next report has the others.
 const CHANGES_MAX: usize = 2_048;
-/// Number of unchanged votes that a periodic report repeats. That refreshes their age, and repairs a lost vote.
+/// Number of unchanged votes that a periodic report repeats. That refreshes their age, and repairs
+/// a lost vote.
 const REPEATED_MAX: usize = 256;
 
 /// The recipient of votes. Each one starts without any.
@@ -56,8 +58,8 @@ impl VoteTracker {
         self.pending.insert(self.last_number, upstream);
     }
 
-    /// Sets the recipient. A new one needs every vote. All changes get new numbers, so that a late acknowledgement
-    /// of the former recipient has no effect.
+    /// Sets the recipient. A new one needs every vote. All changes get new numbers, so that a late
+    /// acknowledgement of the former recipient has no effect.
     pub(super) fn set_recipient(&mut self, recipient: Recipient) {
         if self.recipient.replace(recipient) != Some(recipient) {
             let withdrawn: Vec<_> = self
@@ -90,7 +92,8 @@ impl VoteTracker {
         }
     }
 
-    /// Selects the oldest unacknowledged changes. With `repeats`, adds the next unchanged votes in turn.
+    /// Selects the oldest unacknowledged changes. With `repeats`, adds the next unchanged votes in
+    /// turn.
     pub(super) fn select_changes(&mut self, repeats: bool) -> VoteSelection {
         let oldest = self.pending.iter().take(CHANGES_MAX);
         let through = oldest
@@ -98,6 +101,7 @@ impl VoteTracker {
             .map(|(number, _)| *number)
             .max()
             .unwrap_or_default();
+
         let mut upstreams: BTreeSet<_> = oldest.map(|(_, upstream)| upstream.clone()).collect();
         if repeats {
             let start = self
@@ -160,12 +164,14 @@ mod tests {
         let lost = tracker.select_changes(false);
         let again = tracker.select_changes(false);
         assert!(lost.upstreams == [upstream(7)].into() && again.upstreams == lost.upstreams);
+
         tracker.changed(upstream(7), true);
         tracker.acknowledged(again.through);
         assert!(
             tracker.has_pending(),
             "the acknowledged vote is older than the change"
         );
+
         let last = tracker.select_changes(false);
         tracker.acknowledged(last.through);
         assert!(!tracker.has_pending());
@@ -178,6 +184,7 @@ mod tests {
         let late = tracker.select_changes(false);
         tracker.set_recipient(recipient(2));
         tracker.acknowledged(late.through);
+
         let mut sizes = Vec::new();
         while tracker.has_pending() {
             let selection = tracker.select_changes(false);

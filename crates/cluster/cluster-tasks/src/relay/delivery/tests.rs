@@ -87,6 +87,7 @@ impl Connection {
     /// Sends the next or the unconfirmed segment, and returns whether it is confirmed.
     fn send_data(&mut self) -> bool {
         type Send = fn(&mut Connection, bool) -> bool;
+
         let (there, back): (Send, Send) = if self.traffic == Traffic::Upload {
             (Self::request, Self::reply)
         } else {
@@ -95,9 +96,11 @@ impl Connection {
         if !there(self, true) {
             return false;
         }
+
         if self.traffic != Traffic::Unread {
             self.received = self.confirmed + DATA_BYTES;
         }
+
         let is_confirmed = back(self, false) && self.received > self.confirmed;
         if is_confirmed {
             self.confirmed = self.received;
@@ -106,7 +109,8 @@ impl Connection {
     }
 }
 
-/// Runs for two minutes. Returns the time from the loss until the connection is given up, with the blamed end.
+/// Runs for two minutes. Returns the time from the loss until the connection is given up, with the
+/// blamed end.
 fn outcome(
     traffic: Traffic,
     loss: Loss,
@@ -122,7 +126,10 @@ fn outcome(
         received: 0,
         confirmed: 0,
     };
-    let (mut send_step, mut pause) = (0, 4);
+
+    let mut send_step = 0;
+    let mut pause = 4;
+
     for step in 0..2_400 {
         (it.now, it.loss) = (
             BootTime(step * STEP),
@@ -135,6 +142,7 @@ fn outcome(
         if step == MOVE_STEP {
             it.path.record_move(it.now);
         }
+
         if traffic != Traffic::Idle && step >= send_step {
             (send_step, pause) = if it.send_data() {
                 (step + 2, 4)
@@ -142,10 +150,12 @@ fn outcome(
                 (step + pause, 2 * pause)
             };
         }
+
         if it.path.probes_due(it.now) > 0 {
             it.path.record_probes(it.now, true);
             it.probe();
         }
+
         let blamed = match (it.flow.stall(), it.path.judge(it.now, || 1)) {
             (Some((since, end)), _) => it.path.record_stall(since, end, false).then_some(end),
             (None, Some(Verdict::Broken(end))) => end,
@@ -159,6 +169,7 @@ fn outcome(
 #[test]
 fn a_loss_that_begins_with_the_move_is_found_and_located() {
     use {Loss::*, Traffic::*};
+
     let cases = [
         (
             OwnerInput,
@@ -178,6 +189,7 @@ fn a_loss_that_begins_with_the_move_is_found_and_located() {
             RelayEnd::Keeper,
         ),
     ];
+
     for (loss, kinds, end) in cases {
         for traffic in kinds {
             let found = outcome(*traffic, loss, MOVE_STEP..u32::MAX);
@@ -192,7 +204,8 @@ fn a_loss_that_begins_with_the_move_is_found_and_located() {
 fn a_later_loss_is_found_while_the_client_is_heard() {
     for loss in [Loss::OwnerOutput, Loss::KeeperInput, Loss::KeeperOutput] {
         let found = outcome(Traffic::Upload, loss, 1_000..u32::MAX);
-        let blamed = (loss != Loss::OwnerOutput).then_some(RelayEnd::Keeper); // or else it is the client's own line
+        // or else it is the client's own line
+        let blamed = (loss != Loss::OwnerOutput).then_some(RelayEnd::Keeper);
         assert!(
             found.is_some_and(|(after, end)| after.as_secs() < 5 && end == blamed),
             "{loss:?}: {found:?}"
@@ -248,7 +261,8 @@ fn only_acknowledged_data_without_a_fault_proves_a_way() {
 #[test]
 fn a_silence_at_several_addresses_ends_the_connections_and_blames_no_host() {
     for (addresses, verdict) in [(2, None), (3, Some(Verdict::Broken(None)))] {
-        let (mut path, now) = (PathDelivery::default(), BootTime(SILENCE_MAX));
+        let mut path = PathDelivery::default();
+        let now = BootTime(SILENCE_MAX);
         path.record_probes(now, false);
         assert_eq!(path.judge(now, || addresses), verdict);
     }

@@ -36,6 +36,7 @@ impl RelayDialer for LaggingOwner {
         if node != self.0.0.me {
             return std::future::pending().boxed();
         }
+
         let (own, mut far) = RelayChannel::pair();
         let (delayed, receiver) = tokio::sync::mpsc::channel(1);
         let channel = RelayChannel {
@@ -47,6 +48,7 @@ impl RelayDialer for LaggingOwner {
             NodeId(1),
             Some(TokioRuntime::boot_now()),
         ));
+
         tokio::spawn(async move {
             while let Some(message) = far.receiver.recv().await {
                 sleep(LAG).await;
@@ -57,13 +59,16 @@ impl RelayDialer for LaggingOwner {
     }
 }
 
-/// Ends a handover that keeps its connections. Returns the time taken, and whether the next owner diverts the late client.
+/// Ends a handover that keeps its connections. Returns the time taken, and whether the next owner
+/// diverts the late client.
 async fn finish(has_late_client: bool, timeout: Duration) -> (Duration, bool) {
     let spec = include_str!("../../../../../../deploy/example/cluster.toml");
     let mut spec = twinsite_model::spec::from_toml(spec).unwrap();
     (spec.floating_ips[0].address, spec.floating_ips[0].ports) =
         (flow(1).address, vec![flow(1).tuple.port]);
-    let (ip, sockets) = (&spec.floating_ips[0], Arc::new(NewSockets::default()));
+
+    let ip = &spec.floating_ips[0];
+    let sockets = Arc::new(NewSockets::default());
     let [owner, next] = [1, 2].map(|id| {
         let relay = Relay::new(
             NodeId(id),
@@ -75,6 +80,7 @@ async fn finish(has_late_client: bool, timeout: Duration) -> (Duration, bool) {
         *relay.0.timeout.lock() = Duration::from_hours(1);
         relay
     });
+
     tokio::spawn(
         owner
             .clone()
@@ -82,9 +88,11 @@ async fn finish(has_late_client: bool, timeout: Duration) -> (Duration, bool) {
     );
     owner.begin_handover::<TokioRuntime>(ip, vec![NodeId(2)]);
     assert_eq!(owner.prepared(&ip.name).await, Some(Ok(())));
+
     if has_late_client {
         sockets.0.lock().push(Arc::new(FakeSocket(true.into())));
     }
+
     let began = Instant::now();
     assert!(
         owner
@@ -113,7 +121,9 @@ async fn the_handover_of_a_routed_address_lasts_until_its_route_has_changed() {
         Arc::new(FakeKernel::default()),
         Arc::new(NewSockets::default()),
     );
-    let (mut state, mut arrivals) = (moved_state(StepResult::TimedOut), Arrivals::default());
+
+    let mut state = moved_state(StepResult::TimedOut);
+    let mut arrivals = Arrivals::default();
     let targets = |state: &State, arrivals: &Arrivals| {
         relay.follow::<TokioRuntime>(
             state,
@@ -130,6 +140,7 @@ async fn the_handover_of_a_routed_address_lasts_until_its_route_has_changed() {
     };
     arrivals.update(&state, |_| Vec::new());
     assert_eq!(targets(&state, &arrivals), Some(vec![NodeId(3)]));
+
     state.floating_ips[&ip()].owner = Some(owner(4, 6));
     arrivals.update(&state, |_| Vec::new());
     assert_eq!(
@@ -137,6 +148,7 @@ async fn the_handover_of_a_routed_address_lasts_until_its_route_has_changed() {
         Some(vec![NodeId(4)]),
         "the first target has failed"
     );
+
     state.floating_ips[&ip()].owner = Some(owner(1, 7));
     arrivals.update(&state, |_| Vec::new());
     assert_eq!(
@@ -165,6 +177,7 @@ async fn an_open_link_follows_a_longer_timeout() {
     sleep(Duration::from_millis(100)).await;
     *relay.0.timeout.lock() = Duration::from_secs(3);
     keeper.sender.send(RelayMessage::default()).await.unwrap();
+
     let began = Instant::now();
     link.await.unwrap();
     assert_eq!(began.elapsed(), Duration::from_secs(3));

@@ -10,7 +10,8 @@ use twinsite_model::BootTime;
 
 /// The silence or delay at which a link counts as broken. A short timeout lowers it.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// The connections whose common silence blames a host. Fewer may be those of one client on a bad line.
+/// The connections whose common silence blames a host. Fewer may be those of one client on a bad
+/// line.
 const SHARED: usize = 3;
 const UNDELIVERED: &str = "their packets do not arrive";
 
@@ -30,10 +31,12 @@ impl Keeper {
         let Some(path) = self.paths.get_mut(&address) else {
             return;
         };
+
         let link = path.link().and_then(|id| self.links.get(&id));
         if link.is_none_or(|link| link.is_silent || link.outbox.is_late(now, SILENCE_MAX)) {
             return path.delivery.record_break(now);
         }
+
         let count = path.delivery.probes_due(now);
         self.probe(address, count, now);
         let heard_addresses = || {
@@ -47,6 +50,7 @@ impl Keeper {
                 .collect::<BTreeSet<_>>()
                 .len()
         };
+
         match self
             .paths
             .get_mut(&address)
@@ -57,7 +61,8 @@ impl Keeper {
                 self.report(address, RelayEnd::Owner, true);
             }
             Some(Verdict::Broken(end)) => {
-                // Connections that have ended meanwhile explain the silence. A wrong blame would stop the next handover.
+                // Connections that have ended meanwhile explain the silence. A wrong blame would
+                // stop the next handover.
                 if let Some(end) = end
                     && self.has_open_connection(address)
                     && let Some(path) = self.paths.get_mut(&address)
@@ -89,6 +94,7 @@ impl Keeper {
         let Some(path) = self.paths.get_mut(&address).filter(|_| count > 0) else {
             return;
         };
+
         let later = self.flows.range((
             path.last_probed.map_or(Bound::Unbounded, Bound::Excluded),
             Bound::Unbounded,
@@ -101,6 +107,7 @@ impl Keeper {
             path.last_probed = Some(*flow);
             is_sent |= kept.socket.probe();
         }
+
         let last_heard = path.last_heard.and_then(|flow| self.flows.get(&flow));
         if let Some(kept) =
             last_heard.filter(|kept| count == SAMPLE && kept.state == FlowState::Bound)
@@ -110,7 +117,8 @@ impl Keeper {
         path.delivery.record_probes(now, is_sent);
     }
 
-    /// Gives up the connections that repeat a segment in vain, and all of an address if no other client answers.
+    /// Gives up the connections that repeat a segment in vain, and all of an address if no other
+    /// client answers.
     pub(in crate::relay) fn abort_stalled(&mut self) {
         let bound = self.flows.iter().filter(|(_, kept)| kept.is_bound());
         let stalled: BTreeMap<_, _> = bound
@@ -121,6 +129,7 @@ impl Keeper {
             let Some(path) = self.paths.get_mut(&flow.address) else {
                 continue;
             };
+
             let is_silent = path.delivery.is_silent_since(*since);
             silent.extend(is_silent.then_some(flow.address));
             let is_shared = is_silent
@@ -134,6 +143,7 @@ impl Keeper {
                 self.report(flow.address, *end, false);
             }
         }
+
         self.abort(
             |flow| stalled.contains_key(flow) || silent.contains(&flow.address),
             UNDELIVERED,
@@ -154,7 +164,8 @@ impl Keeper {
         self.abort(|flow| addresses.contains(&flow.address), UNDELIVERED);
     }
 
-    /// Tells the node at one end whether packets pass it. After a reload, another process is the keeper's node.
+    /// Tells the node at one end whether packets pass it. After a reload, another process is the
+    /// keeper's node.
     fn report(&self, address: IpAddr, end: RelayEnd, delivers: bool) {
         let served = self.paths.get(&address).and_then(super::ReplyPath::link);
         for (_, link) in self

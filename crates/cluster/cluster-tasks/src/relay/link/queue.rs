@@ -1,4 +1,5 @@
-//! The packets that wait for a link. Small ones go first, and the connections with large ones take turns.
+//! The packets that wait for a link. Small ones go first, and the connections with large ones take
+//! turns.
 
 use std::collections::{BTreeMap, VecDeque};
 use twinsite_floating_ip::Flow;
@@ -7,13 +8,15 @@ use twinsite_floating_ip::Flow;
 const SMALL_BYTES: usize = 512;
 /// The small packets of one connection that may go first. A flood of them takes turns.
 const SMALL_SHARE_PACKETS: usize = 64;
-/// While the backlogs exceed this size, a queue drops the packets of connections that have more than their share in them.
+/// While the backlogs exceed this size, a queue drops the packets of connections that have more
+/// than their share in them.
 const FAIR_BYTES: usize = 256 << 10;
 const SHARE_PACKETS: usize = 8;
 /// Above this size, a queue drops all packets.
 const QUEUE_BYTES_MAX: usize = 8 << 20;
 
-/// A bounded queue. A download fills it first and loses packets first, so that it slows down and others do not wait.
+/// A bounded queue. A download fills it first and loses packets first, so that it slows down and
+/// others do not wait.
 #[derive(Default)]
 pub(in crate::relay) struct PacketQueue {
     small: VecDeque<(Flow, Vec<u8>)>,
@@ -35,6 +38,7 @@ impl PacketQueue {
         if self.bytes >= QUEUE_BYTES_MAX || (is_crowded && waiting >= SHARE_PACKETS) {
             return metrics::counter!("twinsite_relay_dropped_packets_total").increment(1);
         }
+
         self.bytes += packet.len();
         if waiting == 0 && packet.len() <= SMALL_BYTES {
             let count = self.small_counts.entry(flow).or_default();
@@ -43,6 +47,7 @@ impl PacketQueue {
                 return self.small.push_back((flow, packet));
             }
         }
+
         self.backlog_bytes += packet.len();
         self.turns.extend((waiting == 0).then_some(flow));
         self.backlogs.entry(flow).or_default().push_back(packet);
@@ -97,6 +102,7 @@ mod tests {
             (0..10).for_each(|_| queue.push(flow(0), vec![0; 1_280]));
             queue.push(flow(port), vec![0; 100]);
         }
+
         let flows: Vec<_> = queue.into_packets().map(|(flow, _)| flow).collect();
         assert_eq!(flows[..1_000], (1..=1_000).map(flow).collect::<Vec<_>>());
         assert!(
@@ -119,6 +125,7 @@ mod tests {
         ] {
             queue.push(flow(port), vec![0; bytes]);
         }
+
         let sizes: Vec<_> = queue
             .into_packets()
             .map(|(_, packet)| packet.len())

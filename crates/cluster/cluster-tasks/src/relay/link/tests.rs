@@ -7,18 +7,25 @@ use std::collections::VecDeque;
 const MILLISECOND: Duration = Duration::from_millis(1);
 const ECHO_BYTES: usize = 100;
 
-/// Returns the share of the line that 20 downloads use, and the longest wait in the line's queue, in milliseconds.
+/// Returns the share of the line that 20 downloads use, and the longest wait in the line's queue,
+/// in milliseconds.
 fn downloads(bytes_per_step: usize, delay_steps: u32) -> (f64, usize) {
-    let (sender, receiver) = (Outbox::default(), Outbox::default());
-    let (mut there, mut back) = (VecDeque::new(), VecDeque::new());
-    let (mut queued, mut longest_wait, mut arrived) = (0_usize, 0, 0);
+    let sender = Outbox::default();
+    let receiver = Outbox::default();
+    let mut there = VecDeque::new();
+    let mut back = VecDeque::new();
+    let mut queued = 0_usize;
+    let mut longest_wait = 0;
+    let mut arrived = 0;
     sender.acknowledge(&receiver.take(BootTime::default()), BootTime::default());
+
     for step in 0..3_000 {
         let now = BootTime(step * MILLISECOND);
         (0..=bytes_per_step / 1_000).for_each(|index| {
             sender.push(flow((step as usize + index) as u16 % 20), vec![0; 1_280])
         });
         sender.push(flow(99), vec![0; ECHO_BYTES]);
+
         let mut is_first = true;
         while sender.content.lock().is_due() {
             let message = sender.take(now);
@@ -32,6 +39,7 @@ fn downloads(bytes_per_step: usize, delay_steps: u32) -> (f64, usize) {
                 message,
             ));
         }
+
         longest_wait = longest_wait.max(queued / bytes_per_step);
         queued = queued.saturating_sub(bytes_per_step);
         while let Some((_, message)) = there.pop_front_if(|(due, _)| *due <= step) {
@@ -43,6 +51,7 @@ fn downloads(bytes_per_step: usize, delay_steps: u32) -> (f64, usize) {
                 .sum::<usize>();
             receiver.acknowledge(&message, now);
         }
+
         if receiver.content.lock().is_due() {
             back.push_back((step + delay_steps, receiver.take(now)));
         }
@@ -50,6 +59,7 @@ fn downloads(bytes_per_step: usize, delay_steps: u32) -> (f64, usize) {
             sender.acknowledge(&message, now);
         }
     }
+
     (
         arrived as f64 / (1_000 * bytes_per_step) as f64,
         longest_wait,
@@ -69,7 +79,8 @@ fn downloads_use_the_line_and_fill_no_queue() {
 
 #[test]
 fn an_older_version_that_acknowledges_nothing_gets_all_packets() {
-    let (outbox, now) = (Outbox::default(), BootTime::default());
+    let outbox = Outbox::default();
+    let now = BootTime::default();
     outbox.acknowledge(&RelayMessage::default(), now);
     for _ in 0..1_000 {
         outbox.push(flow(1), vec![0; 1_280]);
@@ -80,7 +91,8 @@ fn an_older_version_that_acknowledges_nothing_gets_all_packets() {
 
 #[test]
 fn a_link_that_cannot_keep_up_is_late_although_each_message_is_prompt() {
-    let (sender, receiver) = (Outbox::default(), Outbox::default());
+    let sender = Outbox::default();
+    let receiver = Outbox::default();
     let mut lateness = Vec::new();
     for step in 0..300 {
         let now = BootTime(10 * step * MILLISECOND);
@@ -94,6 +106,7 @@ fn a_link_that_cannot_keep_up_is_late_although_each_message_is_prompt() {
         sender.acknowledge(&receiver.take(now), now);
         lateness.push(sender.is_late(now, 1_000 * MILLISECOND));
     }
+
     assert_eq!(
         [lateness[50], lateness[149], lateness[299]],
         [false, true, false]
@@ -102,13 +115,17 @@ fn a_link_that_cannot_keep_up_is_late_although_each_message_is_prompt() {
 
 #[test]
 fn small_packets_that_fill_the_window_starve_no_download() {
-    let (sender, receiver) = (Outbox::default(), Outbox::default());
-    let (mut in_transit, mut large_bytes) = (VecDeque::new(), 0);
+    let sender = Outbox::default();
+    let receiver = Outbox::default();
+    let mut in_transit = VecDeque::new();
+    let mut large_bytes = 0;
     sender.acknowledge(&receiver.take(BootTime::default()), BootTime::default());
+
     for step in 0..2_000 {
         let now = BootTime(step * MILLISECOND);
         (0..10).for_each(|port| sender.push(flow(port), vec![0; ECHO_BYTES]));
         sender.push(flow(99), vec![0; 1_280]);
+
         // After a quick start, a busy host lengthens each round trip.
         in_transit.push_back((step + if step < 100 { 10 } else { 100 }, sender.take(now)));
         while let Some((_, message)) = in_transit.pop_front_if(|(due, _)| *due <= step) {
@@ -120,6 +137,7 @@ fn small_packets_that_fill_the_window_starve_no_download() {
             sender.acknowledge(&receiver.take(now), now);
         }
     }
+
     assert!(
         (900_000..1_100_000).contains(&large_bytes),
         "{large_bytes} bytes beside a million in small packets"
@@ -128,7 +146,8 @@ fn small_packets_that_fill_the_window_starve_no_download() {
 
 #[test]
 fn a_change_of_the_list_waits_for_no_long_queue_of_small_packets() {
-    let (outbox, now) = (Outbox::default(), BootTime::default());
+    let outbox = Outbox::default();
+    let now = BootTime::default();
     (0..4_000).for_each(|port| outbox.push(flow(port), vec![0; ECHO_BYTES]));
     let ahead = outbox.take(now).packets.len();
     outbox.write(|message| message.version = Some(1));

@@ -1,7 +1,9 @@
-//! Limits the bytes in transit on a link, so that downloads fill no queue that lease renewals must pass.
+//! Limits the bytes in transit on a link, so that downloads fill no queue that lease renewals must
+//! pass.
 //!
-//! The window grows while a round trip takes little longer than the shortest one so far, and shrinks otherwise. That is
-//! the idea of LEDBAT (RFC 6817). The other relay acknowledges the bytes, so the time includes both kernels' buffers.
+//! The window grows while a round trip takes little longer than the shortest one so far, and
+//! shrinks otherwise. That is the idea of LEDBAT (RFC 6817). The other relay acknowledges the
+//! bytes, so the time includes both kernels' buffers.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -64,10 +66,8 @@ impl Window {
     pub(super) fn end_message(&mut self, now: BootTime) {
         let bytes = self.sent - std::mem::replace(&mut self.ended, self.sent);
         if let Some(acknowledged) = self.acknowledged.filter(|_| bytes > 0) {
-            let (is_timed, is_limited) = (
-                bytes >= ACKNOWLEDGED_BYTES as u64,
-                self.sent - acknowledged > self.size / 2,
-            );
+            let is_timed = bytes >= ACKNOWLEDGED_BYTES as u64;
+            let is_limited = self.sent - acknowledged > self.size / 2;
             self.in_transit.push_back(SentMessage {
                 end: self.sent,
                 sent_at: now,
@@ -94,10 +94,9 @@ impl Window {
         let Some(newest) = arrived.filter(|message| message.is_timed).last() else {
             return;
         };
-        let (trip, change) = (
-            now.since(newest.sent_at),
-            (received - before) / CHANGE_DIVISOR,
-        );
+
+        let trip = now.since(newest.sent_at);
+        let change = (received - before) / CHANGE_DIVISOR;
         self.shortest_trip = self.shortest_trip.min(trip);
         if trip > self.shortest_trip + DELAY_MAX {
             self.size = self.size.saturating_sub(change).max(SIZE_MIN);

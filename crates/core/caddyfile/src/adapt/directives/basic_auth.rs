@@ -26,6 +26,7 @@ pub(crate) fn read(
             notes,
         );
     }
+
     let mut users = BTreeMap::new();
     for one in lines {
         let hash = line::one(one, "USER HASH", notes)?;
@@ -40,6 +41,7 @@ pub(crate) fn read(
                 "write the value, or `{$NAME}`, which `adapt` takes from its environment",
             );
         }
+
         // This is `$2` in base64, as Caddy before 2.6 printed it.
         if hash.text.starts_with("JDJ") {
             return notes.error(
@@ -56,6 +58,7 @@ pub(crate) fn read(
             return notes.error(&one.name.place, what, "remove one line");
         }
     }
+
     Some(BasicAuthSpec {
         realm: arguments.get(1).map(|realm| realm.text.clone()),
         users,

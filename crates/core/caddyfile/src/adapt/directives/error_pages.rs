@@ -16,7 +16,8 @@ use twinsite_model::spec::{ErrorPageSpec, StatusPattern, Template};
 const ERRORS: Range<u16> = 400..600;
 const STATUS: [&str; 2] = ["{err.status_code}", "{http.error.status_code}"];
 const REASON: [&str; 2] = ["{err.status_text}", "{http.error.status_text}"];
-const MATCHER_REMEDY: &str = "select by status, as in `handle_errors 404 5xx {`, or `@name expression {err.status_code} in [502, 503]`";
+const MATCHER_REMEDY: &str = "select by status, as in `handle_errors 404 5xx {`, or `@name expression {err.status_code} \
+     in [502, 503]`";
 
 type Statuses = BTreeSet<u16>;
 
@@ -44,6 +45,7 @@ pub(crate) fn read(directive: &Directive, notes: &mut Diagnostics) -> Option<Err
     let Some(lines) = &directive.block else {
         return line::usage_error(directive, "handle_errors 5xx { ... }", notes);
     };
+
     let mut all = ErrorPageSpec::default();
     for word in &directive.arguments {
         let pattern = StatusPattern::try_from(word.text.clone()).ok();
@@ -53,6 +55,7 @@ pub(crate) fn read(directive: &Directive, notes: &mut Diagnostics) -> Option<Err
             })?,
         );
     }
+
     let statuses: Statuses = ERRORS.filter(|status| all.is_for(*status)).collect();
     let mut drafts = vec![(statuses.clone(), Draft::default())];
     run(lines, &statuses, BTreeMap::new(), &mut drafts, notes);
@@ -60,6 +63,7 @@ pub(crate) fn read(directive: &Directive, notes: &mut Diagnostics) -> Option<Err
     let mut covered = Statuses::new();
     let mut complete: Vec<_> = complete.collect();
     complete.sort_by_key(|(statuses, _)| statuses.len());
+
     let pages = complete.into_iter().map(|(own, draft)| {
         covered.extend(&own);
         ErrorPageSpec {
@@ -74,7 +78,8 @@ pub(crate) fn read(directive: &Directive, notes: &mut Diagnostics) -> Option<Err
     })
 }
 
-/// Returns the shortest patterns for a page. `covered` has its own statuses, and those of earlier pages.
+/// Returns the shortest patterns for a page. `covered` has its own statuses, and those of earlier
+/// pages.
 fn patterns(own: &Statuses, covered: &Statuses) -> Vec<StatusPattern> {
     let is_whole = |class: u16| covered.range(class * 100..(class + 1) * 100).count() == 100;
     let name = |status: &u16| {
@@ -106,6 +111,7 @@ fn run<'d>(
             matcher(one).or_else(|| line::unknown("matcher", &one.name, MATCHER_REMEDY, notes));
         named.insert(&one.name.text, statuses.unwrap_or_default());
     }
+
     let has_matcher = |one: &Directive| {
         one.arguments
             .first()
@@ -117,6 +123,7 @@ fn run<'d>(
             !has_matcher(one),
         )
     });
+
     let mut taken = BTreeMap::<&str, Statuses>::new();
     for one in lines {
         let name = one.name.text.as_str();
@@ -131,10 +138,12 @@ fn run<'d>(
             }
             all => (within.clone(), all),
         };
+
         if matches!(name, "handle" | "rewrite" | "root") {
             let taken = taken.entry(name).or_default();
             statuses.retain(|status| taken.insert(*status));
         }
+
         if name == "handle" {
             run(
                 one.block.as_deref().unwrap_or_default(),
@@ -145,6 +154,7 @@ fn run<'d>(
             );
             continue;
         }
+
         for (own, mut draft) in std::mem::take(drafts) {
             let (chosen, others): (Statuses, Statuses) = own
                 .iter()
@@ -170,6 +180,7 @@ fn matcher(definition: &Directive) -> Option<Statuses> {
         .iter()
         .flat_map(|word| word.text.split_whitespace())
         .collect();
+
     let all_of = |text: &str| {
         text.split("&&")
             .try_fold(ERRORS.collect::<Statuses>(), |all, term| {
@@ -191,6 +202,7 @@ fn comparison(term: &str) -> Option<Statuses> {
             .map(|status| status.parse().ok())
             .collect();
     }
+
     let (operator, number) = rest.split_at(rest.find(|c: char| c.is_ascii_digit())?);
     let holds: fn(&u16, &u16) -> bool = match operator {
         "==" => u16::eq,
@@ -234,6 +246,7 @@ impl Draft {
                         "remove or replace headers in the site's own `header`",
                     );
                 }
+
                 for (name, value) in edits.default.into_iter().chain(edits.set).chain(edits.add) {
                     self.page.headers.insert(name, fixed(&value, place, notes)?);
                 }
@@ -303,6 +316,7 @@ impl Draft {
                 }
             }
         }
+
         let Some(path) = &self.path else {
             notes.warn(
                 &server.name.place,
@@ -311,6 +325,7 @@ impl Draft {
             );
             return None;
         };
+
         let index = if path.ends_with('/') {
             "index.html"
         } else {
@@ -355,7 +370,8 @@ pub(crate) fn of_route(
     root: Option<&Path>,
     notes: &mut Diagnostics,
 ) -> Option<Vec<ErrorPageSpec>> {
-    let (mut blocks, mut pages) = (blocks.to_vec(), Vec::new());
+    let mut blocks = blocks.to_vec();
+    let mut pages = Vec::new();
     blocks.sort_by_key(|block| block.is_fallback);
     for block in blocks {
         for mut page in block.pages.clone() {

@@ -32,6 +32,7 @@ impl FileServer {
     ) -> Option<Self> {
         let mut spec = FilesSpec::new(PathBuf::new());
         spec.index.push("index.txt".to_owned());
+
         // Caddy hides its own configuration.
         spec.hide.push("Caddyfile".to_owned());
         let mut server = Self {
@@ -46,14 +47,17 @@ impl FileServer {
         for one in directive.block.iter().flatten() {
             server.line(one, notes);
         }
+
         if server.passes_through && server.spec.hide.len() + server.hidden_paths.len() > 1 {
-            let what = "with `pass_thru`, Caddy passes on a request for a hidden file; twinsite responds with 404";
+            let what = "with `pass_thru`, Caddy passes on a request for a hidden file; twinsite \
+                 responds with 404";
             notes.warn(
                 &directive.name.place,
                 what,
                 "exclude such paths with a `not path` matcher if the next handler serves them",
             );
         }
+
         (notes.errors.len() == errors).then_some(server)
     }
 
@@ -182,6 +186,7 @@ pub(crate) fn condition(
         root: PathBuf::new(),
         try_files: Vec::new(),
     };
+
     let mut paths: Vec<&Word> = paths.iter().collect();
     for one in block {
         match one.name.text.as_str() {
@@ -208,6 +213,7 @@ pub(crate) fn condition(
             }
         }
     }
+
     for word in paths {
         if word.text.contains(['*', '[']) || word.text.starts_with('=') {
             let what = format!("`{}` is not the path of one file", shown(&word.text));
@@ -219,6 +225,7 @@ pub(crate) fn condition(
         }
         condition.try_files.push(template::read(word, notes)?);
     }
+
     if condition.try_files.is_empty() {
         condition.try_files.extend("{path}".parse::<Template>());
     }

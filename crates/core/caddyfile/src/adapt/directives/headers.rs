@@ -125,6 +125,7 @@ impl HeaderChanges {
         let Some((name, what)) = self.change(field, values, of, notes) else {
             return;
         };
+
         let is_same = |(other, done): &(HeaderName, HeaderOp)| {
             *other == name && mem::discriminant(done) == mem::discriminant(&what)
         };
@@ -139,7 +140,8 @@ impl HeaderChanges {
         self.list.push((name, what));
     }
 
-    /// Sorts the edits in the order of [`HeaderOp`]. A caller that adds them line by line calls this after the last line.
+    /// Sorts the edits in the order of [`HeaderOp`]. A caller that adds them line by line calls
+    /// this after the last line.
     pub(crate) fn put_in_order(&mut self) {
         self.list.sort_by_key(|(_, what)| match what {
             HeaderOp::Add(_) => 0,
@@ -150,7 +152,8 @@ impl HeaderChanges {
         });
     }
 
-    /// Keeps the meaning of the placeholders although a rewrite follows. A route evaluates them after all its rewrites.
+    /// Keeps the meaning of the placeholders although a rewrite follows. A route evaluates them
+    /// after all its rewrites.
     pub(crate) fn precede(
         &mut self,
         rewrite: &RewriteSpec,
@@ -163,6 +166,7 @@ impl HeaderChanges {
             else {
                 continue;
             };
+
             value.change_variables(|variable| match variable {
                 Variable::Uri if is_first => *variable = Variable::OriginalUri,
                 Variable::Path if is_first => *variable = Variable::OriginalPath,
@@ -174,9 +178,11 @@ impl HeaderChanges {
                 _ => {}
             });
         }
+
         if is_lost {
             let what = "a later rewrite changes the value of a placeholder in this header";
-            let remedy = "use `{http.request.orig_uri}`, or set the header after the last rewrite, in a `route` block";
+            let remedy = "use `{http.request.orig_uri}`, or set the header after the last rewrite, in a \
+                 `route` block";
             notes.error::<()>(&self.place, what, remedy);
         }
     }
@@ -200,6 +206,7 @@ impl HeaderChanges {
                 remedy,
             );
         }
+
         let is_for_upgrades = ["connection", "upgrade"]
             .iter()
             .any(|it| name.eq_ignore_ascii_case(it));
@@ -211,11 +218,13 @@ impl HeaderChanges {
             notes.warn(&field.place, what, "remove the line");
             return None;
         }
+
         let name = header_name(name, field, notes)?;
         if sign == "-" && of == HeaderSide::Request && name.as_str() == "host" {
             // Caddy sends the upstream's address for a missing host.
             return Some((name, HeaderOp::Set("{upstream}".parse().ok()?)));
         }
+
         if sign == "-" {
             self.is_deferred |= of == HeaderSide::Answer;
             return match values {
@@ -226,6 +235,7 @@ impl HeaderChanges {
                 }
             };
         }
+
         self.is_deferred |= sign == ">" && of == HeaderSide::Answer;
         let value = match values {
             [value] if !value.text.is_empty() => value,
@@ -259,20 +269,24 @@ impl HeaderChanges {
                 );
             }
         };
+
         let value = template::read(value, notes)?;
         if of == HeaderSide::Answer && is_forwarding_header(name.as_str()) {
             let what = format!(
-                "`{name}` is set on answers here, which only shows clients their own data; it was omitted"
+                "`{name}` is set on answers here, which only shows clients their own data; it \
+                 was omitted"
             );
             let remedy = "remove it, or write `header_up` in `reverse_proxy` if it was meant for the \
-                          upstream; twinsite sends X-Forwarded-For, -Proto, -Host, -Port and X-Real-IP to \
-                          upstreams automatically";
+                 upstream; twinsite sends X-Forwarded-For, -Proto, -Host, -Port and X-Real-IP to \
+                 upstreams automatically";
             notes.warn(&field.place, what, remedy);
             return None;
         }
+
         if of == HeaderSide::Request && sign != "+" && is_ours(name.as_str(), &value.to_string()) {
             return Some((name, HeaderOp::LeftToTwinsite));
         }
+
         let what = match sign {
             "+" => HeaderOp::Add(value),
             "?" => HeaderOp::Default(value),
@@ -287,6 +301,7 @@ fn header_name(name: &str, field: &Word, notes: &mut Diagnostics) -> Option<Head
         let what = format!("`{}` matches several headers", shown(&field.text));
         return notes.error(&field.place, what, "name each header");
     }
+
     HeaderName::try_from(name.to_owned())
         .map_err(|error| {
             notes.error::<()>(

@@ -28,6 +28,7 @@ pub(crate) fn redirect(
     if directive.block.is_some() {
         return line::usage_error(directive, "redir https://{host}{uri} permanent", notes);
     }
+
     let status = match code.map(|code| code.text.as_str()) {
         None | Some("temporary" | "302") => 302,
         Some("permanent" | "301") => 301,
@@ -44,6 +45,7 @@ pub(crate) fn redirect(
             );
         }
     };
+
     let target = template::read(to, notes)?;
     if target.parts().is_empty() {
         return notes.error(
@@ -52,6 +54,7 @@ pub(crate) fn redirect(
             "write an address, as in `https://{host}{uri}`",
         );
     }
+
     Some(RedirectSpec { to: target, status })
 }
 
@@ -76,6 +79,7 @@ pub(crate) fn respond(
             );
         }
     };
+
     for one in directive.block.iter().flatten() {
         match one.name.text.as_str() {
             "body" => body = Some(line::one(one, "body TEXT", notes)?),
@@ -96,6 +100,7 @@ pub(crate) fn respond(
             }
         }
     }
+
     let status = match status {
         None => 200,
         Some(word) => match word.text.parse() {
@@ -110,6 +115,7 @@ pub(crate) fn respond(
         || Some(Template::default()),
         |body| template::body(body, notes),
     )?;
+
     // RFC 9110 sections 15.3.5, 15.3.6 and 15.4.5.
     if let (204 | 205 | 304, Some(body)) = (status, body.filter(|_| !text.parts().is_empty())) {
         return notes.error(
@@ -118,6 +124,7 @@ pub(crate) fn respond(
             "remove it",
         );
     }
+
     Some(RespondSpec { status, body: text })
 }
 
@@ -129,6 +136,7 @@ pub(crate) fn encode(
 ) -> Option<Vec<Compression>> {
     let mut ways: Vec<Compression> = Vec::new();
     let mut names: Vec<&Word> = arguments.iter().collect();
+
     for one in directive.block.iter().flatten() {
         match one.name.text.as_str() {
             "gzip" | "zstd" => {
@@ -157,6 +165,7 @@ pub(crate) fn encode(
             }
         }
     }
+
     for name in names {
         let way = match name.text.as_str() {
             "gzip" => Compression::Gzip,
@@ -167,6 +176,7 @@ pub(crate) fn encode(
             ways.push(way);
         }
     }
+
     if ways.is_empty() {
         ways = vec![Compression::Zstd, Compression::Gzip];
     }
@@ -201,10 +211,12 @@ pub(crate) fn request_body(
     let ([], Some(lines)) = (arguments, &directive.block) else {
         return line::usage_error(directive, "request_body { max_size 10MB }", notes);
     };
+
     let mut max = 0;
     for one in lines {
         if one.name.text != "max_size" {
-            let remedy = "remove it; only `max_size` is supported, and a route's `body_idle_timeout` ends a stalled body";
+            let remedy = "remove it; only `max_size` is supported, and a route's `body_idle_timeout` \
+                 ends a stalled body";
             return line::unknown("option", &one.name, remedy, notes);
         }
         let size = line::one(one, "max_size 10MB", notes)?;
@@ -212,6 +224,7 @@ pub(crate) fn request_body(
         max = bytes(&size.text)
             .or_else(|| notes.error(&size.place, what, "write it as in `10MB` or `1.5GiB`"))?;
     }
+
     (max > 0).then_some(max)
 }
 
@@ -232,6 +245,7 @@ pub(crate) fn bytes(size: &str) -> Option<u64> {
         "ti" | "tib" => 1 << 40,
         _ => return None,
     };
+
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let scale = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
     let bytes = format!("{whole}{fraction}")
@@ -239,6 +253,7 @@ pub(crate) fn bytes(size: &str) -> Option<u64> {
         .ok()?
         .checked_mul(unit)?
         / scale;
+
     // TOML has signed integers.
     i64::try_from(bytes).ok().map(i64::unsigned_abs)
 }

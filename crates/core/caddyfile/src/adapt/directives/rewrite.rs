@@ -21,6 +21,7 @@ pub(crate) fn rewrite(
     let ([to], None) = (arguments, &directive.block) else {
         return line::usage_error(directive, "rewrite * /PATH", notes);
     };
+
     let conditions = scope
         .matcher()
         .into_iter()
@@ -35,6 +36,7 @@ pub(crate) fn rewrite(
             ..RewriteSpec::default()
         });
     }
+
     Some(RewriteSpec {
         to: Some(template::read(to, notes)?),
         ..RewriteSpec::default()
@@ -50,6 +52,7 @@ pub(crate) fn uri(
     let ([operation, values @ ..], None) = (arguments, &directive.block) else {
         return line::usage_error(directive, "uri strip_prefix /PREFIX", notes);
     };
+
     let mut rewrite = RewriteSpec::default();
     match (operation.text.as_str(), values) {
         ("strip_prefix", [prefix]) => {
@@ -87,10 +90,12 @@ pub(crate) fn uri(
             );
         }
         _ => {
-            let remedy = "use strip_prefix, strip_suffix, replace or path_regexp; `rewrite * ?{query}&a=b` adds a parameter";
+            let remedy = "use strip_prefix, strip_suffix, replace or path_regexp; `rewrite * \
+                 ?{query}&a=b` adds a parameter";
             return line::unknown("operation", operation, remedy, notes);
         }
     }
+
     Some(rewrite)
 }
 
@@ -109,6 +114,7 @@ pub(crate) fn strip_prefix(
             "write the prefix without `*`, or use `handle` with `uri path_regexp ^/a/[^/]+ \"\"`";
         return notes.error(&word.place, what, remedy);
     }
+
     Some(RewriteSpec {
         strip_prefix: Some(prefix.to_owned()),
         ..RewriteSpec::default()
@@ -127,7 +133,8 @@ pub(crate) fn changes_query(rewrite: &RewriteSpec) -> bool {
         })
 }
 
-/// Translates a condition on the rewritten request into one on the client's request, whose path is among `paths`.
+/// Translates a condition on the rewritten request into one on the client's request, whose path is
+/// among `paths`.
 ///
 /// The outer `None` means that a route cannot express it. The inner one means that it never holds.
 #[allow(clippy::option_option)] // the outer `None` is an error, as in the other functions
@@ -139,16 +146,20 @@ pub(crate) fn before_rewrites(
     if rewrites.is_empty() {
         return Some(Some(wanted));
     }
-    let (mut kept, mut changed) = (wanted, Condition::default());
+
+    let mut kept = wanted;
+    let mut changed = Condition::default();
     changed.paths = std::mem::take(&mut kept.paths);
     changed.excluded = std::mem::take(&mut kept.excluded);
     changed.tables = std::mem::take(&mut kept.tables);
     if rewrites.iter().any(changes_query) {
         changed.query = std::mem::take(&mut kept.query);
     }
+
     if changed == Condition::default() {
         return Some(Some(kept));
     }
+
     if changed
         == (Condition {
             paths: changed.paths.clone(),
@@ -162,6 +173,7 @@ pub(crate) fn before_rewrites(
             return Some(Some(Condition { paths, ..kept }));
         }
     }
+
     kept.tables.push(MatchSpec {
         after_rewrite: rewrites.to_vec(),
         ..changed.table()?
@@ -181,7 +193,8 @@ fn fixed_path(rewrite: &RewriteSpec) -> Option<Paths> {
         .filter(|path| path.exact().is_some() && path.glob().is_some())
 }
 
-/// Puts stripped prefixes back in front of a pattern, if every path of `paths` loses them as whole segments.
+/// Puts stripped prefixes back in front of a pattern, if every path of `paths` loses them as whole
+/// segments.
 fn with_prefix(wanted: &Paths, rewrites: &[RewriteSpec], paths: &Paths) -> Option<Paths> {
     let mut prefix = String::new();
     for rewrite in rewrites {

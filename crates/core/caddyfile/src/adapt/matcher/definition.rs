@@ -65,9 +65,11 @@ impl ParsedMatcher {
                 );
             }
         }
+
         if notes.errors.len() > errors {
             return None;
         }
+
         self.finish(name.text.trim_start_matches('@').to_owned())
             .or_else(|| {
                 let what = format!(
@@ -100,11 +102,13 @@ impl ParsedMatcher {
             "path" | "host" | "method" | "header" | "query" | "protocol" | "path_regexp"
             | "header_regexp" | "remote_ip" | "client_ip" => {}
             _ => {
-                let remedy = "say the same with path, path_regexp, host, method, header, header_regexp, query, protocol, \
-                              remote_ip, client_ip, file and not; for alternatives, repeat the directive";
+                let remedy = "say the same with path, path_regexp, host, method, header, header_regexp, \
+                     query, protocol, remote_ip, client_ip, file and not; for alternatives, \
+                     repeat the directive";
                 return line::unknown("matcher", kind, remedy, notes);
             }
         }
+
         if values.is_empty() || block.is_some() {
             let what = format!("`{name}` has no value, or an unexpected block");
             return notes.error(&kind.place, what, format!("write `{name} VALUE`"));
@@ -119,6 +123,7 @@ impl ParsedMatcher {
             );
             return notes.error(&value.place, what, "write the literal text");
         }
+
         match name {
             "path" => values
                 .iter()
@@ -134,6 +139,7 @@ impl ParsedMatcher {
             "remote_ip" | "client_ip" => self.addresses(kind, values, notes),
             _ => self.regex(kind, values, notes)?,
         }
+
         Some(())
     }
 
@@ -173,7 +179,8 @@ impl ParsedMatcher {
             _ => None,
         };
         if let Some(problem) = problem {
-            let remedy = "write it as in `/health`, `/static/*`, `*.js` or `/rooms/*/files`, or use `path_regexp`";
+            let remedy = "write it as in `/health`, `/static/*`, `*.js` or `/rooms/*/files`, or use \
+                 `path_regexp`";
             return notes.error(
                 &value.place,
                 format!("`{}`: {problem}", shown(text)),
@@ -213,7 +220,8 @@ impl ParsedMatcher {
     fn addresses(&mut self, kind: &Word, values: &[Word], notes: &mut Diagnostics) {
         match values {
             [first, words @ ..] if first.text == "forwarded" && !words.is_empty() => {
-                let what = "Caddy believes any `X-Forwarded-For` here; twinsite believes only trusted proxies";
+                let what = "Caddy believes any `X-Forwarded-For` here; twinsite believes only trusted \
+                     proxies";
                 notes.warn(
                     &first.place,
                     what,
@@ -253,6 +261,7 @@ impl ParsedMatcher {
                 ..Condition::default()
             });
         }
+
         let [name, value] = values else {
             let remedy = "write `header FIELD VALUE`; `*` at either end of the value is a wildcard";
             notes.error::<()>(&kind.place, "`header` needs a name and a value", remedy);
@@ -270,6 +279,7 @@ impl ParsedMatcher {
             );
             return;
         }
+
         // The protocols that define these headers ignore case in their values.
         let ignores_case = ["accept", "connection", "content-type", "host", "upgrade"];
         if value.text.chars().any(char::is_alphabetic)
@@ -284,6 +294,7 @@ impl ParsedMatcher {
                 "write `header_regexp` if case matters, as in a secret",
             );
         }
+
         match Pattern::try_from(value.text.clone()) {
             Ok(pattern) => self
                 .headers
@@ -330,6 +341,7 @@ impl ParsedMatcher {
             [value, ..] => Err(value),
             [] => return,
         };
+
         match wanted {
             Ok(scheme) if self.rest.scheme.is_none_or(|other| other == scheme) => {
                 self.rest.scheme = Some(scheme);
@@ -349,13 +361,16 @@ impl ParsedMatcher {
         }
     }
 
-    /// Returns a matcher with every combination of a path and patterns; `None` if there are too many.
+    /// Returns a matcher with every combination of a path and patterns; `None` if there are too
+    /// many.
     pub(super) fn finish(mut self, name: String) -> Option<Matcher> {
         if !self.addresses.is_any() {
             self.rest.tables.push(self.addresses);
         }
+
         let mut all = Vec::new();
         let mut globs = Vec::new();
+
         // A plain path gets a route of its own, unless the matcher needs a list of patterns anyway.
         let needs_list = self.paths.iter().any(|path| Paths::new(path).is_err());
         for path in &self.paths {
@@ -367,25 +382,30 @@ impl ParsedMatcher {
                 }),
             }
         }
+
         if needs_list {
             self.rest.tables.push(MatchSpec {
                 paths: globs,
                 ..MatchSpec::default()
             });
         }
+
         if needs_list || all.is_empty() {
             all.push(self.rest);
         }
+
         for (name, patterns) in &self.headers {
             all = product(&all, patterns, |one, pattern| {
                 one.headers.insert(name.clone(), pattern);
             })?;
         }
+
         for (name, patterns) in &self.query {
             all = product(&all, patterns, |one, pattern| {
                 one.query.insert(name.clone(), pattern);
             })?;
         }
+
         let only_path = self.paths.pop().filter(|_| self.paths.is_empty());
         (all.len() <= ALTERNATIVES_MAX).then_some(Matcher {
             alternatives: all,
@@ -403,6 +423,7 @@ fn product(
     if all.len() * patterns.len() > ALTERNATIVES_MAX {
         return None;
     }
+
     let mut product = Vec::new();
     for base in all {
         for pattern in patterns {
@@ -411,5 +432,6 @@ fn product(
             product.push(one);
         }
     }
+
     Some(product)
 }

@@ -28,6 +28,7 @@ impl Policy {
         let [name, options @ ..] = one.arguments.as_slice() else {
             return line::usage_error(one, "lb_policy POLICY", notes);
         };
+
         let block = one.block.as_deref().unwrap_or_default();
         let hash = |key: String, notes: &mut Diagnostics| {
             let usage = format!("lb_policy {} NAME", name.text);
@@ -36,6 +37,7 @@ impl Policy {
                 .map(Self::Hash)
                 .or_else(|| line::usage_error(one, &usage, notes))
         };
+
         match (name.text.as_str(), options, block) {
             ("cookie", _, _) => cookie(name, block, notes),
             ("weighted_round_robin", _, []) => Some(Self::Weighted),
@@ -48,6 +50,7 @@ impl Policy {
                     );
                     notes.warn(&option.name.place, what, "remove the block");
                 }
+
                 match (name.text.as_str(), key.text.as_str()) {
                     ("query", ROOM) => Some(Self::Room),
                     ("header", host) if host.eq_ignore_ascii_case("host") => {
@@ -96,10 +99,12 @@ fn plain(name: &Word, options: &[Word], notes: &mut Diagnostics) -> Option<Balan
             Balance::RoundRobin
         }
         _ => {
-            let remedy = "use ip_hash, round_robin, weighted_round_robin, least_conn, first, cookie, header, query or uri_hash";
+            let remedy = "use ip_hash, round_robin, weighted_round_robin, least_conn, first, cookie, \
+                 header, query or uri_hash";
             return line::unknown("policy", name, remedy, notes);
         }
     };
+
     if let Some(option) = options.first() {
         return notes.error(
             &option.place,
@@ -112,12 +117,14 @@ fn plain(name: &Word, options: &[Word], notes: &mut Diagnostics) -> Option<Balan
 
 /// `cookie [NAME [SECRET]] { fallback POLICY; max_age DURATION }`. No message quotes the secret.
 fn cookie(name: &Word, block: &[Directive], notes: &mut Diagnostics) -> Option<Policy> {
-    let what = "twinsite sets its own cookie, `twinsite-upstream`, which needs no secret and lasts until the browser closes";
+    let what = "twinsite sets its own cookie, `twinsite-upstream`, which needs no secret and lasts \
+         until the browser closes";
     notes.warn(
         &name.place,
         what,
         "expect each client to be balanced once more, at the switch",
     );
+
     let mut balance = Balance::RoundRobin;
     for one in block {
         match (one.name.text.as_str(), one.arguments.as_slice()) {
@@ -133,5 +140,6 @@ fn cookie(name: &Word, block: &[Directive], notes: &mut Diagnostics) -> Option<P
             }
         }
     }
+
     Some(Policy::Cookie(balance))
 }

@@ -1,4 +1,5 @@
-//! Timing of health checks. Caddy has one timing per `reverse_proxy`; twinsite probes each upstream once for all routes.
+//! Timing of health checks. Caddy has one timing per `reverse_proxy`; twinsite probes each upstream
+//! once for all routes.
 
 use crate::adapt::diagnostics::Diagnostics;
 use crate::adapt::values::{duration, line};
@@ -41,6 +42,7 @@ impl ParsedHealth {
                 "keep this if the page is fast, or write `health_timeout`",
             );
         }
+
         if self.interval.is_none() {
             let what = format!(
                 "Caddy probes every 30s, and each node of twinsite every {}",
@@ -58,6 +60,7 @@ impl ParsedHealth {
     pub(crate) fn line(&mut self, line: &Directive, notes: &mut Diagnostics) -> bool {
         const MS: Duration = Duration::from_millis(1);
         const HOUR: Duration = Duration::from_secs(3_600);
+
         let place = || line.name.place.clone();
         match line.name.text.as_str() {
             "health_interval" => {
@@ -77,6 +80,7 @@ impl ParsedHealth {
             }
             _ => return false,
         }
+
         true
     }
 }
@@ -115,9 +119,11 @@ impl Health {
     /// Merges the settings of one `reverse_proxy`. Earlier values win.
     pub(crate) fn add(&mut self, parsed: ParsedHealth, notes: &mut Diagnostics) {
         if let (Some((_, place)), None) = (&parsed.eject_after, &parsed.eject_for) {
-            let what = "without `fail_duration` Caddy counts no failures; twinsite counts them, and ejects an upstream for 5s";
+            let what = "without `fail_duration` Caddy counts no failures; twinsite counts them, and \
+                 ejects an upstream for 5s";
             notes.warn(place, what, "write `fail_duration`, or remove `max_fails`");
         }
+
         if let (Some((2.., place)), Some(_)) = (&parsed.eject_after, &parsed.eject_for) {
             let what = "twinsite counts failures in a row; Caddy counts all within `fail_duration`";
             notes.warn(
@@ -126,11 +132,13 @@ impl Health {
                 "write a lower `max_fails` if occasional failures should eject an upstream",
             );
         }
+
         let Some(first) = &mut self.first else {
             self.first = Some(parsed);
             self.warn_of_slowness(notes);
             return;
         };
+
         keep(&mut first.interval, parsed.interval, notes);
         keep(&mut first.timeout, parsed.timeout, notes);
         keep(&mut first.rise, parsed.rise, notes);
@@ -148,6 +156,7 @@ impl Health {
         let (Some((_, place)), Some(spec)) = (interval, self.spec()) else {
             return;
         };
+
         let found = spec.interval.0 * spec.fall;
         if found > SLOW {
             let what = format!(
@@ -178,6 +187,7 @@ impl Health {
         spec.rise = count(&parsed.rise).unwrap_or(spec.rise);
         spec.fall = count(&parsed.fall).unwrap_or(spec.fall);
         spec.eject_for = duration(&parsed.eject_for).unwrap_or(spec.eject_for);
+
         // Caddy's default is one failure if `fail_duration` enables counting.
         let ejects = parsed.eject_for.as_ref().map(|_| 1);
         spec.eject_after = count(&parsed.eject_after)
@@ -195,7 +205,8 @@ fn keep<T: PartialEq>(
     match (&first, setting) {
         (Some((is, place)), Some((other, at))) if *is != other => {
             let what = format!(
-                "twinsite checks each upstream once for all routes, and line {} sets a different value, which applies",
+                "twinsite checks each upstream once for all routes, and line {} sets a \
+                 different value, which applies",
                 place.line
             );
             notes.warn(

@@ -43,7 +43,8 @@ impl Probe {
             (None, _) => self.clone_from(other),
             (Some(first), Some(place)) if self.overrides != other.overrides => {
                 let what = format!(
-                    "an upstream has one probe for all routes, and line {} sets a different one, which applies",
+                    "an upstream has one probe for all routes, and line {} sets a different \
+                     one, which applies",
                     first.line
                 );
                 notes.warn(
@@ -65,10 +66,12 @@ impl Probe {
         {
             return self.overrides.clone();
         }
+
         if let Some(place) = &self.place {
             let what = format!(
-                "the meeting service needs its session store for `{SESSION_PATH}`, so all instances fail \
-                 together with Redis; these upstreams now use `probe = \"socket.io\"`"
+                "the meeting service needs its session store for `{SESSION_PATH}`, so all \
+                 instances fail together with Redis; these upstreams now use `probe = \
+                 \"socket.io\"`"
             );
             notes.warn(
                 place,
@@ -76,6 +79,7 @@ impl Probe {
                 "keep this, or write `probe = \"http\"` if your page needs no session",
             );
         }
+
         ProbeOverrides {
             probe: Some(ProbeKind::SocketIo),
             host: host.clone(),
@@ -89,12 +93,14 @@ pub(crate) fn hoist(upstreams: &mut [UpstreamSpec], health: &mut HealthSpec) {
     let Some(common) = upstreams.first().map(|upstream| upstream.health.clone()) else {
         return;
     };
+
     // In `[health]` the default path also accepts 404.
     if common.path.as_ref() == Some(&health.path)
         || upstreams.iter().any(|upstream| upstream.health != common)
     {
         return;
     }
+
     for upstream in upstreams {
         upstream.health = ProbeOverrides::default();
     }
@@ -151,6 +157,7 @@ fn host(line: &Directive, notes: &mut Diagnostics) -> Option<String> {
     let Some(headers) = line.block.as_ref().filter(|_| line.arguments.is_empty()) else {
         return line::usage_error(line, "health_headers { Host NAME }", notes);
     };
+
     let mut host = None;
     for header in headers {
         if !header.name.text.eq_ignore_ascii_case("host") {
@@ -163,5 +170,6 @@ fn host(line: &Directive, notes: &mut Diagnostics) -> Option<String> {
         }
         host = Some(line::one(header, "Host NAME", notes)?.text.clone());
     }
+
     host
 }

@@ -16,7 +16,8 @@ const SPLITS_ROOMS: &str =
     "`ip_hash` puts two people of one room, with different addresses, on different instances";
 const KEEP_OR_UNDO: &str = "keep this, or use `--keep-ip-hash` for Caddy's behaviour";
 
-/// Whether a route is meant for Socket.IO: `/socket.io/*`, `/socket.io*`, or the same below a prefix.
+/// Whether a route is meant for Socket.IO: `/socket.io/*`, `/socket.io*`, or the same below a
+/// prefix.
 pub(crate) fn is_socket_io(spec: &RouteSpec) -> bool {
     spec.path
         .to_ascii_lowercase()
@@ -41,8 +42,8 @@ pub(crate) fn keep_together(
         Policy::Plain(Balance::IpHash) => {
             spec.room_query = Some(ROOM.to_owned());
             let what = format!(
-                "{SPLITS_ROOMS}; route `{}` got `room_query = \"{ROOM}\"`, which keeps them together, and \
-                 `sticky = \"websocket\"` for their logins",
+                "{SPLITS_ROOMS}; route `{}` got `room_query = \"{ROOM}\"`, which keeps them \
+                 together, and `sticky = \"websocket\"` for their logins",
                 spec.name
             );
             notes.warn(place, what, KEEP_OR_UNDO);
@@ -59,7 +60,8 @@ pub(crate) fn keep_together(
     }
 }
 
-/// Does the same for routes that take Socket.IO among other paths, unless their site has a route for it.
+/// Does the same for routes that take Socket.IO among other paths, unless their site has a route
+/// for it.
 pub(crate) fn keep_together_on_whole_sites(
     routes: &mut [Route],
     adapt_options: &AdaptOptions,
@@ -75,6 +77,7 @@ pub(crate) fn keep_together_on_whole_sites(
         else {
             continue;
         };
+
         let is_of_site = |other: &RouteSpec| {
             (&other.hosts, other.matches.scheme, &other.matches.ports)
                 == (&spec.hosts, spec.matches.scheme, &spec.matches.ports)
@@ -90,20 +93,24 @@ pub(crate) fn keep_together_on_whole_sites(
         {
             continue;
         }
+
         let is_by_address =
             spec.balance == Balance::IpHash && spec.hash_key.is_none() && spec.sticky.is_none();
         if is_by_address && !adapt_options.keep_ip_hash {
             (spec.room_query, spec.sticky) = (Some(ROOM.to_owned()), Some(Sticky::Websocket));
             let what = format!(
-                "{SPLITS_ROOMS}; this route takes `{SOCKET_IO}` too, so it got `room_query = \"{ROOM}\"` and `sticky = \"websocket\"`"
+                "{SPLITS_ROOMS}; this route takes `{SOCKET_IO}` too, so it got `room_query = \
+                 \"{ROOM}\"` and `sticky = \"websocket\"`"
             );
             notes.warn(place, what, KEEP_OR_UNDO);
         } else {
             let what = format!(
-                "this route takes `{SOCKET_IO}` too, and spreads the people of one room over all instances"
+                "this route takes `{SOCKET_IO}` too, and spreads the people of one room over \
+                 all instances"
             );
             let remedy = format!(
-                "if the service has rooms, write `lb_policy query {ROOM}`, which becomes `room_query`"
+                "if the service has rooms, write `lb_policy query {ROOM}`, which becomes \
+                 `room_query`"
             );
             notes.warn(place, what, remedy);
         }
@@ -118,8 +125,8 @@ fn covers_socket_io(spec: &RouteSpec) -> bool {
 
 /// Keeps Socket.IO polls on the same instance as the WebSockets of their room.
 ///
-/// Socket.IO starts with polls. If a route matches only WebSockets, the polls go to a later route. They must
-/// reach the same instance, because it holds their session and the other room members.
+/// Socket.IO starts with polls. If a route matches only WebSockets, the polls go to a later route.
+/// They must reach the same instance, because it holds their session and the other room members.
 pub(crate) fn keep_polls_with_websockets(routes: &mut [Route], notes: &mut Diagnostics) {
     for index in 1..=routes.len() {
         let (before, after) = routes.split_at_mut(index);
@@ -129,6 +136,7 @@ pub(crate) fn keep_polls_with_websockets(routes: &mut [Route], notes: &mut Diagn
         else {
             continue;
         };
+
         let polls = after
             .iter_mut()
             .map(|route| &mut route.spec)
@@ -136,19 +144,20 @@ pub(crate) fn keep_polls_with_websockets(routes: &mut [Route], notes: &mut Diagn
         let Some(polls) = polls.filter(|polls| {
             websockets.spec.room_query.is_some() && polls.upstreams == websockets.spec.upstreams
         }) else {
-            let what = "Socket.IO begins with polls, which do not match here: they go to another route, and \
-                        perhaps to an instance where their session is not known";
+            let what = "Socket.IO begins with polls, which do not match here: they go to another \
+                 route, and perhaps to an instance where their session is not known";
             let remedy =
                 "match only by path, unless all clients have `transports: [\"websocket\"]`";
             notes.warn(&websockets.place, what, remedy);
             continue;
         };
+
         if polls.room_query.is_none() {
             polls.room_query.clone_from(&websockets.spec.room_query);
             let what = format!(
-                "Socket.IO begins with polls, which do not match here and go to route `{}`; it got \
-                 `room_query = \"{ROOM}\"` too, so that they reach the same instance as their room's \
-                 WebSockets",
+                "Socket.IO begins with polls, which do not match here and go to route `{}`; it \
+                 got `room_query = \"{ROOM}\"` too, so that they reach the same instance as \
+                 their room's WebSockets",
                 polls.name
             );
             notes.warn(&websockets.place, what, "keep this, or match only by path");
@@ -156,14 +165,17 @@ pub(crate) fn keep_polls_with_websockets(routes: &mut [Route], notes: &mut Diagn
     }
 }
 
-/// Sends a login during a meeting to the instance of that meeting. The callback of a login does not name its room.
+/// Sends a login during a meeting to the instance of that meeting. The callback of a login does not
+/// name its room.
 pub(crate) fn keep_logins_with_rooms(routes: &mut [Route]) {
     for index in 0..routes.len() {
         let rooms = &routes[index].spec;
         if rooms.room_query.is_none() || !is_socket_io(rooms) {
             continue;
         }
-        let (hosts, upstreams) = (rooms.hosts.clone(), rooms.upstreams.clone());
+
+        let hosts = rooms.hosts.clone();
+        let upstreams = rooms.upstreams.clone();
         for spec in routes.iter_mut().map(|route| &mut route.spec) {
             let takes_logins = "/auth/callback".starts_with(spec.path.trim_end_matches('*'));
             if (takes_logins || spec.room_query.is_some())

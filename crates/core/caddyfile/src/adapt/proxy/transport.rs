@@ -53,6 +53,7 @@ impl Transport {
                 return transport;
             }
         }
+
         for one in directive.block.iter().flatten() {
             transport.line(one, notes);
         }
@@ -76,6 +77,7 @@ impl Transport {
                 spec.response_timeout
             )),
         }
+
         match self.read_timeout {
             Some(timeout) => {
                 spec.body_idle_timeout = HumanDuration(timeout.min(HOUR));
@@ -86,6 +88,7 @@ impl Transport {
                 spec.body_idle_timeout, spec.tunnel_idle_timeout
             )),
         }
+
         if !limits.is_empty() {
             let what = format!(
                 "Caddy waits without a limit here; twinsite gives up on {}",
@@ -132,7 +135,8 @@ impl Transport {
                 }
                 self.tls.name = Some(name.text.clone());
             }
-            // Caddy takes 0 for its default, and for no limit. A route's longest timeouts stand for no limit.
+            // Caddy takes 0 for its default, and for no limit. A route's longest timeouts stand for
+            // no limit.
             "dial_timeout" if duration::is_zero(one) => {}
             "response_header_timeout" if duration::is_zero(one) => self.head_timeout = Some(HOUR),
             "read_timeout" if duration::is_zero(one) => self.read_timeout = Some(WEEK),
@@ -165,7 +169,8 @@ impl Transport {
                 self.connections_max = Some(line::number(one, "max_conns_per_host 100", notes)?)
                     .filter(|max| *max > 0);
                 if self.connections_max.is_some() {
-                    let what = "`max_conns_per_host` becomes `connections_max`, which also counts WebSockets; Caddy's limit does not";
+                    let what = "`max_conns_per_host` becomes `connections_max`, which also counts \
+                         WebSockets; Caddy's limit does not";
                     notes.warn(
                         place,
                         what,
@@ -203,10 +208,11 @@ impl Transport {
                 }
             }
             _ => {
-                let remedy = "remove it; the supported options are versions, tls, tls_insecure_skip_verify, \
-                              tls_trust_pool, tls_server_name, dial_timeout, response_header_timeout, \
-                              read_timeout, write_timeout, keepalive, keepalive_idle_conns, max_conns_per_host, \
-                              proxy_protocol and compression off";
+                let remedy = "remove it; the supported options are versions, tls, \
+                     tls_insecure_skip_verify, tls_trust_pool, tls_server_name, dial_timeout, \
+                     response_header_timeout, read_timeout, write_timeout, keepalive, \
+                     keepalive_idle_conns, max_conns_per_host, proxy_protocol and compression \
+                     off";
                 return line::unknown("option", &one.name, remedy, notes);
             }
         }
@@ -218,7 +224,8 @@ impl Transport {
             match version.text.as_str() {
                 "1.1" => self.allows_http1 = true,
                 "2" if one.arguments.iter().all(|other| other.text == "2") => {
-                    let what = "twinsite speaks only HTTP/1.1 to an upstream with TLS, so gRPC cannot pass";
+                    let what = "twinsite speaks only HTTP/1.1 to an upstream with TLS, so gRPC cannot \
+                         pass";
                     notes.warn(
                         &version.place,
                         what,
@@ -265,7 +272,8 @@ impl Transport {
     fn set_read_timeout(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         let silence = duration::of_line(one, SECOND..=WEEK, notes)?;
         if silence > HOUR {
-            let what = "`read_timeout`: only a WebSocket may be idle for that long; a body may be idle for at most an hour";
+            let what = "`read_timeout`: only a WebSocket may be idle for that long; a body may be idle \
+                 for at most an hour";
             notes.warn(
                 &one.name.place,
                 what,
@@ -286,7 +294,9 @@ impl Transport {
                 "use 0 to 10000",
             );
         }
-        // Caddy takes 0 for its default. The per-host limit wins, because twinsite's limit is per upstream.
+
+        // Caddy takes 0 for its default. The per-host limit wins, because twinsite's limit is per
+        // upstream.
         let is_off = matches!(self.idle, Some((0, _)));
         if number > 0 && !is_off && (self.idle.is_none() || one.name.text.ends_with("_per_host")) {
             self.idle = Some((number, one.name.place.clone()));

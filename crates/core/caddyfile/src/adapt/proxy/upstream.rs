@@ -42,13 +42,15 @@ pub(crate) struct Address {
 /// Parses a backend address. A port range gives several addresses.
 pub(crate) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Address>> {
     let wrong = |what: &str, notes: &mut Diagnostics| {
-        let remedy = "write `host:port`, `http://host:port`, `https://host:port`, `h2c://host:port` or `host:3443-3445`";
+        let remedy = "write `host:port`, `http://host:port`, `https://host:port`, `h2c://host:port` or \
+             `host:3443-3445`";
         notes.error(
             &word.place,
             format!("`{}`: {what}", shown(&word.text)),
             remedy,
         )
     };
+
     let (speaks, rest) = match word.text.split_once("://") {
         None => (None, word.text.as_str()),
         Some(("http", rest)) => (Some(BackendProtocol::Http), rest),
@@ -62,6 +64,7 @@ pub(crate) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Addr
             notes,
         );
     }
+
     if let Some((network @ ("unix" | "unix+h2c"), path)) = rest.split_once('/') {
         let path = line::absolute_path(
             &Word {
@@ -70,6 +73,7 @@ pub(crate) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Addr
             },
             notes,
         )?;
+
         let speaks = if network == "unix" {
             speaks
         } else {
@@ -81,17 +85,20 @@ pub(crate) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Addr
             port: None,
         }]);
     }
+
     if rest.contains('/') {
         return wrong(
             "only TCP and Unix sockets are supported, and no path",
             notes,
         );
     }
+
     let usual = if speaks == Some(BackendProtocol::Https) {
         "443"
     } else {
         "80"
     };
+
     // The last colon, unless it is one within an IPv6 address.
     let (host, ports) = match rest.rsplit_once(':') {
         Some((host, ports)) if !ports.ends_with(']') => (host, ports),
@@ -102,14 +109,17 @@ pub(crate) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Addr
     let (Ok(first), Ok(last)) = (first.parse::<u16>(), last.parse::<u16>()) else {
         return wrong("the port is not a number from 1 to 65535", notes);
     };
+
     if first > last || last - first >= RANGE_MAX {
         return wrong("the range of ports is empty, or too long", notes);
     }
+
     for port in first..=last {
         if let Err(problem) = host_and_port(&format!("{host}:{port}")) {
             return wrong(problem, notes);
         }
     }
+
     Some(
         (first..=last)
             .map(|port| Address {
@@ -124,6 +134,7 @@ pub(crate) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Addr
 /// Parses `dynamic a [NAME [PORT]] { ... }`, and returns its `NAME:PORT`.
 pub(crate) fn dynamic(directive: &Directive, notes: &mut Diagnostics) -> Option<Word> {
     const FORM: &str = "dynamic a NAME PORT";
+
     let (mut name, mut port) = match directive.arguments.as_slice() {
         [source, ..] if source.text != "a" => {
             return line::unknown(
@@ -136,6 +147,7 @@ pub(crate) fn dynamic(directive: &Directive, notes: &mut Diagnostics) -> Option<
         [_, rest @ ..] if rest.len() <= 2 => (rest.first(), rest.get(1)),
         _ => return line::usage_error(directive, FORM, notes),
     };
+
     for one in directive.block.iter().flatten() {
         match one.name.text.as_str() {
             "name" => name = Some(line::one(one, "name HOST", notes)?),
@@ -146,7 +158,8 @@ pub(crate) fn dynamic(directive: &Directive, notes: &mut Diagnostics) -> Option<
             | "dial_fallback_delay"
             | "versions") => {
                 let what = format!(
-                    "`{option}` has no meaning here: a node asks its host's resolver every few seconds"
+                    "`{option}` has no meaning here: a node asks its host's resolver every few \
+                     seconds"
                 );
                 notes.warn(
                     &one.name.place,
@@ -164,6 +177,7 @@ pub(crate) fn dynamic(directive: &Directive, notes: &mut Diagnostics) -> Option<
             }
         }
     }
+
     let name = name.or_else(|| line::usage_error(directive, FORM, notes))?;
     Some(Word {
         text: format!("{}:{}", name.text, port.map_or("80", |port| &port.text)),
@@ -183,7 +197,8 @@ pub(crate) struct Backend {
     tls: Option<UpstreamTlsSpec>,
     weight: Option<u32>,
     is_dynamic: bool,
-    /// Whether its routes allow only `h2c`. Other routes to the same address have a backend of their own.
+    /// Whether its routes allow only `h2c`. Other routes to the same address have a backend of
+    /// their own.
     needs_http2: bool,
     keep_alive_timeout: Option<HumanDuration>,
     connections_max: Option<u32>,
@@ -210,6 +225,7 @@ impl Backend {
             let what = "another route to this upstream has another `proxy_protocol`";
             notes.error::<()>(at, what, "write the same value for all routes");
         }
+
         if !self.speaks.is_empty() && self.connections_max.or(transport.connections_max).is_some() {
             let what = "all routes to this upstream share the lowest `max_conns_per_host`";
             notes.warn(at, what, "check `connections_max` of the [[upstream]]");
@@ -278,6 +294,7 @@ impl Pool {
                 "use shorter ranges of ports",
             );
         }
+
         let index = *self.indices.entry(key).or_insert_with(|| {
             self.list.push(Backend {
                 place: at.clone(),
@@ -295,8 +312,10 @@ impl Pool {
             });
             self.list.len() - 1
         });
-        let (backend, tls) = (self.list.get_mut(index)?, &transport.tls);
+        let backend = self.list.get_mut(index)?;
+        let tls = &transport.tls;
         backend.merge_limits(transport, at, notes);
+
         let is_other = |(other, _): &&(BackendProtocol, SourceLocation)| {
             (*other == BackendProtocol::Https) != (speaks == BackendProtocol::Https)
         };
@@ -308,6 +327,7 @@ impl Pool {
             );
             notes.error::<()>(declared_at, what, "use one of them for all routes");
         }
+
         backend.speaks.push((speaks, declared_at.clone()));
         if speaks == BackendProtocol::Https {
             if backend.tls.as_ref().is_some_and(|other| other != tls) {
@@ -323,6 +343,7 @@ impl Pool {
             }
             backend.tls = Some(tls.clone());
         }
+
         Some(index)
     }
 
@@ -378,6 +399,7 @@ pub(crate) fn named(
 ) -> Vec<Upstream> {
     let mut names = Names::default();
     let mut upstreams = Vec::new();
+
     let mut warned_ports = BTreeSet::new();
     for backend in &pool.list {
         let key = |port, needs_http2| (backend.host.clone(), port, needs_http2);
@@ -385,6 +407,7 @@ pub(crate) fn named(
             .indices
             .range(key(None, false)..=key(Some(u16::MAX), true))
             .all(|(other, _)| other.1 == backend.port);
+
         let has_twin = pool
             .indices
             .contains_key(&key(backend.port, !backend.needs_http2));
@@ -396,6 +419,7 @@ pub(crate) fn named(
         if has_twin && backend.needs_http2 {
             like += "-h2c";
         }
+
         let protocol = match backend.protocol() {
             UpstreamProtocol::H2c if has_twin && !backend.needs_http2 => UpstreamProtocol::Http,
             protocol => protocol,
@@ -403,6 +427,7 @@ pub(crate) fn named(
         let Ok(name) = UpstreamName::new(names.free(&like, "upstream")) else {
             continue;
         };
+
         warn(backend, protocol, &mut warned_ports, notes);
         let spec = site(backend, adapt_options, notes).map(|site| UpstreamSpec {
             protocol,
@@ -414,6 +439,7 @@ pub(crate) fn named(
             weight: backend.weight.unwrap_or(1),
             ..UpstreamSpec::new(name.clone(), site, backend.address())
         });
+
         upstreams.push(Upstream {
             name,
             spec,
@@ -440,6 +466,7 @@ fn site(
         .iter()
         .filter(begins)
         .max_by_key(|site| site.as_str().len());
+
     let site = adapt_options
         .upstream_sites
         .get(&address)
@@ -447,8 +474,8 @@ fn site(
         .or(adapt_options.site.as_ref());
     if site.is_none() {
         let remedy = format!(
-            "use `--upstream-site {address}=SITE`, or `--site SITE` for all upstreams, or begin its host \
-             name with a site name from the `--cluster` file, as in `gra-1`"
+            "use `--upstream-site {address}=SITE`, or `--site SITE` for all upstreams, or begin \
+             its host name with a site name from the `--cluster` file, as in `gra-1`"
         );
         return notes.error(
             &backend.place,
@@ -470,15 +497,18 @@ fn warn(
         .iter()
         .filter(|(speaks, _)| *speaks == BackendProtocol::H2c)
     {
-        let what = "with `h2c` Caddy uses only HTTP/2 and no HTTP/1.1, which WebSockets and Node's servers \
-                    need; twinsite always uses HTTP/1.1 for WebSockets";
+        let what = "with `h2c` Caddy uses only HTTP/2 and no HTTP/1.1, which WebSockets and Node's \
+             servers need; twinsite always uses HTTP/1.1 for WebSockets";
         let remedy = if protocol == UpstreamProtocol::H2c {
-            "this route has an upstream for `h2c`, and it gets `protocol = \"h2c\"`; remove `h2c` if it is a Node server"
+            "this route has an upstream for `h2c`, and it gets `protocol = \"h2c\"`; remove \
+             `h2c` if it is a Node server"
         } else {
-            "another route to this upstream does not use `h2c`, so twinsite uses HTTP/1.1 for it; for gRPC, remove `1.1` from `versions`"
+            "another route to this upstream does not use `h2c`, so twinsite uses HTTP/1.1 for \
+             it; for gRPC, remove `1.1` from `versions`"
         };
         notes.warn(place, what, remedy);
     }
+
     let is_clear = protocol != UpstreamProtocol::Https;
     let Some(port) = backend.port else {
         let remedy =
@@ -489,15 +519,18 @@ fn warn(
             remedy,
         );
     };
+
     if is_clear && PORTS_OF_TLS.contains(&port) && warned_ports.insert(port) {
         let what = format!("port {port} is configured as cleartext, but usually serves TLS");
         let remedy = if port == 3_443 {
-            "write `https://` before it, unless multiparty-meeting has `httpOnly: true` in its configuration"
+            "write `https://` before it, unless multiparty-meeting has `httpOnly: true` in its \
+             configuration"
         } else {
             "write `https://` before it, unless the upstream really speaks HTTP there"
         };
         notes.warn(&backend.place, what, remedy);
     }
+
     let inner = backend.host.trim_start_matches('[').trim_end_matches(']');
     if backend.host == "localhost"
         || inner

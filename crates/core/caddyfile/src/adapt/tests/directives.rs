@@ -26,6 +26,7 @@ fn redirects_and_responses() {
         only("respond <<END\na\nb\nEND"),
         "answer: /* -> 200 \"a\\nb\""
     );
+
     assert_eq!(only("respond 204"), "answer: /* -> 204 \"\"");
     assert_eq!(
         only("respond \"gone away\" 410"),
@@ -44,12 +45,14 @@ fn redirects_and_responses() {
 
 #[test]
 fn placeholders_have_short_and_long_names() {
-    let all = "{http.request.hostport} {path} {query} {http.request.uri.path} {remote_host} {client_ip} {http.request.remote.host} \
-               {header.X-A} {http.request.header.X-A} {query.a} {http.request.uri.query.a} {uuid} {method} {port} {scheme}";
+    let all = "{http.request.hostport} {path} {query} {http.request.uri.path} {remote_host} \
+         {client_ip} {http.request.remote.host} {header.X-A} {http.request.header.X-A} {query.a} \
+         {http.request.uri.query.a} {uuid} {method} {port} {scheme}";
     assert_eq!(
         only(&format!("respond \"{all}\"")),
-        "answer: /* -> 200 \"{hostport} {path} {query} {path} {remote_ip} {client_ip} {remote_ip} {header.x-a} {header.x-a} \
-         {query.a} {query.a} {request_id} {method} {port} {scheme}\""
+        "answer: /* -> 200 \"{hostport} {path} {query} {path} {remote_ip} {client_ip} \
+         {remote_ip} {header.x-a} {header.x-a} {query.a} {query.a} {request_id} {method} {port} \
+         {scheme}\""
     );
 }
 
@@ -59,6 +62,7 @@ fn headers_are_removed_set_and_added() {
         only("header -Server\nheader +X-A a\nheader X-B b\nheader {\nX-C c\ndefer\n}\nrespond x"),
         "answer: /* -> 200 \"x\" <-server <x-b=b <x-c=c <+x-a=a"
     );
+
     // Deferred edits apply last, from the inside out.
     assert_eq!(
         only("header >X-A outer\nroute {\nheader X-A inner\nrespond x\n}"),
@@ -72,9 +76,15 @@ fn headers_are_removed_set_and_added() {
         only("header X-A a\nheader +X-A b\nrespond x"),
         "answer: /* -> 200 \"x\" <x-a=a <+x-a=b"
     );
+
     assert_eq!(
         only(
-            "request_header X-A a\nrequest_header -X-B\nreverse_proxy a:1 {\nheader_up X-A b\nheader_down -X-C\n}"
+            "request_header X-A a\n\
+             request_header -X-B\n\
+             reverse_proxy a:1 {\n\
+             header_up X-A b\n\
+             header_down -X-C\n\
+             }"
         ),
         "rest: /* -> a RoundRobin >-x-b >x-a=b <-x-c"
     );
@@ -82,12 +92,16 @@ fn headers_are_removed_set_and_added() {
 
 #[test]
 fn headers_that_twinsite_already_sets_are_dropped() {
-    let up = "header_up X-Forwarded-Proto {scheme}\nheader_up X-Forwarded-Host {hostport}\n\
-              header_up X-Forwarded-Port {port}\nheader_up X-Real-IP {client_ip}\nheader_up Host {http.request.hostport}";
+    let up = "header_up X-Forwarded-Proto {scheme}\n\
+         header_up X-Forwarded-Host {hostport}\n\
+         header_up X-Forwarded-Port {port}\n\
+         header_up X-Real-IP {client_ip}\n\
+         header_up Host {http.request.hostport}";
     assert_eq!(
         only(&format!("reverse_proxy a:1 {{\n{up}\n}}")),
         "rest: /* -> a RoundRobin"
     );
+
     assert_eq!(
         only("reverse_proxy a:1 {\nheader_up Host b.org\n}"),
         "rest: /* -> a RoundRobin >host=b.org"
@@ -120,7 +134,10 @@ fn encodings() {
 #[test]
 fn upstreams_have_names_protocols_and_weights() {
     let text = site(
-        "reverse_proxy https://a b:81 b:82 [::1]:3000-3001 {\nlb_policy weighted_round_robin 1 2 3 1 1\nheader_up X-A b\n}",
+        "reverse_proxy https://a b:81 b:82 [::1]:3000-3001 {\n\
+         lb_policy weighted_round_robin 1 2 3 1 1\n\
+         header_up X-A b\n\
+         }",
     );
     let upstreams = adapted(&text).upstreams;
     let summaries = upstreams
@@ -136,6 +153,7 @@ fn upstreams_have_names_protocols_and_weights() {
             "1-3001 [::1]:3001 Http 1"
         ]
     );
+
     let text = site("reverse_proxy {\nto a\nto b:1\n}\nreverse_proxy /x a:80");
     let addresses: Vec<_> = adapted(&text)
         .upstreams
@@ -148,18 +166,34 @@ fn upstreams_have_names_protocols_and_weights() {
 #[test]
 fn transports() {
     let text = site(
-        "reverse_proxy a:1 {\ntransport http {\ntls\ntls_insecure_skip_verify\ntls_server_name b.org\n\
-         tls_trusted_ca_certs /ca.pem\ndial_timeout 2s\nresponse_header_timeout 3s\nread_timeout 600s\nwrite_timeout 10m\n\
-         keepalive_idle_conns 100\nkeepalive_idle_conns_per_host 10\ncompression off\nversions 1.1 2\n}\n}",
+        "reverse_proxy a:1 {\n\
+         transport http {\n\
+         tls\n\
+         tls_insecure_skip_verify\n\
+         tls_server_name b.org\n\
+         tls_trusted_ca_certs /ca.pem\n\
+         dial_timeout 2s\n\
+         response_header_timeout 3s\n\
+         read_timeout 600s\n\
+         write_timeout 10m\n\
+         keepalive_idle_conns 100\n\
+         keepalive_idle_conns_per_host 10\n\
+         compression off\n\
+         versions 1.1 2\n\
+         }\n\
+         }",
     );
+
     let adapted = adapted(&text);
-    let (upstream, route) = (&adapted.upstreams[0], &adapted.routes[0]);
+    let upstream = &adapted.upstreams[0];
+    let route = &adapted.routes[0];
     assert_eq!(upstream.protocol, UpstreamProtocol::Https);
     assert_eq!(
         (upstream.tls.verify, upstream.tls.name.as_deref()),
         (false, Some("b.org"))
     );
     assert_eq!(upstream.tls.ca_file.as_deref(), Some("/ca.pem".as_ref()));
+
     let timeouts = [
         route.connect_timeout,
         route.response_timeout,
@@ -176,9 +210,18 @@ fn transports() {
 #[test]
 fn health() {
     let text = site(
-        "reverse_proxy a:1 {\nhealth_uri /well\nhealth_interval 2s\nhealth_timeout 1s\nhealth_status 200\nhealth_passes 3\n\
-         health_fails 4\nmax_fails 5\nfail_duration 30s\n}",
+        "reverse_proxy a:1 {\n\
+         health_uri /well\n\
+         health_interval 2s\n\
+         health_timeout 1s\n\
+         health_status 200\n\
+         health_passes 3\n\
+         health_fails 4\n\
+         max_fails 5\n\
+         fail_duration 30s\n\
+         }",
     );
+
     let health = adapted(&text).health.unwrap();
     assert_eq!(
         (
@@ -189,6 +232,7 @@ fn health() {
         ),
         ("/well", 3, 4, 5)
     );
+
     let durations = [health.interval, health.timeout, health.eject_for].map(|it| it.to_string());
     assert_eq!(durations, ["2s", "1s", "30s"]);
     let only = adapted(&site("reverse_proxy a:1 {\nfail_duration 30s\n}"))
@@ -200,7 +244,17 @@ fn health() {
 
 #[test]
 fn matchers() {
-    let one = "@x {\npath /a/*\nmethod get\nheader X-A *b*\nquery c=d\nprotocol http\n}\nhandle @x {\nreverse_proxy a:1\n}\nrespond 404";
+    let one = "@x {\n\
+         path /a/*\n\
+         method get\n\
+         header X-A *b*\n\
+         query c=d\n\
+         protocol http\n\
+         }\n\
+         handle @x {\n\
+         reverse_proxy a:1\n\
+         }\n\
+         respond 404";
     assert_eq!(
         routes(&site(one)),
         [
@@ -208,14 +262,35 @@ fn matchers() {
             "answer: http://a.org/* -> 404 \"\""
         ]
     );
-    let alternatives = "@x header X-A b\n@y {\nheader X-A c\nheader X-A d\n}\nrespond @x 1\nrespond @y 2\nrespond 404";
+
+    let alternatives = "@x header X-A b\n\
+         @y {\n\
+         header X-A c\n\
+         header X-A d\n\
+         }\n\
+         respond @x 1\n\
+         respond @y 2\n\
+         respond 404";
     assert_eq!(routes(&site(alternatives)).len(), 4);
 }
 
 #[test]
 fn certificates_and_trusted_proxies() {
-    let text = "{\nservers {\ntrusted_proxies static 10.9.1.7/24 192.0.2.1 private_ranges\ntrusted_proxies_strict\n}\n}\n\
-                a.org, www.a.org {\ntls /c.pem /k.pem\nrespond x\n}\nb.org {\ntls /c.pem /k.pem\nrespond x\n}";
+    let text = "{\n\
+         servers {\n\
+         trusted_proxies static 10.9.1.7/24 192.0.2.1 private_ranges\n\
+         trusted_proxies_strict\n\
+         }\n\
+         }\n\
+         a.org, www.a.org {\n\
+         tls /c.pem /k.pem\n\
+         respond x\n\
+         }\n\
+         b.org {\n\
+         tls /c.pem /k.pem\n\
+         respond x\n\
+         }";
+
     let adapted = adapted(text);
     let certificates: Vec<_> = adapted
         .certificates
@@ -223,6 +298,7 @@ fn certificates_and_trusted_proxies() {
         .map(|it| format!("{} {}", it.name, it.chain.display()))
         .collect();
     assert_eq!(certificates, ["a-org /c.pem"]);
+
     let trusted: Vec<_> = adapted
         .trusted_proxies
         .iter()
@@ -238,6 +314,7 @@ fn certificates_and_trusted_proxies() {
 fn options_assign_upstreams_to_sites() {
     use crate::adapt::adapt;
     use crate::adapt_options::AdaptOptions;
+
     let name = |name: &str| name.parse().unwrap();
     let adapt_options = AdaptOptions {
         upstream_sites: [("gra-2:1".to_owned(), name("par"))].into(),
@@ -253,6 +330,7 @@ fn options_assign_upstreams_to_sites() {
         .map(|it| it.site.to_string())
         .collect();
     assert_eq!(sites, ["gra", "par", "gra-2", "sbg", "sbg"]);
+
     let errors = adapt(&super::document(&text), &AdaptOptions::default()).unwrap_err();
     assert_eq!(errors.len(), 5);
     assert!(errors[0].to_string().starts_with(

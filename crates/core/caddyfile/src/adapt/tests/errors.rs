@@ -51,6 +51,7 @@ fn options() {
         "3:17",
         "source `cloudflare`",
     );
+
     assert_error(
         "{\nservers {\ntrusted_proxies static x\n}\n}",
         "3:24",
@@ -95,6 +96,7 @@ fn rewrites_and_files() {
     in_site("root * dist", "2:8", "is relative to");
     in_site("root * /srv/{host}", "2:8", "only fixed text");
     in_site("file_server", "2:1", "no `root`");
+
     in_site("try_files {path}", "2:1", "no `root`");
     in_site("@x not file\nrespond @x y", "3:1", "no `root`");
     in_site("file_server browse", "2:13", "option `browse`");
@@ -121,6 +123,7 @@ fn matchers() {
     in_matcher(" not path /a//b", "2:13", "no `//`");
     in_matcher(" path_regexp \\pL", "2:16", "regular expression");
     in_matcher(" remote_ip here", "2:14", "not a range");
+
     in_matcher(" `path('/a')`", "2:4", "matcher `path(");
     in_matcher("", "2:1", "is empty");
     in_matcher(" path", "2:4", "`path` has no value");
@@ -149,11 +152,13 @@ fn headers() {
         "3:1",
         "tests the response",
     );
+
     in_site(
         "header +X-A a\nheader +X-A b\nrespond x",
         "3:1",
         "more values",
     );
+
     in_site("request_header ?X-A b", "2:16", "a default value");
     in_site(
         "header X-A {nonsense}",
@@ -175,6 +180,7 @@ fn answers() {
         "2:21",
         "`html` is not a supported redirect",
     );
+
     in_site("redir https://{nonsense}", "2:7", "no placeholder");
     in_site("redir a b c d", "2:1", "wrong number");
     in_site("respond a 999", "2:11", "not the status");
@@ -215,6 +221,7 @@ fn proxies() {
         "3:1",
         "1 weights for 2 upstreams",
     );
+
     in_proxy("lb_policy weighted_round_robin 1 0", "3:34", "not a weight");
     in_proxy(
         "lb_retry_match path /a",
@@ -227,6 +234,7 @@ fn proxies() {
         "3:1",
         "subdirective `handle_response`",
     );
+
     in_proxy("@x status 200", "3:1", "subdirective `@x`");
     in_proxy("rewrite /a", "3:1", "subdirective `rewrite`");
     in_proxy("health_port 0", "3:1", "out of bounds");
@@ -236,6 +244,7 @@ fn proxies() {
     in_proxy("health_interval soon", "3:17", "not a duration");
     in_proxy("health_interval 1ms", "3:17", "out of bounds");
     in_proxy("health_status 99", "3:15", "not a status");
+
     in_proxy("health_fails 0", "3:1", "out of bounds");
     in_proxy("max_fails many", "3:11", "not a whole number");
     in_proxy("header_up", "3:1", "wrong number of arguments");
@@ -245,6 +254,7 @@ fn proxies() {
         "3:1",
         "replaces this placeholder",
     );
+
     in_proxy(
         "header_up Host {env.HOST}",
         "3:16",
@@ -267,6 +277,7 @@ fn transports() {
     in_transport("tls_server_name {host}", "4:17", "not the name of a host");
     in_transport("dial_timeout 2m", "4:14", "out of bounds");
     in_transport("compression on", "4:13", "only if the client does");
+
     in_transport("keepalive_idle_conns 20000", "4:1", "out of bounds");
     in_transport("resolvers 1.1.1.1", "4:1", "option `resolvers`");
     in_transport("tls_trust_pool system", "4:1", "wrong number of arguments");
@@ -302,12 +313,14 @@ fn size_limits() {
         "15:1",
         "more than 6 directives",
     );
+
     let paths: Vec<_> = (0..70).map(|n| format!("/{n}")).collect();
     in_site(
         &format!("@x path {}\nrespond @x y", paths.join(" ")),
         "2:1",
         "more than 64 routes",
     );
+
     let many: Vec<_> = (0..1_001).map(|n| format!("respond /{n} x")).collect();
     in_site(&many.join("\n"), "1002:1", "more than 1000 directives");
     let handles: Vec<_> = (0..600)
@@ -315,6 +328,7 @@ fn size_limits() {
         .collect();
     let twice = format!("@m method POST\nheader @m A a\n{}", handles.join("\n"));
     assert_error(&site(&twice), "1:1", "more routes");
+
     let hosts: Vec<_> = (0..101).map(|n| format!("http://h{n}.org")).collect();
     assert_error(
         &format!("{} {{\nrespond x\n}}", hosts.join(" ")),

@@ -62,6 +62,7 @@ fn both_fit_into_the_example_of_a_cluster() {
         )
         .unwrap()
         .put_into(&mut cluster);
+
         assert_eq!(validate::check(&cluster), []);
         assert_eq!(
             (&cluster.nodes, &cluster.sessions),

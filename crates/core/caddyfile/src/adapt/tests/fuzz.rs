@@ -79,7 +79,10 @@ const LINES: &[&str] = &[
     "reverse_proxy unix+h2c//a",
     "basic_auth /a* {\na b\n}",
     "handle_errors 404 5xx {",
-    "handle_errors {\n@x expression {err.status_code} in [502] || {err.status_code} < 404\nrespond @x {err.status_text}\n}",
+    "handle_errors {\n\
+     @x expression {err.status_code} in [502] || {err.status_code} < 404\n\
+     respond @x {err.status_text}\n\
+     }",
     "tls_server_name b.org",
     "read_timeout 600s",
     "keepalive_idle_conns 5",
@@ -97,6 +100,7 @@ fn text() -> impl Strategy<Value = Vec<u8>> {
         "b.org\n",
         "{",
     ]);
+
     let lines = prop::collection::vec(prop::sample::select(LINES), 0..14);
     let sites = prop::collection::vec((site, lines), 1..3);
     sites.prop_map(|sites| {

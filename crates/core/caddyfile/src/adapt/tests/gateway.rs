@@ -22,7 +22,15 @@ fn each_route_keeps_its_protocol() {
 
 #[test]
 fn connection_settings_belong_to_the_upstream() {
-    let text = "reverse_proxy unix//run/a.sock {\ntransport http {\nkeepalive 1s\nmax_conns_per_host 5\nproxy_protocol v2\nread_buffer 8KB\n}\n}";
+    let text = "reverse_proxy unix//run/a.sock {\n\
+         transport http {\n\
+         keepalive 1s\n\
+         max_conns_per_host 5\n\
+         proxy_protocol v2\n\
+         read_buffer 8KB\n\
+         }\n\
+         }";
+
     let upstream = adapted(&site(text)).upstreams.remove(0);
     assert_eq!(
         (&*upstream.address, upstream.connections_max),
@@ -40,7 +48,14 @@ fn connection_settings_belong_to_the_upstream() {
 #[test]
 fn harmless_listener_options_are_warnings() {
     let adapted = adapted(
-        "{\nservers :443 {\nprotocols h1 h2 h2c\nmax_header_size 128KB\nclient_ip_headers X-Forwarded-For X-Real-IP\ntimeouts {\n}\n}\n}",
+        "{\n\
+         servers :443 {\n\
+         protocols h1 h2 h2c\n\
+         max_header_size 128KB\n\
+         client_ip_headers X-Forwarded-For X-Real-IP\n\
+         timeouts {\n}\n\
+         }\n\
+         }",
     );
     assert_eq!(
         (adapted.head_bytes_max, adapted.traps.len()),
@@ -72,6 +87,7 @@ fn a_password_protects_only_its_paths() {
         &(auth("/board/*", "anna") + "reverse_proxy /live/* a:1\nreverse_proxy b:1"),
     ))
     .routes;
+
     let protected: Vec<_> = routes
         .iter()
         .map(|route| (&*route.path, route.basic_auth.is_some()))
@@ -89,9 +105,21 @@ fn a_password_protects_only_its_paths() {
 
 #[test]
 fn error_pages_are_chosen_by_status() {
-    let text = "root * /srv\nreverse_proxy a:1\nhandle_errors {\n@missing expression {err.status_code} == 404\n\
-                handle @missing {\nrewrite * /{err.status_code}.html\nfile_server\n}\nrespond {err.status_text}\n}\n\
-                handle_errors 502 504 {\nheader Retry-After 10\nrespond Soon 503\n}";
+    let text = "root * /srv\n\
+         reverse_proxy a:1\n\
+         handle_errors {\n\
+         @missing expression {err.status_code} == 404\n\
+         handle @missing {\n\
+         rewrite * /{err.status_code}.html\n\
+         file_server\n\
+         }\n\
+         respond {err.status_text}\n\
+         }\n\
+         handle_errors 502 504 {\n\
+         header Retry-After 10\n\
+         respond Soon 503\n\
+         }";
+
     let wanted = [
         "on = ['502', '504']\nstatus = 503\nbody = 'Soon'\nheaders.Retry-After = '10'",
         "on = ['404']\nfile = '/srv/{status}.html'",
@@ -101,6 +129,7 @@ fn error_pages_are_chosen_by_status() {
         adapted(&site(text)).routes[0].error_pages,
         wanted.map(|page| toml::from_str::<ErrorPageSpec>(page).unwrap())
     );
+
     assert_error(
         &site("handle_errors {\nreverse_proxy a:1\n}"),
         "3:1",

@@ -31,6 +31,7 @@ fn merged(text: &str, mut cluster: ClusterSpec) -> ClusterSpec {
 fn each_tls_option_loads_alone() {
     let account =
         "external_account = { key_id = 'id', key_file = '/etc/twinsite/acme-account.key' }";
+
     for (tls, keys) in [
         ("", ""),
         ("tls ops@a.org", "contact = ['ops@a.org']"),
@@ -62,10 +63,27 @@ fn each_tls_option_loads_alone() {
     ] {
         assert_acme(&format!("a.org {{\n{tls}\nrespond x\n}}"), keys);
     }
+
     assert_acme(
-        "{\nemail ops@a.org\nacme_ca https://ca.org/dir\nacme_dns ovh SECRET\nkey_type p384\nacme_eab {\nkey_id id\nmac_key SECRET\n}\n}\n*.a.org {\nrespond x\n}",
+        "{\n\
+         email ops@a.org\n\
+         acme_ca https://ca.org/dir\n\
+         acme_dns ovh SECRET\n\
+         key_type p384\n\
+         acme_eab {\n\
+         key_id id\n\
+         mac_key SECRET\n\
+         }\n\
+         }\n\
+         *.a.org {\n\
+         respond x\n\
+         }",
         &format!(
-            "contact = ['ops@a.org']\ndirectory = 'https://ca.org/dir'\ndns = 'ovh'\nkey_type = 'p384'\n{account}"
+            "contact = ['ops@a.org']\n\
+             directory = 'https://ca.org/dir'\n\
+             dns = 'ovh'\n\
+             key_type = 'p384'\n\
+             {account}"
         ),
     );
 }
@@ -89,9 +107,20 @@ fn no_error_quotes_a_secret() {
 
 #[test]
 fn only_hosts_that_caddy_orders_get_a_certificate() {
-    let text = "a.org, localhost, *.a.org {\nrespond x\n}\nb.org {\ntls /c.pem /k.pem\nrespond x\n}\nc.org {\ntls internal\nrespond x\n}";
+    let text = "a.org, localhost, *.a.org {\n\
+         respond x\n\
+         }\n\
+         b.org {\n\
+         tls /c.pem /k.pem\n\
+         respond x\n\
+         }\n\
+         c.org {\n\
+         tls internal\n\
+         respond x\n\
+         }";
     assert_acme(text, "certificate = [{ hosts = ['a.org'] }]");
     assert_eq!(adapted(text).certificates.len(), 1);
+
     for option in ["auto_https off", "auto_https disable_certs", "local_certs"] {
         assert_eq!(
             adapted(&format!("{{\n{option}\n}}\na.org {{\nrespond x\n}}")).acme,
@@ -99,6 +128,7 @@ fn only_hosts_that_caddy_orders_get_a_certificate() {
             "{option}"
         );
     }
+
     let with_files = AdaptOptions {
         has_certificates: true,
         ..adapt_options()
@@ -147,6 +177,7 @@ fn the_acme_settings_of_the_cluster_stay() {
         acme: Some(own),
         ..example()
     };
+
     let acme = merged("a.org {\ntls new@a.org\nrespond x\n}", cluster.clone())
         .acme
         .unwrap();

@@ -58,6 +58,7 @@ fn a_limit_that_caddy_lacks_is_named() {
         "2:1",
         "gives up on a quiet stream",
     );
+
     assert_no_warning(&transport("read_timeout 1h"), "gives up");
     assert_warning(
         &proxy("health_uri /up"),
@@ -95,6 +96,7 @@ fn an_upstream_with_tls() {
         "`Host`",
     );
     assert_warning(&transport("tls\nversions 2"), "5:10", "gRPC cannot pass");
+
     for pool in [
         "tls_trust_pool file /ca.pem",
         "tls_trust_pool file {\npem_file /ca.pem\n}",
@@ -117,6 +119,7 @@ fn a_request_header_that_only_resembles_ours_is_kept() {
         edits(&proxy("header_up X-Forwarded-For {client_ip}")),
         ">x-forwarded-for={client_ip}"
     );
+
     assert_eq!(
         edits(&proxy("header_up -X-Forwarded-For")),
         ">-x-forwarded-for >-x-real-ip"
@@ -191,6 +194,7 @@ fn a_line_with_a_harmless_equivalent_loads_with_a_warning() {
     ] {
         assert_warning(&text, place, words);
     }
+
     assert_eq!(edits(&proxy("header_up X-A 1\nheader_up X-A 2")), ">x-a=2");
     assert_eq!(
         routes(&site("respond 200\nabort /a"))[0],

@@ -11,7 +11,18 @@ fn answers(directives: &str) -> Vec<String> {
 
 #[test]
 fn handles_are_sorted_by_their_paths_and_exclude_each_other() {
-    let all = "handle {\nrespond rest\n}\nhandle /a/* {\nrespond a\n}\nhandle /a/b/* {\nrespond ab\n}\nhandle /a/b {\nrespond b\n}";
+    let all = "handle {\n\
+         respond rest\n\
+         }\n\
+         handle /a/* {\n\
+         respond a\n\
+         }\n\
+         handle /a/b/* {\n\
+         respond ab\n\
+         }\n\
+         handle /a/b {\n\
+         respond b\n\
+         }";
     assert_eq!(
         answers(all),
         [
@@ -21,6 +32,7 @@ fn handles_are_sorted_by_their_paths_and_exclude_each_other() {
             "answer: /* -> 200 \"rest\""
         ]
     );
+
     let named = "@post method POST\nhandle {\nrespond rest\n}\nhandle @post {\nrespond post\n}";
     assert_eq!(
         answers(named),
@@ -54,6 +66,7 @@ fn directives_run_in_caddy_order_not_file_order() {
             "answer: /* -> 200 \"hello\" <x-a=1"
         ]
     );
+
     // In a `route` block the written order applies, and directives after a handler are unreachable.
     assert_eq!(
         answers("route {\nrespond hello\nheader X-A 1\nredir /old https://b.org/\n}"),
@@ -88,7 +101,18 @@ fn a_conditional_edit_gets_its_own_routes() {
 
 #[test]
 fn nested_matchers_intersect() {
-    let inner = "@get method GET\nhandle /a/* {\n@b path /a/b /c\nhandle @b {\nhandle @get {\nrespond get\n}\nrespond b\n}\nrespond a\n}\nrespond rest";
+    let inner = "@get method GET\n\
+         handle /a/* {\n\
+         @b path /a/b /c\n\
+         handle @b {\n\
+         handle @get {\n\
+         respond get\n\
+         }\n\
+         respond b\n\
+         }\n\
+         respond a\n\
+         }\n\
+         respond rest";
     assert_eq!(
         answers(inner),
         [
@@ -102,7 +126,18 @@ fn nested_matchers_intersect() {
 
 #[test]
 fn exact_hosts_come_before_those_with_a_star_and_any() {
-    let text = ":80 {\nrespond any\n}\nhttp://*.a.org {\nrespond star\n}\nhttp://*.b.a.org {\nrespond longer\n}\nhttp://x.a.org {\nrespond x\n}\n";
+    let text = ":80 {\n\
+         respond any\n\
+         }\n\
+         http://*.a.org {\n\
+         respond star\n\
+         }\n\
+         http://*.b.a.org {\n\
+         respond longer\n\
+         }\n\
+         http://x.a.org {\n\
+         respond x\n\
+         }\n";
     assert_eq!(
         routes(text),
         [
@@ -127,6 +162,7 @@ fn https_hosts_without_an_http_site_are_redirected() {
             "answer-3: http:///* -> 200 \"any\""
         ]
     );
+
     for off in ["off", "disable_redirects"] {
         assert_eq!(
             routes(&format!(
@@ -136,6 +172,7 @@ fn https_hosts_without_an_http_site_are_redirected() {
             1
         );
     }
+
     assert_eq!(
         routes("https://a.org:443, a.org:80, :443 {\nrespond s\n}").len(),
         3

@@ -28,6 +28,7 @@ fn ip_hash_for_a_whole_site_keeps_rooms_together() {
         "{}",
         warnings(&text)
     );
+
     for policy in ["round_robin", "cookie", "header X-A"] {
         assert!(
             warnings(&text.replace("ip_hash", policy)).contains("spreads the people of one room"),
@@ -59,7 +60,12 @@ fn socket_io_is_known_in_each_spelling() {
 #[test]
 fn a_cookie_policy_beside_socket_io_is_kept() {
     let text = site(
-        "reverse_proxy /socket.io/* a:1 b:1 {\nlb_policy ip_hash\n}\nreverse_proxy a:1 b:1 {\nlb_policy cookie\n}",
+        "reverse_proxy /socket.io/* a:1 b:1 {\n\
+         lb_policy ip_hash\n\
+         }\n\
+         reverse_proxy a:1 b:1 {\n\
+         lb_policy cookie\n\
+         }",
     );
     assert_eq!(adapted(&text).routes[1].sticky, Some(Sticky::Cookie));
 }
@@ -84,6 +90,7 @@ fn unset_variables_are_named_with_their_place() {
             "{found}"
         );
     }
+
     assert!(
         !found.contains("EMPTY") && !found.contains("COMMENT"),
         "{found}"
@@ -92,6 +99,7 @@ fn unset_variables_are_named_with_their_place() {
         errors("{$MEET_DOMAIN} {\nreverse_proxy a:1\n}")[0]
             .starts_with("1:1: the variable MEET_DOMAIN")
     );
+
     let error =
         crate::read("Caddyfile", "a.org {\n}\n{$OTHER} {\n}", &EmptyEnvironment).unwrap_err();
     assert_eq!(error.unset_variables[0].name, "OTHER");
@@ -100,9 +108,21 @@ fn unset_variables_are_named_with_their_place() {
 #[test]
 fn each_service_gets_its_own_probe_path_and_host() {
     let adapted = adapted(
-        "http://chat.org {\nreverse_proxy chat:8065 {\nhealth_uri /ping\n}\n}\n\
-         http://app.org {\nreverse_proxy web:3000 {\nhealth_uri /up\nhealth_headers {\nHost app.org\n}\n}\n}",
+        "http://chat.org {\n\
+         reverse_proxy chat:8065 {\n\
+         health_uri /ping\n\
+         }\n\
+         }\n\
+         http://app.org {\n\
+         reverse_proxy web:3000 {\n\
+         health_uri /up\n\
+         health_headers {\n\
+         Host app.org\n\
+         }\n\
+         }\n\
+         }",
     );
+
     let probes = adapted
         .upstreams
         .iter()
@@ -133,6 +153,7 @@ fn a_dynamic_upstream_stands_for_all_its_addresses() {
             (1, "app:3000", true)
         );
     }
+
     assert_eq!(
         errors(&site("reverse_proxy {\ndynamic srv app\n}")).len(),
         1
@@ -141,9 +162,24 @@ fn a_dynamic_upstream_stands_for_all_its_addresses() {
 
 #[test]
 fn the_remedy_for_caddy_1_works() {
-    let text = ":8080 {\nreverse_proxy a:3000 b:3000 {\nlb_policy cookie {\nmax_age 1h\n}\ntransport http {\nread_timeout 0\n}\n}\n}\n\
-                http://b.org {\n@unused expression true\nreverse_proxy https://api.net {\nheader_up Host {upstream_hostport}\n}\n}\n\
-                http://c.org {\nOLD\n}";
+    let text = ":8080 {\n\
+         reverse_proxy a:3000 b:3000 {\n\
+         lb_policy cookie {\n\
+         max_age 1h\n\
+         }\n\
+         transport http {\n\
+         read_timeout 0\n\
+         }\n\
+         }\n\
+         }\n\
+         http://b.org {\n\
+         @unused expression true\n\
+         reverse_proxy https://api.net {\n\
+         header_up Host {upstream_hostport}\n\
+         }\n\
+         }\n\
+         http://c.org {\nOLD\n}";
+
     let errors = adapt(
         &document(&text.replace("OLD", "proxy / c:3000 {\nwebsocket\n}")),
         &adapt_options(),
@@ -152,6 +188,7 @@ fn the_remedy_for_caddy_1_works() {
     let [error] = errors.as_slice() else {
         panic!("{errors:?}")
     };
+
     let remedy = error.remedy.split('`').nth(1).unwrap();
     assert_eq!(
         (

@@ -1,4 +1,5 @@
-//! Model test: the routes give each request the same response as running the directives in order, as Caddy does.
+//! Model test: the routes give each request the same response as running the directives in order,
+//! as Caddy does.
 
 use super::{adapt_options, document, site};
 use crate::adapt::adapt;
@@ -78,6 +79,7 @@ fn run_block<'a>(
         if !is_for_it || (item.is_exclusive() && applied.contains(&item.name)) {
             continue;
         }
+
         applied.push(item.name);
         let answer = match &item.what {
             DirectiveAction::Change(Change::Answer(change)) => {
@@ -133,6 +135,7 @@ fn by_routes(routes: &[RouteSpec], request: &Request) -> Outcome {
                     ..RewriteSpec::default()
                 });
             }
+
             route
                 .rewrite
                 .iter()
@@ -175,7 +178,11 @@ proptest! {
 
     #[test]
     fn routes_do_what_directives_do(directives in directives()) {
-        let named = "@post method POST\n@two path /a/* /b\n@header header X-H y\n@not not path /a/b/* /b\n@end path */b /a/b/*\n";
+        let named = "@post method POST\n\
+             @two path /a/* /b\n\
+             @header header X-H y\n\
+             @not not path /a/b/* /b\n\
+             @end path */b /a/b/*\n";
         let document = document(&site(&format!("{named}{directives}")));
         let Ok(adapted) = adapt(&document, &adapt_options()) else { return Ok(()) };
         let (mut backends, mut notes) = (Backends::default(), Diagnostics::default());

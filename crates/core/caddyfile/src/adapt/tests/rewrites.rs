@@ -3,7 +3,8 @@
 use super::{adapted, assert_error, site};
 use twinsite_model::spec::RouteSpec;
 
-/// Compares the first route of a site with these keys. Keys that they leave out must have their defaults.
+/// Compares the first route of a site with these keys. Keys that they leave out must have their
+/// defaults.
 #[track_caller]
 fn assert_route(directives: &str, keys: &str) {
     let mut route = adapted(&site(directives)).routes.remove(0);
@@ -14,6 +15,7 @@ fn assert_route(directives: &str, keys: &str) {
     }
     (route.hosts, route.upstreams, route.matches.scheme) = (Vec::new(), Vec::new(), None);
     expected.normalize_path = expected.path != "/*";
+
     if !keys.contains("balance") {
         expected.balance = route.balance;
     }
@@ -49,6 +51,7 @@ fn each_rewrite_loads_alone() {
         "uri strip_suffix .php",
         "rewrite = [{ strip_suffix = '.php' }]",
     );
+
     assert_proxied(
         "uri replace a b 2",
         "rewrite = [{ find = 'a', replace = 'b', limit = 2 }]",
@@ -73,7 +76,9 @@ fn a_matcher_after_a_rewrite_sees_the_new_path() {
     );
     assert_route(
         &format!("handle_path /api* {inner}"),
-        "path = '/api*'\nrespond.status = 404\nmatch.all = [{ paths = ['/metrics'], after_rewrite = [{ strip_prefix = '/api' }] }]",
+        "path = '/api*'\n\
+         respond.status = 404\n\
+         match.all = [{ paths = ['/metrics'], after_rewrite = [{ strip_prefix = '/api' }] }]",
     );
     assert_proxied(
         "rewrite /a /b\nrespond /b 404",
@@ -85,7 +90,9 @@ fn a_matcher_after_a_rewrite_sees_the_new_path() {
 fn a_header_before_a_rewrite_keeps_the_former_path() {
     assert_proxied(
         "header X-A {uri}\nrequest_header X-B {uri}\nuri strip_prefix /a",
-        "strip_prefix = '/a'\nresponse_headers.set.x-a = '{original_uri}'\nrequest_headers.set.x-b = '{uri}'",
+        "strip_prefix = '/a'\n\
+         response_headers.set.x-a = '{original_uri}'\n\
+         request_headers.set.x-b = '{uri}'",
     );
     assert_error(
         &site("handle_path /a/* {\nheader X-A {uri}\nrewrite * /b\n}"),
@@ -103,15 +110,25 @@ fn static_files() {
         &format!("{files}\ntry_files = ['{{path}}', '/index.html']"),
     );
     assert_route(
-        "file_server {\nroot /srv\nindex a.htm\nhide .git /srv/private /etc\nprecompressed br gzip\n}",
-        "files = { root = '/srv', index = ['a.htm'], hide = ['Caddyfile', '.git', '/private'], precompressed = ['br', 'gzip'] }",
+        "file_server {\n\
+         root /srv\n\
+         index a.htm\n\
+         hide .git /srv/private /etc\n\
+         precompressed br gzip\n\
+         }",
+        "files = { root = '/srv', index = ['a.htm'], hide = ['Caddyfile', '.git', '/private'], \
+         precompressed = ['br', 'gzip'] }",
     );
+
     assert_route(
         "root * /srv\nfile_server {\npass_thru\n}",
         &format!(
-            "match.file = {{ root = '/srv', try_files = ['{{path}}', '{{path}}/index.html', '{{path}}/index.txt'] }}\n{files}"
+            "match.file = {{ root = '/srv', try_files = ['{{path}}', '{{path}}/index.html', \
+             '{{path}}/index.txt'] }}\n\
+             {files}"
         ),
     );
+
     assert_route(
         "root * /srv\ntry_files {path} =410\nfile_server",
         "respond.status = 410\nmatch.not = [{ file = { root = '/srv', try_files = ['{path}'] } }]",
@@ -139,6 +156,7 @@ fn each_matcher_loads_alone() {
         "header_regexp ua User-Agent ^curl",
         "header_regex.user-agent = '^curl'",
     );
+
     assert_match(
         "remote_ip 10.1.2.3/8 ::1",
         "remote_ips = ['10.0.0.0/8', '::1/128']",
@@ -163,8 +181,14 @@ fn a_matcher_and_its_negation_leave_no_request() {
 #[test]
 fn contradictory_patterns_give_no_route() {
     let text = site(
-        "@a path *.js\n@b not path *.js /api/*\nheader @a A a\nheader @b B b\nrespond /api/* api\nrespond rest",
+        "@a path *.js\n\
+         @b not path *.js /api/*\n\
+         header @a A a\n\
+         header @b B b\n\
+         respond /api/* api\n\
+         respond rest",
     );
+
     let routes = adapted(&text).routes;
     let edits = |route: &RouteSpec| {
         route
@@ -193,7 +217,8 @@ fn bodies_and_headers() {
     );
     assert_proxied(
         "header >Location ^http://(.*) https://$1",
-        "response_headers.replace = [{ name = 'location', regex = '^http://(.*)', replace = 'https://$1' }]",
+        "response_headers.replace = [{ name = 'location', regex = '^http://(.*)', replace = \
+         'https://$1' }]",
     );
     assert_route("error gone 410", "respond.status = 410");
 }

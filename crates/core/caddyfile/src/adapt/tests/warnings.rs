@@ -49,6 +49,7 @@ fn h2c() {
     assert_warning(&text, "4:10", "no HTTP/1.1");
     assert_warning(&text, "4:10", "it gets `protocol = \"h2c\"`");
     assert_eq!(adapted(&text).upstreams[0].protocol, UpstreamProtocol::H2c);
+
     let text = site(&format!("{h2c}\nreverse_proxy a:1"));
     assert_warning(
         &text,
@@ -62,10 +63,16 @@ fn h2c() {
 #[test]
 fn forwarding_headers_on_responses() {
     let text = site(
-        "header {\nX-Forwarded-Proto {scheme}\nX-Real-IP {remote_host}\nX-A b\n}\nreverse_proxy a:1",
+        "header {\n\
+         X-Forwarded-Proto {scheme}\n\
+         X-Real-IP {remote_host}\n\
+         X-A b\n\
+         }\n\
+         reverse_proxy a:1",
     );
     assert_warning(&text, "3:1", "`x-forwarded-proto` is set on answers");
     assert_warning(&text, "4:1", "`x-real-ip` is set on answers");
+
     let edits = &adapted(&text).routes[0].response_headers;
     assert_eq!(
         (edits.set.len(), edits.remove.len(), edits.add.len()),
@@ -81,6 +88,7 @@ fn ip_hash_on_socket_io() {
         adapted(&text).routes[0].room_query.as_deref(),
         Some("roomId")
     );
+
     let kept = adapt(
         &document(&text),
         &AdaptOptions {
@@ -93,6 +101,7 @@ fn ip_hash_on_socket_io() {
         (&kept.routes[0].room_query, kept.routes[0].balance),
         (&None, Balance::IpHash)
     );
+
     assert!(
         kept.traps
             .iter()
@@ -104,7 +113,14 @@ fn ip_hash_on_socket_io() {
         "spread over all instances",
     );
     assert_no_warning(&site("reverse_proxy /socket.io/* a:1"), "room");
-    let websockets = "@w {\npath /socket.io/*\nheader Upgrade websocket\n}\nreverse_proxy @w a:1 b:1 {\nlb_policy ip_hash\n}";
+
+    let websockets = "@w {\n\
+         path /socket.io/*\n\
+         header Upgrade websocket\n\
+         }\n\
+         reverse_proxy @w a:1 b:1 {\n\
+         lb_policy ip_hash\n\
+         }";
     assert_warning(
         &site(websockets),
         "6:1",
@@ -114,16 +130,24 @@ fn ip_hash_on_socket_io() {
 
 #[test]
 fn polls_beside_websockets() {
-    let websockets = "@w {\npath /socket.io/*\nheader Upgrade websocket\n}\nreverse_proxy @w a:1 b:1 {\nlb_policy ip_hash\n}\n";
+    let websockets = "@w {\n\
+         path /socket.io/*\n\
+         header Upgrade websocket\n\
+         }\n\
+         reverse_proxy @w a:1 b:1 {\n\
+         lb_policy ip_hash\n\
+         }\n";
     let text = site(&format!(
         "{websockets}reverse_proxy a:1 b:1 {{\nlb_policy first\n}}"
     ));
     assert_warning(&text, "6:1", "go to route `rest`; it got `room_query");
+
     let routes = adapted(&text).routes;
     assert_eq!(
         (routes[1].room_query.as_deref(), routes[1].balance),
         (Some("roomId"), Balance::First)
     );
+
     let kept = adapt(
         &document(&text),
         &AdaptOptions {
@@ -133,10 +157,12 @@ fn polls_beside_websockets() {
     )
     .unwrap();
     assert_eq!(kept.routes[1].room_query, None);
+
     // Polls that reach only `a` and `c` cannot join a room on `b`.
     let text = site(&format!("{websockets}reverse_proxy a:1 c:1"));
     assert_warning(&text, "6:1", "their session is not known");
     assert_eq!(adapted(&text).routes[1].room_query, None);
+
     let text = site(&format!(
         "{websockets}reverse_proxy /socket.io/* a:1 b:1 {{\nlb_policy ip_hash\n}}"
     ));
@@ -170,6 +196,7 @@ fn plain_http_to_a_tls_port() {
         "2:15",
         "port 443 is configured as cleartext",
     );
+
     assert_warning(
         &site("reverse_proxy a:8443"),
         "2:15",
@@ -201,6 +228,7 @@ fn each_service_keeps_its_own_probe() {
          reverse_proxy b:1 {\nhealth_uri /up\nhealth_port 81\nhealth_headers {\nHost b.org\n}\n}",
     );
     assert_no_warning(&text, "sets a different");
+
     let probes: Vec<_> = adapted(&text)
         .upstreams
         .iter()
@@ -234,9 +262,18 @@ fn https_without_a_certificate() {
 #[test]
 fn health_checks_that_differ() {
     let text = site(
-        "handle /a {\nreverse_proxy a:1 {\nhealth_uri /x\n}\n}\nreverse_proxy a:1 {\nhealth_uri /y\nhealth_timeout 2s\n}",
+        "handle /a {\n\
+         reverse_proxy a:1 {\n\
+         health_uri /x\n\
+         }\n\
+         }\n\
+         reverse_proxy a:1 {\n\
+         health_uri /y\n\
+         health_timeout 2s\n\
+         }",
     );
     assert_warning(&text, "8:1", "line 4 sets a different");
+
     let health = adapted(&text).health.unwrap();
     assert_eq!(
         (health.path.as_str(), health.timeout.to_string().as_str()),
@@ -268,6 +305,7 @@ fn ignored_settings() {
         "no meaning here",
     );
     assert_warning(&site("log\nrespond x"), "2:1", "`access_log`");
+
     for (line, words) in [
         ("lb_retries 3", "two other upstreams"),
         ("lb_try_duration 2s", "`retry_percent`"),
@@ -308,6 +346,7 @@ fn differences_from_caddy() {
         "2:15",
         "different machine on each node",
     );
+
     assert_warning(&site("respond /a x"), "1:1", "empty 200");
     assert_no_warning(&site("respond x"), "empty 200");
     assert_warning(
@@ -315,6 +354,7 @@ fn differences_from_caddy() {
         "2:1",
         "no request reaches this `reverse_proxy`",
     );
+
     assert_no_warning(
         &site("route {\nreverse_proxy /a a:1\nrespond x\n}"),
         "no request",
@@ -344,7 +384,12 @@ fn a_warning_in_a_snippet_is_reported_once() {
 #[test]
 fn upgrades_keep_their_meaning_or_get_a_warning() {
     let text = site(
-        "reverse_proxy a:1 {\nheader_up Upgrade {header.Upgrade}\ntransport http {\nmax_conns_per_host 9\n}\n}",
+        "reverse_proxy a:1 {\n\
+         header_up Upgrade {header.Upgrade}\n\
+         transport http {\n\
+         max_conns_per_host 9\n\
+         }\n\
+         }",
     );
     assert_warning(&text, "3:11", "is not needed");
     assert_warning(&text, "5:1", "also counts WebSockets");

@@ -25,6 +25,7 @@ pub(crate) fn read(word: &Word, has_tls: bool, notes: &mut Diagnostics) -> Optio
             remedy,
         )
     };
+
     let (scheme, rest) = match word.text.split_once("://") {
         None => (None, word.text.as_str()),
         Some(("http", rest)) => (Some(Scheme::Http), rest),
@@ -44,10 +45,12 @@ pub(crate) fn read(word: &Word, has_tls: bool, notes: &mut Diagnostics) -> Optio
             notes,
         );
     }
+
     let (host, port) = match rest.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
         _ => (rest, None),
     };
+
     let is_any = host.is_empty() || host == "*";
     let (scheme, port) = match (scheme, port.map(str::parse::<u16>)) {
         (Some(scheme), None) => (scheme, None),
@@ -66,6 +69,7 @@ pub(crate) fn read(word: &Word, has_tls: bool, notes: &mut Diagnostics) -> Optio
         (None, Some(Ok(port))) if is_any && !has_tls => (Scheme::Http, Some(port)),
         (scheme, Some(Ok(port))) => (scheme.unwrap_or(Scheme::Https), Some(port)),
     };
+
     if is_any {
         return Some(Address {
             scheme,
@@ -73,6 +77,7 @@ pub(crate) fn read(word: &Word, has_tls: bool, notes: &mut Diagnostics) -> Optio
             port,
         });
     }
+
     match host::read(host) {
         Some(host) => Some(Address {
             scheme,

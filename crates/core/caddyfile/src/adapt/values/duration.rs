@@ -37,10 +37,8 @@ pub(crate) fn of_word(
         );
     };
     if !allowed.contains(&duration) {
-        let (min, max) = (
-            HumanDuration(*allowed.start()),
-            HumanDuration(*allowed.end()),
-        );
+        let min = HumanDuration(*allowed.start());
+        let max = HumanDuration(*allowed.end());
         let what = format!("`{}` is out of bounds", shown(&word.text));
         return notes.error(&word.place, what, format!("use {min} to {max}"));
     }
@@ -51,7 +49,9 @@ fn parse(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
-    let (mut rest, mut nanos) = (text, 0_u128);
+
+    let mut rest = text;
+    let mut nanos = 0_u128;
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (number, after) = rest.split_at(digits);
@@ -62,6 +62,7 @@ fn parse(text: &str) -> Option<Duration> {
         nanos = nanos.checked_add(of_unit(number, unit)?)?;
         rest = after;
     }
+
     // An empty string is not a duration.
     let nanos = u64::try_from(nanos).ok().filter(|_| !text.is_empty())?;
     Some(Duration::from_nanos(nanos))
@@ -82,7 +83,9 @@ fn of_unit(number: &str, unit: &str) -> Option<u128> {
     if whole.is_empty() || part.is_empty() || part.len() > 9 {
         return None;
     }
-    let (whole, digits): (u64, u64) = (whole.parse().ok()?, part.parse().ok()?);
+
+    let whole: u64 = whole.parse().ok()?;
+    let digits: u64 = part.parse().ok()?;
     let part = u128::from(digits) * unit / 10_u128.pow(u32::try_from(part.len()).ok()?);
     u128::from(whole).checked_mul(unit)?.checked_add(part)
 }
@@ -103,6 +106,7 @@ mod tests {
         ] {
             assert_eq!(parse(text), Some(Duration::from_millis(ms)), "{text}");
         }
+
         for wrong in [
             "",
             "30",

@@ -2,7 +2,8 @@
 
 use twinsite_model::spec::validate::is_host_name;
 
-/// Parses `example.com`, `*.example.com`, `192.0.2.1` or `[2001:db8::1]`. Returns `None` for any other form.
+/// Parses `example.com`, `*.example.com`, `192.0.2.1` or `[2001:db8::1]`. Returns `None` for any
+/// other form.
 pub(crate) fn read(text: &str) -> Option<String> {
     let host = text.to_ascii_lowercase();
     if let Some(inner) = host

@@ -5,7 +5,8 @@ use crate::document::{Directive, Word};
 use std::path::PathBuf;
 use twinsite_model::spec::RegexPattern;
 
-/// Returns the only argument of a line without a block. `form` is the correct syntax, for the error message.
+/// Returns the only argument of a line without a block. `form` is the correct syntax, for the error
+/// message.
 pub(crate) fn one<'d>(
     line: &'d Directive,
     form: &str,

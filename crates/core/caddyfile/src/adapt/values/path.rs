@@ -29,6 +29,7 @@ impl Paths {
         if pattern == "*" {
             return Ok(Self::default());
         }
+
         path_pattern(pattern)?;
         let is_open = pattern.ends_with('*');
         let mut paths = Self {

@@ -1,4 +1,5 @@
-//! Ranges of addresses. Unlike in cluster.toml, host bits may be set and the prefix length is optional.
+//! Ranges of addresses. Unlike in cluster.toml, host bits may be set and the prefix length is
+//! optional.
 
 use crate::adapt::diagnostics::{Diagnostics, shown};
 use crate::document::Word;

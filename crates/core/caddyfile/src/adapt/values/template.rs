@@ -21,9 +21,11 @@ fn convert(
 ) -> Option<Template> {
     let mut written = String::new();
     let mut rest = word.text.as_str();
+
     while let Some(at) = rest.find(['\\', '{', '}']) {
         written += &rest[..at];
         rest = &rest[at..];
+
         if let Some(after) = rest.strip_prefix("\\{") {
             written += "{{";
             rest = after;
@@ -41,9 +43,10 @@ fn convert(
                         shown(name)
                     ),
                     None => {
-                        "use {host}, {hostport}, {uri}, {path}, {query}, {method}, {scheme}, {port}, \
-                             {remote_host}, {client_ip}, {header.NAME}, {query.NAME}, {re.NAME.NUMBER} or \
-                             {upstream_hostport}; write `\\{` for a literal brace"
+                        "use {host}, {hostport}, {uri}, {path}, {query}, {method}, {scheme}, \
+                         {port}, {remote_host}, {client_ip}, {header.NAME}, {query.NAME}, \
+                         {re.NAME.NUMBER} or {upstream_hostport}; write `\\{` for a literal \
+                         brace"
                     }
                 };
                 return notes.error(&word.place, what, remedy);
@@ -59,6 +62,7 @@ fn convert(
             rest = &rest[1..];
         }
     }
+
     written += rest;
     parse(&written)
         .map_err(|error| {
@@ -85,13 +89,14 @@ pub(crate) fn literal(word: &Word, notes: &mut Diagnostics) -> Option<String> {
     Some(template.render(|_, _| ()))
 }
 
-/// Whether `{name}` after this text is a group in the replacement for a regular expression, as in `${1}`.
+/// Whether `{name}` after this text is a group in the replacement for a regular expression, as in
+/// `${1}`.
 fn is_group(before: &str, name: &str) -> bool {
     before.ends_with('$') && variable(name).is_none()
 }
 
-/// Splits a leading `{name}` into the name and the rest. Braces that do not enclose a valid name are literal,
-/// as in `{"a": 1}`.
+/// Splits a leading `{name}` into the name and the rest. Braces that do not enclose a valid name
+/// are literal, as in `{"a": 1}`.
 fn placeholder(text: &str) -> Option<(&str, &str)> {
     let (name, after) = text.strip_prefix('{')?.split_once('}')?;
     let is_name =
@@ -114,6 +119,7 @@ fn variable(placeholder: &str) -> Option<String> {
     {
         return Some(format!("query.{name}"));
     }
+
     if let Some(capture) = placeholder
         .strip_prefix("re.")
         .or_else(|| placeholder.strip_prefix("http.regexp."))
@@ -123,6 +129,7 @@ fn variable(placeholder: &str) -> Option<String> {
             capture.rsplit('.').next()?.parse::<u8>().ok()?
         ));
     }
+
     let variable = match placeholder {
         "upstream_hostport"
         | "http.reverse_proxy.upstream.hostport"

@@ -5,8 +5,8 @@ use crate::report::{NodeReport, ObserverView, OutsideView, PathFault, PathQualit
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, Owner};
 
-/// Whether a node can probe an address from outside. Candidates for a routed address cannot, because they
-/// have it bound locally.
+/// Whether a node can probe an address from outside. Candidates for a routed address cannot,
+/// because they have it bound locally.
 pub(crate) fn can_probe(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
     !ip.provider.is_routed()
         || view
@@ -44,14 +44,13 @@ pub(super) struct Observer<'a> {
 
 impl<'a> Observer<'a> {
     pub(super) fn of(view: &View<'a>, ip: &'a FloatingIpSpec, node: &'a NodeSpec) -> Option<Self> {
-        let (
-            owner,
-            NodeReport {
-                floating_ips,
-                peers_heard,
-                ..
-            },
-        ) = (view.owner(&ip.name), view.contact(node.id).heard()?);
+        let owner = view.owner(&ip.name);
+        let NodeReport {
+            floating_ips,
+            peers_heard,
+            ..
+        } = view.contact(node.id).heard()?;
+
         let is_other = owner.is_none_or(|owner| owner.node != node.id);
         let seen = floating_ips
             .get(&ip.name)
@@ -64,6 +63,7 @@ impl<'a> Observer<'a> {
                 ..
             }
         );
+
         Some(Self {
             node,
             outside: seen.outside.as_ref()?,
@@ -103,6 +103,7 @@ impl<'a> Observer<'a> {
         let Probe::Port(port) = probe else {
             return self.results.quality;
         };
+
         match (self.outside, self.results.ports.get(&port)) {
             (OutsideView::Answered { .. }, _) if !self.sees_owner() => PathQuality::Unknown,
             // Another cluster responds.
@@ -146,7 +147,8 @@ impl<'a> Observer<'a> {
             .unwrap_or_default()
     }
 
-    /// Whether the last probe of a candidate's own address has failed. A verdict takes longer than the shortest delay of a move.
+    /// Whether the last probe of a candidate's own address has failed. A verdict takes longer than
+    /// the shortest delay of a move.
     pub(super) fn doubts_host(&self, host: NodeId, probe: Probe) -> bool {
         self.results.candidates.contains_key(&host)
             && self.at_host(host, probe) == PathQuality::Unknown

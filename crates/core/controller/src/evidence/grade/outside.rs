@@ -1,4 +1,5 @@
-//! Whether clients reach a candidate. Delivered traffic outweighs probes, and a far observer outweighs a near one.
+//! Whether clients reach a candidate. Delivered traffic outweighs probes, and a far observer
+//! outweighs a near one.
 
 use super::finding::{Evidence, Finding, Grade, Impact};
 use super::observer::{Distance, Observer, Probe};
@@ -9,7 +10,8 @@ use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeKind, NodeSpec};
 use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, Outcome};
 
-/// Age up to which a new connection proves a port. Each one restarts the delay of a move, so a short time is enough.
+/// Age up to which a new connection proves a port. Each one restarts the delay of a move, so a
+/// short time is enough.
 const CONNECTION_PROVES: Duration = Duration::from_secs(1);
 /// Age up to which traffic overrules the host's own facts.
 const TRAFFIC_IS_FRESH: Duration = Duration::from_secs(2);
@@ -19,7 +21,8 @@ const TRAFFIC_COUNTS: Duration = Duration::from_secs(30);
 const TRAFFIC_CONFIRMS: Duration = Duration::from_secs(10);
 /// Traffic that ended within this time before an observer's failure has stopped with it.
 const SAME_MOMENT: Duration = Duration::from_secs(5);
-/// Time that traffic gets to contradict one observer, before the headline or an alarm reports its failure.
+/// Time that traffic gets to contradict one observer, before the headline or an alarm reports its
+/// failure.
 const GRACE: Duration = Duration::from_secs(3);
 /// Time for which an owner announces an address again for an observer that is itself the suspect.
 const REPAIR_FOR: Duration = Duration::from_mins(1);
@@ -77,6 +80,7 @@ impl<'a> Outside<'a> {
             .iter()
             .filter_map(|node| Observer::of(view, ip, node))
             .collect();
+
         Self {
             view: *view,
             ip,
@@ -95,8 +99,10 @@ impl<'a> Outside<'a> {
         } else {
             self.standby_finding(node).into_iter().collect()
         };
+
         // A client that uses a node up would follow the address.
-        let (report, rules) = (self.view.contact(node).heard(), DisabledRules::for_thread());
+        let report = self.view.contact(node).heard();
+        let rules = DisabledRules::for_thread();
         let is_full = report.is_some_and(|it| it.load.is_full)
             && !rules.has(DisabledRule::FullNodeCountsAsBroken);
         let is_busy = report.is_some_and(|it| it.load.is_busy);
@@ -116,6 +122,7 @@ impl<'a> Outside<'a> {
             .collect();
         let is_total = silent.len() == self.known_ports().count();
         silent.sort_by_key(|finding| (finding.grade, finding.evidence));
+
         let silence = silent
             .into_iter()
             .next()
@@ -130,6 +137,7 @@ impl<'a> Outside<'a> {
                     ..finding
                 },
             });
+
         let found: Vec<_> = silence
             .into_iter()
             .chain(self.judge(Probe::Large))
@@ -137,6 +145,7 @@ impl<'a> Outside<'a> {
         if !found.is_empty() {
             return found;
         }
+
         if self.is_reached() {
             let awaited = self.new_observer().filter(|_| !self.passes_router());
             let unconfirmed = |node: &NodeSpec| {
@@ -144,6 +153,7 @@ impl<'a> Outside<'a> {
             };
             return awaited.map(unconfirmed).into_iter().collect();
         }
+
         let is_silent = !self.observers.is_empty()
             && self.observers.iter().all(|it| it.outside.token().is_none());
         let is_unserved = is_silent && (self.holder.is_none() || is_total);
@@ -158,7 +168,8 @@ impl<'a> Outside<'a> {
         }]
     }
 
-    /// Returns a node that may probe through the router, and has had no time yet to succeed or to raise a warning.
+    /// Returns a node that may probe through the router, and has had no time yet to succeed or to
+    /// raise a warning.
     fn new_observer(&self) -> Option<&'a NodeSpec> {
         let mut reporting = self
             .view
@@ -166,6 +177,7 @@ impl<'a> Outside<'a> {
             .nodes
             .iter()
             .filter(|node| self.view.contact(node.id).is_heard());
+
         reporting.find(
             |node| match self.observers.iter().find(|it| it.node.id == node.id) {
                 Some(it) => {
@@ -180,10 +192,14 @@ impl<'a> Outside<'a> {
 
     /// Judges one probe of the owner, as if the address had no other port.
     fn judge(&self, probe: Probe) -> Option<Finding> {
-        let ((owner, _), failing) = (self.holder?, self.failing(probe));
+        let (owner, _) = self.holder?;
+        let failing = self.failing(probe);
         let first = failing.first()?;
-        let (is_alone, is_routed) = (failing.len() == 1, self.ip.provider.is_routed());
-        // A provider's routing, or the observer's own MTU, spares the hosts' addresses. So the owner's must fail too.
+        let is_alone = failing.len() == 1;
+        let is_routed = self.ip.provider.is_routed();
+
+        // A provider's routing, or the observer's own MTU, spares the hosts' addresses. So the
+        // owner's must fail too.
         let needs_host = is_routed || probe == Probe::Large;
         let differs = failing.iter().any(|it| {
             it.reaches_a_host(probe) && (!needs_host || it.at_host(owner, probe).is_bad())
@@ -192,6 +208,7 @@ impl<'a> Outside<'a> {
         if is_alone && !self.credibility(first, probe, differs).counts() {
             return None;
         }
+
         let names = failing
             .iter()
             .map(|it| it.node.name.as_str())
@@ -214,12 +231,14 @@ impl<'a> Outside<'a> {
             let why = format!("many large probes fail from {names}");
             return Some(Finding::new(grade, Evidence::Loss, impact, why));
         };
+
         let is_located = differs || !(is_alone || is_everywhere || is_routed);
         let detail = if let OutsideView::Silent { detail, .. } = first.outside {
             detail
         } else {
             "it was never reached"
         };
+
         Some(Finding {
             grade: if differs || !is_alone {
                 Grade::Dead
@@ -240,7 +259,8 @@ impl<'a> Outside<'a> {
         })
     }
 
-    /// Returns the failing observers that neither a new connection nor an equally far observer contradicts.
+    /// Returns the failing observers that neither a new connection nor an equally far observer
+    /// contradicts.
     fn failing(&self, probe: Probe) -> Vec<&Observer<'a>> {
         let reached_from = self.reached_from(probe);
         let counts = |it: &&Observer<'_>| {
@@ -266,6 +286,7 @@ impl<'a> Outside<'a> {
             Probe::Large if self.has_traffic(probe, TRAFFIC_CONFIRMS) => TrafficTrend::Continues,
             Probe::Large => TrafficTrend::Absent,
         };
+
         match trend {
             TrafficTrend::Continues => Credibility::RefutedByTraffic,
             TrafficTrend::StoppedWithProbes => Credibility::ConfirmedByTraffic,
@@ -292,6 +313,7 @@ impl<'a> Outside<'a> {
                 TrafficTrend::Absent
             };
         }
+
         // One short visit is no traffic that could stop, so only open connections count.
         if acknowledged_at.is_some_and(|at| failure_began.contains(&at)) {
             TrafficTrend::StoppedWithProbes
@@ -300,7 +322,8 @@ impl<'a> Outside<'a> {
         }
     }
 
-    /// Judges the probes of a standby's own address. They count only beside the same probe of another candidate.
+    /// Judges the probes of a standby's own address. They count only beside the same probe of
+    /// another candidate.
     fn standby_finding(&self, node: NodeId) -> Option<Finding> {
         let others = self.observers.iter().filter(|it| it.node.id != node);
         let is_far = |it: &Observer<'_>| it.is_far() && it.results.has_reached;
@@ -311,19 +334,46 @@ impl<'a> Outside<'a> {
                 .clone()
                 .any(|it| it.at_host(node, probe) == PathQuality::Good)
         };
+
         let probes = [Probe::Large].into_iter().chain(self.ports());
-        let fault = probes.filter(|probe| !is_reached(*probe)).find_map(|probe| {
-            let observer = farthest.clone().find(|it| match it.at_host(node, probe) {
-                PathQuality::Unreached => it.reaches_a_host(probe),
-                PathQuality::Unknown => it.doubts_host(node, probe) && self.judge(probe).is_some(),
-                quality => quality.is_bad() && (it.reaches_a_host(probe) || self.judge(probe).is_some()),
-            })?;
-            let is_lossy = observer.at_host(node, probe).is_lossy();
-            let port = if let Probe::Port(port) = probe { format!(" at port {port}") } else { String::new() };
-            let name = &observer.node.name;
-            let why = format!("probes of its own public address fail{port} from {name}; check its uplink, gateway and firewall");
-            Some(Finding::new(Grade::Impaired, if is_lossy { Evidence::Loss } else { Evidence::Silence }, Impact::NotServed, why))
-        });
+        let fault = probes
+            .filter(|probe| !is_reached(*probe))
+            .find_map(|probe| {
+                let observer = farthest.clone().find(|it| match it.at_host(node, probe) {
+                    PathQuality::Unreached => it.reaches_a_host(probe),
+                    PathQuality::Unknown => {
+                        it.doubts_host(node, probe) && self.judge(probe).is_some()
+                    }
+                    quality => {
+                        quality.is_bad()
+                            && (it.reaches_a_host(probe) || self.judge(probe).is_some())
+                    }
+                })?;
+
+                let is_lossy = observer.at_host(node, probe).is_lossy();
+                let port = if let Probe::Port(port) = probe {
+                    format!(" at port {port}")
+                } else {
+                    String::new()
+                };
+
+                let name = &observer.node.name;
+                let why = format!(
+                    "probes of its own public address fail{port} from {name}; check its uplink, \
+                     gateway and firewall"
+                );
+                Some(Finding::new(
+                    Grade::Impaired,
+                    if is_lossy {
+                        Evidence::Loss
+                    } else {
+                        Evidence::Silence
+                    },
+                    Impact::NotServed,
+                    why,
+                ))
+            });
+
         fault.or_else(|| {
             (!self.ports().any(is_reached))
                 .then(|| Finding::unknown("no probe from outside reaches its own address"))
@@ -336,6 +386,7 @@ impl<'a> Outside<'a> {
         let Some((owner, _)) = self.holder.filter(|_| is_sound()) else {
             return Vec::new();
         };
+
         let ip = &self.ip.name;
         let unreached = self.ip.ports.iter().filter(|port| {
             !self.is_known(**port)
@@ -350,6 +401,7 @@ impl<'a> Outside<'a> {
                 format!("no observer has ever reached port {port} of {ip}; check the firewall"),
             )
         });
+
         let is_blocked = |it: &Observer<'_>, port| match it.at_address(port) {
             PathQuality::Silent => it.is_connected || it.is_far(),
             PathQuality::Unreached => {
@@ -364,6 +416,7 @@ impl<'a> Outside<'a> {
                 self.has_lasted(it, GRACE) && self.known_ports().any(|port| is_blocked(it, port));
             is_silent || (it.is_far() && (is_unsteady || it.fails(Probe::Large)))
         });
+
         // A standby with a fault has an alarm already.
         let suspects =
             suspects.filter(|it| super::fault(&self.view, self.ip, it.node.id).is_none());
@@ -377,7 +430,8 @@ impl<'a> Outside<'a> {
             .collect()
     }
 
-    /// Returns an observer that sees the owner's token and reaches every port, unless a farther one has yet to.
+    /// Returns an observer that sees the owner's token and reaches every port, unless a farther one
+    /// has yet to.
     pub(crate) fn verifier(&self) -> Option<&'a NodeSpec> {
         let is_awaited = |it: &Observer<'_>, port| {
             it.is_connected
@@ -389,6 +443,7 @@ impl<'a> Outside<'a> {
             it.at_address(port) == PathQuality::Good
                 && (it.is_far() || !self.observers.iter().any(|far| is_awaited(far, port)))
         };
+
         Some(
             self.observers
                 .iter()
@@ -397,7 +452,8 @@ impl<'a> Outside<'a> {
         )
     }
 
-    /// Whether the owner should announce the address again, because a switch or the router may have lost it.
+    /// Whether the owner should announce the address again, because a switch or the router may have
+    /// lost it.
     pub(crate) fn needs_announcement(&self) -> bool {
         let is_new =
             |it: &Observer<'_>| it.outside.token().is_none() && !self.has_lasted(it, REPAIR_FOR);
@@ -470,6 +526,7 @@ impl<'a> Outside<'a> {
             .history
             .iter()
             .filter(|made| made.ip == self.ip.name);
+
         self.observers
             .iter()
             .any(|it| it.at_address(Probe::Port(port)) != PathQuality::Unreached)
@@ -499,12 +556,13 @@ impl<'a> Outside<'a> {
             .is_some_and(|at| self.view.now < at + within)
     }
 
-    /// Returns when a client beyond the router last connected, and when one acknowledged data on an open connection.
-    /// Only a fault of a single port needs that port's traffic.
+    /// Returns when a client beyond the router last connected, and when one acknowledged data on an
+    /// open connection. Only a fault of a single port needs that port's traffic.
     fn traffic_at(&self, probe: Probe) -> (Option<BootTime>, Option<BootTime>) {
         let Some((owner, seen)) = self.holder else {
             return (None, None);
         };
+
         let is_single =
             |it: &Observer<'_>| it.fails(probe) && self.ports().any(|port| !it.fails(port));
         let is_any = probe == Probe::Large || !self.observers.iter().any(is_single);

@@ -19,13 +19,15 @@ type Group = (Cause, Vec<Symptom>);
 
 /// Merges the causes that began shortly after a change, and concern a part that it changed.
 pub(super) fn blame(view: &View<'_>, groups: Vec<Group>) -> Vec<Group> {
-    let (mut blamed, mut others) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+    let mut blamed = BTreeMap::<_, Vec<_>>::new();
+    let mut others = Vec::new();
     for group in groups {
         match culprit(view, &group) {
             Some(change) => blamed.entry(change).or_default().push(group),
             None => others.push(group),
         }
     }
+
     others.extend(blamed.into_iter().map(|(later_changes, groups)| {
         let (effects, symptoms): (Vec<_>, Vec<_>) = groups.into_iter().unzip();
         (
@@ -39,9 +41,12 @@ pub(super) fn blame(view: &View<'_>, groups: Vec<Group>) -> Vec<Group> {
     others
 }
 
-/// Finds the newest change that explains a cause and is still in force. Returns the number of changes after it.
+/// Finds the newest change that explains a cause and is still in force. Returns the number of
+/// changes after it.
 fn culprit(view: &View<'_>, (cause, symptoms): &Group) -> Option<usize> {
-    let (current, start) = (view.state.wanted_spec()?, start(view, symptoms));
+    let current = view.state.wanted_spec()?;
+    let start = start(view, symptoms);
+
     let mut new = current;
     view.state
         .earlier_specs
@@ -61,6 +66,7 @@ fn culprit(view: &View<'_>, (cause, symptoms): &Group) -> Option<usize> {
                 start.plus(EVIDENCE_AGE_MAX) >= former.until
                     && (trial.is_some() || start.since(former.until) < suspect_time())
             });
+
             // An older failure may hide that of the change, so no trial passes beside it.
             let is_suspect = has_followed || trial.is_some_and(|trial| view.wall() >= trial.until);
             let differs = |new: &ClusterSpec| concerns(view, cause, symptoms, &former.spec, new);
@@ -69,7 +75,8 @@ fn culprit(view: &View<'_>, (cause, symptoms): &Group) -> Option<usize> {
         })
 }
 
-/// Returns the start of the worst symptom; `None` if that may have been before this leader's election.
+/// Returns the start of the worst symptom; `None` if that may have been before this leader's
+/// election.
 fn start(view: &View<'_>, symptoms: &[Symptom]) -> Option<WallTime> {
     let down = symptoms.iter().find_map(|it| {
         if let Symptom::Down(ip, _) = it {
@@ -82,6 +89,7 @@ fn start(view: &View<'_>, symptoms: &[Symptom]) -> Option<WallTime> {
         Symptom::Unhealthy(site) => Some(view.health(site).changed),
         _ => None,
     });
+
     let of_alarm = || {
         let alarm = symptoms
             .iter()
@@ -117,9 +125,11 @@ fn concerns(
                 ..new.health.clone()
             }
     };
+
     let probes = || old.upstreams != new.upstreams || health() || old.redis != new.redis;
     let certificates = || old.certificates != new.certificates || old.acme != new.acme;
     let addresses = || old.floating_ips != new.floating_ips;
+
     let routes = || old.routes != new.routes || old.tcp_routes != new.tcp_routes;
     match cause {
         Cause::Missing { nodes, .. } => nodes.iter().any(|node| {

@@ -23,6 +23,7 @@ pub(super) enum Symptom {
 pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
     let mut conditions = view.leader_term.alarms.clone();
     let mut found = Vec::new();
+
     // A new leader lacks reports.
     if view.settled() {
         conditions = alarms::conditions(view, me);
@@ -37,6 +38,7 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
             .collect();
         found.extend((!missing.is_empty()).then_some(Symptom::Missing(missing)));
     }
+
     found.extend(conditions.into_iter().map(Symptom::Alarm));
     found.extend(view.state.pause.iter().map(|_| Symptom::Paused));
     found.extend(certificates::are_missing(view).then_some(Symptom::NoCertificate));
@@ -50,6 +52,7 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
         .filter(has_failed)
         .filter_map(|name| view.index.upstream_site(name))
         .collect();
+
     let sites = view
         .spec
         .sites

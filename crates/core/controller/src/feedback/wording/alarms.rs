@@ -45,7 +45,8 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
             kind: FaultKind::Relay,
             ..
         } => {
-            "A planned move to or from that node may stall clients for seconds, unless it has `--close`."
+            "A planned move to or from that node may stall clients for seconds, unless it has \
+             `--close`."
         }
         Alarm::NodeDegraded { .. } => {
             "That node may fail some clients, and is the last choice in a failover."
@@ -75,15 +76,18 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
             let missing: Vec<_> = missing.iter().map(|node| name(*node)).collect();
             (
                 format!("{} missing; {}", missing.join(", "), tolerance(*tolerated)),
-                "Restore the missing nodes first: `systemctl status twinsite-node` on their hosts shows the cause.",
+                "Restore the missing nodes first: `systemctl status twinsite-node` on their \
+                 hosts shows the cause.",
             )
         }
-        Alarm::NoStandby { ip } => {
-            (format!("No standby can take over {ip}"), "`twinsite explain` lists why.")
-        }
+        Alarm::NoStandby { ip } => (
+            format!("No standby can take over {ip}"),
+            "`twinsite explain` lists why.",
+        ),
         Alarm::NotServed { ip, obstacle } => not_served(ip, obstacle, name),
         Alarm::BreakerOpen { .. } => (
-            "Too many automatic failovers: addresses no longer move away from a running owner automatically"
+            "Too many automatic failovers: addresses no longer move away from a running owner \
+             automatically"
                 .to_owned(),
             "Find the cause, then run `twinsite breaker reset` or wait.",
         ),
@@ -91,7 +95,10 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
             format!("{ip} has not responded to external probes since its last move"),
             "See the line `outside` in `twinsite status`.",
         ),
-        Alarm::Drift { ip, what } => (drift(ip, what, name), "See the `DIFFERS` lines in `twinsite status`."),
+        Alarm::Drift { ip, what } => (
+            drift(ip, what, name),
+            "See the `DIFFERS` lines in `twinsite status`.",
+        ),
         Alarm::AddressConflict { ip, hardware } => (
             format!("A host that is no node answers for {ip}: {hardware}"),
             "Remove the address from that host.",
@@ -114,14 +121,18 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
         ),
         Alarm::RequestsFail { node, why } => (
             format!("Requests through {} fail: {why}", name(*node)),
-            "Read the upstream's log. `twinsite upstream drain NAME` sends new clients to the others.",
+            "Read the upstream's log. `twinsite upstream drain NAME` sends new clients to the \
+             others.",
         ),
         Alarm::RedisImpaired { node, why } => (
             format!("The Redis beside {} has a fault: {why}", name(*node)),
             "`twinsite redis show` lists the servers.",
         ),
         Alarm::MediaLost { ip, upstreams } => (
-            format!("Media through {ip} does not reach {} meeting instances", upstreams.len()),
+            format!(
+                "Media through {ip} does not reach {} meeting instances",
+                upstreams.len()
+            ),
             "The line `media` in `twinsite status` lists them.",
         ),
         Alarm::EntranceClosed { ip, why, is_manual } => (
@@ -140,20 +151,25 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
             format!("The program on the owner {} fails: {why}", name(*node)),
             "Repair it on that host. The address moves if the program works on another one.",
         ),
-        Alarm::SiteUnhealthy { site } => {
-            (format!("No upstream at {site} is healthy"), "`twinsite upstream list` shows the evidence.")
-        }
-        Alarm::RedisMissing => {
-            ("No Redis is usable".to_owned(), "`twinsite redis show` lists the reachable servers. Start one.")
-        }
+        Alarm::SiteUnhealthy { site } => (
+            format!("No upstream at {site} is healthy"),
+            "`twinsite upstream list` shows the evidence.",
+        ),
+        Alarm::RedisMissing => (
+            "No Redis is usable".to_owned(),
+            "`twinsite redis show` lists the reachable servers. Start one.",
+        ),
         Alarm::CertificateNotRenewed { hosts, expires } => (
             match expires {
                 Some(expires) => {
-                    format!("The certificate for {hosts} is not being renewed, and expires at {expires}")
+                    format!(
+                        "The certificate for {hosts} is not being renewed, and expires at {expires}"
+                    )
                 }
                 None => format!("The cluster gets no certificate for {hosts}"),
             },
-            "`twinsite certificate list` shows the error. Remove its cause, then run `twinsite certificate renew`.",
+            "`twinsite certificate list` shows the error. Remove its cause, then run `twinsite \
+             certificate renew`.",
         ),
         Alarm::CertificateEnds { day } => (
             format!(
@@ -163,7 +179,10 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
             "Run `twinsite credentials renew` on the host that has the cluster's folder.",
         ),
         Alarm::RedisAlone { node } => (
-            format!("The local Redis of {} has no replica: its data is lost if it fails", name(*node)),
+            format!(
+                "The local Redis of {} has no replica: its data is lost if it fails",
+                name(*node)
+            ),
             "See `twinsite redis show`, and start the other server.",
         ),
     }

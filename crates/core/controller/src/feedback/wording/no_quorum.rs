@@ -77,6 +77,7 @@ impl QuorumLoss {
             .filter(|(_, fate)| *fate == Fate::Down)
             .map(|(ip, _)| ip)
             .collect();
+
         let is_only_cut_off = fates
             .iter()
             .any(|(_, fate)| matches!(fate, Fate::Leased(_)));
@@ -97,6 +98,7 @@ impl QuorumLoss {
             })
             .take(super::ITEMS_MAX)
             .collect();
+
         let headline = match down.len() {
             0 if consequences.is_empty() => "No quorum: the cluster cannot fail over".to_owned(),
             0 if is_only_cut_off => {
@@ -105,12 +107,15 @@ impl QuorumLoss {
             0 => format!("No quorum: {}", consequences.remove(0)),
             _ => format!("DOWN: no quorum, and nobody serves {}", list(down)),
         };
+
         let missing: Vec<_> = self
             .voters
             .difference(&self.heard)
             .map(|node| name(*node))
             .collect();
-        let (all, needed) = (self.voters.len(), self.voters.len() / 2 + 1);
+
+        let all = self.voters.len();
+        let needed = self.voters.len() / 2 + 1;
         let title = if missing.is_empty() {
             "The voters respond, but have no leader".to_owned()
         } else {
@@ -120,12 +125,14 @@ impl QuorumLoss {
                 all - missing.len()
             )
         };
+
         if missing.len() >= needed && !is_only_cut_off {
             consequences.push(format!(
                 "If the missing nodes are only cut off from {}, they have a quorum of their own",
                 name(self.me)
             ));
         }
+
         let remedy = if missing.is_empty() {
             "`journalctl -u twinsite-node` on their hosts shows the cause."
         } else {
@@ -139,6 +146,7 @@ impl QuorumLoss {
             consequences,
             runbook: runbooks::named("no-quorum"),
         };
+
         let unserved = ips
             .filter(|ip| self.fate(state, ip) == Fate::Down)
             .map(|ip| ip.name.clone())

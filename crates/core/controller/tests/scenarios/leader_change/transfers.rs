@@ -1,4 +1,5 @@
-//! A faulty leader steps down, the leadership goes only to a node that is well, and it does not move in circles.
+//! A faulty leader steps down, the leadership goes only to a node that is well, and it does not
+//! move in circles.
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip};
 use std::collections::BTreeMap;
@@ -42,7 +43,8 @@ impl Scenario {
         self.cluster.silent.remove(&node);
     }
 
-    /// Runs for this long, and returns the target and reason of the first transfer. Every transfer fails.
+    /// Runs for this long, and returns the target and reason of the first transfer. Every transfer
+    /// fails.
     fn transfer_within(&mut self, time: Duration) -> Option<(NodeId, String)> {
         let cluster = &mut self.cluster;
         cluster.notices.clear();
@@ -61,6 +63,7 @@ impl Scenario {
             }
             cluster.run(SECOND / 40);
         }
+
         cluster.notices.iter().find_map(|notice| match notice {
             Notice::LeadershipMoves { to, why } => Some((*to, why.clone())),
             _ => None,
@@ -81,6 +84,7 @@ fn a_faulty_leader_steps_down_and_names_the_cause() {
             None,
             "no node is better placed"
         );
+
         scenario.add_fault(&[SBG_1], kind);
         let expected = (SBG_2, "sbg-1 steps down: the cause".to_owned());
         assert_eq!(
@@ -143,6 +147,7 @@ fn no_failover_is_promised_that_needs_a_blocked_disk() {
         scenario.cluster.explain().failover,
         Forecast::Possible { .. }
     ));
+
     scenario.add_fault(&[WITNESS], FaultKind::Disk);
     scenario.transfer_within(SECOND);
     assert!(matches!(
@@ -177,6 +182,7 @@ fn leadership_waits_for_a_node_that_has_just_returned() {
             cluster.silent.remove(&SBG_1);
         },
     ];
+
     for interrupt in returns {
         let mut scenario = Scenario::led_by(WITNESS);
         scenario.cluster.silent.insert(SBG_2);
@@ -208,10 +214,12 @@ fn a_client_cannot_make_the_leadership_circle() {
         Some(SBG_2),
         "a failed transfer is retried"
     );
+
     // The transfer succeeds, the leadership returns later, and the client fills this node again.
     scenario.cluster.send(Input::LostLeadership);
     scenario.cluster.send(Input::BecameLeader { term: 100 });
     assert_eq!(scenario.target_within(20 * SECOND), None);
+
     scenario.add_fault(&[SBG_1], FaultKind::Disk);
     assert_eq!(
         scenario.target_within(2 * SECOND),

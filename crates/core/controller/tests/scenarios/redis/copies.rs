@@ -10,7 +10,8 @@ use twinsite_model::{Command, NodeId, RedisMode};
 /// Time after which an unlinked replica is stale.
 const LONG: Duration = Duration::from_secs(35);
 
-/// Ways in which the replica beside gra-1 has no good copy: it is empty, has an old disk, or fell behind.
+/// Ways in which the replica beside gra-1 has no good copy: it is empty, has an old disk, or fell
+/// behind.
 const BAD_COPIES: [fn(&mut Cluster); 3] = [
     |cluster| cluster.redis.restart(GRA_1, 0),
     |cluster| {
@@ -52,6 +53,7 @@ fn only_an_operator_replaces_an_unreached_primary_with_a_bad_copy() {
             "stop that primary and discard its data",
         );
         assert_eq!(changes(&cluster), 1);
+
         cluster.redis.dead.insert(SBG_1);
         wait_for_alarm(&mut cluster, GRA_1, "sbg-1 may have the only good copy");
         choose(&mut cluster, GRA_1);

@@ -77,11 +77,13 @@ fn a_switch_to_a_replica_with_a_full_disk_is_refused() {
     };
     cluster.redis.full_disks.insert(SBG_1);
     cluster.run(Duration::from_secs(1));
+
     let refusal = cluster.request(switch()).unwrap_err().to_string();
     assert!(
         refusal.contains("sbg-1 cannot become primary now: it cannot write to its disk"),
         "{refusal}"
     );
+
     cluster.redis.full_disks.clear();
     cluster.run(Duration::from_secs(1));
     cluster.request(switch()).unwrap();
@@ -124,6 +126,7 @@ fn a_primary_that_the_owner_does_not_reach_is_replaced() {
         .unreached
         .extend([(GRA_1, SBG_1), (SBG_1, GRA_1)]);
     cluster.redis.unlinked = true;
+
     let began = cluster.now;
     cluster.run_until("the replica", |cluster| is_primary(cluster, GRA_1));
     let change = cluster.core.state.redis.moves.back().unwrap();
@@ -150,6 +153,7 @@ fn failed_probes_alone_raise_an_alarm_and_change_no_primary() {
         (&[(SBG_2, SBG_1)], true, "sbg-2 does not reach it"),
         (&[(GRA_1, SBG_1)], false, "gra-1 does not reach it"),
     ];
+
     for (paths, endpoints_notice, text) in cases {
         let mut cluster = apart();
         cluster.redis.unreached.extend(paths);
@@ -183,6 +187,7 @@ fn takeovers_back_off_when_the_fault_follows_the_primary() {
             cluster.run_until_within("a takeover", 2 * MINUTE, |cluster| is_primary(cluster, to)),
         );
     }
+
     assert!(
         gaps[0] < MINUTE / 10 && gaps[1] >= MINUTE / 4 && gaps[2] >= MINUTE,
         "{gaps:?}"
@@ -200,6 +205,7 @@ fn the_loss_covers_a_replica_that_is_linked_but_far_behind() {
             cluster.elect();
         }
         cluster.run_until("the replica", |cluster| is_primary(cluster, SBG_1));
+
         let loss = cluster.core.state.redis.moves.back().unwrap().loss.unwrap();
         assert!(
             (2 * MINUTE..2 * MINUTE + MINUTE / 4).contains(&loss.last.unwrap()),

@@ -62,14 +62,17 @@ proptest! {
 
 #[test]
 fn failures_alternate_challenge_types_and_then_authorities() {
-    let (acme, mut managed) = (with_fallback(), ManagedCertificate::default());
+    let acme = with_fallback();
+    let mut managed = ManagedCertificate::default();
     let mut turns = Vec::new();
     for _ in 0..5 {
         let next = plan(&managed, &acme);
         turns.push((next.authority.directory == FALLBACK, next.challenges[0]));
         managed.fail(&acme, "no", None, next.at);
     }
-    let (http, alpn) = (ChallengeKind::Http, ChallengeKind::TlsAlpn);
+
+    let http = ChallengeKind::Http;
+    let alpn = ChallengeKind::TlsAlpn;
     assert_eq!(
         turns,
         [
@@ -92,6 +95,7 @@ fn a_rate_limit_holds_even_against_an_operator() {
         .rate_limits
         .insert(LETS_ENCRYPT.to_owned(), START.plus(DAY));
     assert_eq!(plan(&managed, &AcmeSpec::default()).at, START.plus(DAY));
+
     let other = plan(&managed, &with_fallback());
     assert_eq!(
         (other.at, other.authority.directory.as_str()),
@@ -154,10 +158,12 @@ fn the_issuer_changes_only_when_unreachable_or_suspect() {
     let nodes = [NodeId(1), NodeId(2), NodeId(3)];
     let mut state = AcmeState::default();
     assert_eq!(choose_issuer(&state, &nodes), Some(NodeId(1)));
+
     state.issuer = Some(NodeId(2));
     assert_eq!(choose_issuer(&state, &nodes), Some(NodeId(2)));
     assert_eq!(choose_issuer(&state, &nodes[..1]), Some(NodeId(1)));
     assert_eq!(choose_issuer(&state, &[]), None);
+
     let mut failed = ManagedCertificate::default();
     failed.fail(
         &AcmeSpec::default(),

@@ -40,6 +40,7 @@ fn only_the_issuer_updates_and_only_the_newest_record() {
     let empty = ManagedCertificate::default;
     cluster.refused(update(2, empty()), &Refusal::NotIssuer(NodeId(2)));
     cluster.done(update(1, empty()));
+
     let actual = Revision(cluster.index);
     cluster.refused(
         update(1, empty()),
@@ -97,6 +98,7 @@ fn a_certificate_outlives_its_section_until_it_expires() {
         ),
         (1, None)
     );
+
     cluster.wall = issued_certificate(1).expires.0;
     cluster.done(Command::ApplySpec {
         spec: Arc::new(samples::spec_with_edge()),
@@ -108,10 +110,8 @@ fn a_certificate_outlives_its_section_until_it_expires() {
 fn an_authority_error_lasts_until_a_check_passes_or_the_authority_is_removed() {
     let mut cluster = cluster();
     let set = |issuer, error: Option<&str>| {
-        let (authority, error) = (
-            "https://other.example/dir".to_owned(),
-            error.map(str::to_owned),
-        );
+        let authority = "https://other.example/dir".to_owned();
+        let error = error.map(str::to_owned);
         Command::Acme(AcmeCommand::SetAuthorityError {
             issuer: NodeId(issuer),
             authority,

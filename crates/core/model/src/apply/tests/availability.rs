@@ -1,4 +1,5 @@
-//! Changes in format 9: the breaker, failed owners, and specifications that change addresses while they are held.
+//! Changes in format 9: the breaker, failed owners, and specifications that change addresses while
+//! they are held.
 
 use super::specification::changed;
 use super::{Cluster, Command, Format, NodeId, OperationKind, Refusal, abort, begin, fence, ip};
@@ -60,6 +61,7 @@ fn end(cluster: &mut Cluster, operation: OperationId, served: bool) {
     } else {
         Outcome::Unverified
     };
+
     let finish = Command::FinishStep {
         ip: ip(),
         operation,
@@ -88,6 +90,7 @@ fn the_breaker_never_holds_back_the_replacement_of_a_lost_owner() {
             version: "0.1.0".to_owned(),
         });
     }
+
     let prudence = move_for(&cluster, Reason::SiteUnhealthy, 2);
     let result = cluster.propose(prudence).result;
     assert!(
@@ -103,10 +106,12 @@ fn a_lost_node_counts_as_one_failover() {
     let other: FloatingIpName = cluster.state.spec.as_ref().unwrap().floating_ips[1]
         .name
         .clone();
+
     // The second address is placed at the same node, by the same journal.
     let first = cluster.state.floating_ips[&ip()].clone();
     cluster.state.floating_ips.insert(other.clone(), first);
     cluster.done(move_for(&cluster, Reason::OwnerSilent, 2));
+
     let mut second = move_for(&cluster, Reason::OwnerSilent, 2);
     if let Command::BeginOperation { ip, .. } = &mut second {
         *ip = other;
@@ -178,6 +183,7 @@ fn a_removed_address_stays_until_it_is_fenced() {
             .floating_ip(&ip())
             .is_none()
     );
+
     cluster.unchanged(without);
     cluster.done(move_for(&cluster, Reason::Reconfigured, 1));
     let operation = cluster.running().unwrap().id;
@@ -188,6 +194,7 @@ fn a_removed_address_stays_until_it_is_fenced() {
         cluster.state.spec_changed() > before,
         "nodes look at the specification again"
     );
+
     cluster.refused(
         Command::Assign {
             ip: ip(),
@@ -218,6 +225,7 @@ fn a_renamed_address_waits_for_the_fence() {
         in_force(&cluster, &other).is_some(),
         "a free address is added immediately"
     );
+
     cluster.done(move_for(&cluster, Reason::Reconfigured, 1));
     let operation = cluster.running().unwrap().id;
     cluster.done(fence(operation));
@@ -233,9 +241,11 @@ fn a_rollback_during_a_move_clears_the_pending_specification() {
         spec.floating_ips[0].address = moved
     }));
     assert_ne!(in_force(&cluster, &ip()).unwrap().address, moved);
+
     cluster.done(move_for(&cluster, Reason::Reconfigured, 1));
     cluster.done(before);
     assert_eq!(cluster.state.pending_spec, None);
+
     let operation = cluster.running().unwrap().id;
     cluster.done(fence(operation));
     assert_ne!(in_force(&cluster, &ip()).unwrap().address, moved);
@@ -256,10 +266,8 @@ fn members_change_while_a_specification_is_pending() {
     let mut cluster = cluster();
     cluster.done(changed(&cluster, |spec| drop(spec.floating_ips.remove(0))));
     cluster.done(Command::RetireNode { node: NodeId(4) });
-    let (wanted, spec) = (
-        cluster.state.wanted_spec().unwrap(),
-        cluster.state.spec.as_ref().unwrap(),
-    );
+    let wanted = cluster.state.wanted_spec().unwrap();
+    let spec = cluster.state.spec.as_ref().unwrap();
     assert!(wanted.floating_ip(&ip()).is_none() && wanted.node(NodeId(4)).is_none());
     assert!(spec.floating_ip(&ip()).is_some() && spec.node(NodeId(4)).is_none());
 }

@@ -26,7 +26,8 @@ fn rest_of_pause(state: &State) -> Duration {
 #[test]
 fn a_correction_backwards_keeps_the_pause_and_earlier_records() {
     let mut cluster = paused_cluster(YEAR);
-    let (history, from) = (cluster.state.history.clone(), WallTime(cluster.wall + 10));
+    let history = cluster.state.history.clone();
+    let from = WallTime(cluster.wall + 10);
     let to = WallTime(from.0 - YEAR);
     let events = cluster.done(Command::CorrectClock { after: 0, to });
     assert_eq!(events, [Event::ClockCorrected { from, to }]);
@@ -42,7 +43,8 @@ fn a_correction_backwards_keeps_the_pause_and_earlier_records() {
 #[test]
 fn a_correction_forwards_keeps_the_pause_and_all_records() {
     let mut cluster = paused_cluster(0);
-    let (history, to) = (cluster.state.history.clone(), WallTime(YEAR));
+    let history = cluster.state.history.clone();
+    let to = WallTime(YEAR);
     cluster.done(Command::CorrectClock { after: 0, to });
     assert_eq!(cluster.state.wall, to);
     assert_eq!(rest_of_pause(&cluster.state), Duration::from_secs(5));
@@ -76,7 +78,8 @@ fn a_correction_needs_its_format() {
 }
 
 proptest! {
-    /// The debug output shows every stored time, so this test fails for a field that the correction omits.
+    /// The debug output shows every stored time, so this test fails for a field that the correction
+    /// omits.
     #[test]
     fn a_correction_backwards_reaches_every_stored_time(state in arbitrary::state()) {
         let mut state = State { format: Format::FOUNDING, revision: Revision(0), ..state };

@@ -138,15 +138,18 @@ fn moves_block_drills_but_drills_do_not_block_moves() {
     let mut cluster = cluster();
     let operation = cluster.begin(OperationKind::Placement, 1);
     assert_eq!(blocked(&mut cluster, MINUTE), DrillBlock::Moving(operation));
+
     let mut cluster = self::cluster();
     cluster.move_to(OperationKind::Placement, 1);
     let drill = start_drill(&mut cluster);
+
     // A real failure during the drill.
     cluster.move_to(OperationKind::Failover, 3);
     assert_eq!(
         cluster.state.drill.as_ref().map(|running| running.id),
         Some(drill)
     );
+
     let operation = cluster.begin(OperationKind::Switchover, 1);
     cluster.done(finish(operation, Step::Drain));
     cluster.done(end(drill));
@@ -168,6 +171,7 @@ fn a_pause_blocks_drills() {
         blocked(&mut cluster, MINUTE),
         DrillBlock::Paused("controller".to_owned())
     );
+
     // An expired pause does not block a drill, even before its end is recorded.
     cluster.wall = until.0;
     start_drill(&mut cluster);
@@ -202,6 +206,7 @@ fn the_specification_restricts_drill_times() {
     };
     apply(&mut cluster, &|spec| spec.drills.allowed = false);
     assert_eq!(blocked(&mut cluster, MINUTE), DrillBlock::NotAllowed);
+
     apply(&mut cluster, &|_| {});
     // Monday, the fifth of January 1970, 07:30.
     cluster.wall = (4 * 24 * 60 + 7 * 60 + 30) * 60_000;
@@ -211,6 +216,7 @@ fn the_specification_restricts_drill_times() {
         "it would reach into the window: {why}"
     );
     assert!(why.to_string().contains("mon,tue 08:00-18:00 UTC"), "{why}");
+
     let drill = start_drill(&mut cluster);
     // A window that begins during a drill does not end it.
     cluster.wall += 60 * 60_000;
@@ -231,6 +237,7 @@ fn long_texts_are_refused() {
     else {
         unreachable!()
     };
+
     for (name, by) in [(long.clone(), by), (name, long.clone())] {
         let command = Command::BeginDrill {
             name,
@@ -245,6 +252,7 @@ fn long_texts_are_refused() {
             "{refused:?}"
         );
     }
+
     let drill = start_drill(&mut cluster);
     let refused = cluster
         .propose(Command::StopDrill {
@@ -256,6 +264,7 @@ fn long_texts_are_refused() {
         matches!(refused, Err(Refusal::DrillTextTooLong { .. })),
         "{refused:?}"
     );
+
     let summary = "x".repeat(SUMMARY_BYTES_MAX + 1);
     let refused = cluster
         .propose(Command::EndDrill {
@@ -297,6 +306,7 @@ fn an_older_format_rejects_drills() {
         spec: Arc::new(samples::spec_with_windows()),
     };
     cluster.refused(with_windows.clone(), &Refusal::FormatTooNew(Format::DRILLS));
+
     // A new cluster cannot raise its format before it has a specification.
     let mut new = Cluster {
         state: crate::State::default(),

@@ -31,7 +31,8 @@ fn routed(state: &State) -> Vec<&str> {
 
 #[test]
 fn each_address_is_an_upstream_and_the_written_specification_stays() {
-    let (mut cluster, mut spec) = (cluster(), samples::spec_with_acme());
+    let mut cluster = cluster();
+    let mut spec = samples::spec_with_acme();
     spec.routes[0].upstreams = vec![name()];
     cluster.done(Command::ApplySpec {
         spec: Arc::new(spec.clone()),

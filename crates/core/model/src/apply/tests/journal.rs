@@ -32,6 +32,7 @@ fn a_first_owner_gets_the_first_token() {
         operation.0, cluster.index,
         "an operation's id is the revision at which it began"
     );
+
     let fence = Command::CompleteFence {
         ip: ip(),
         operation,
@@ -47,6 +48,7 @@ fn a_first_owner_gets_the_first_token() {
             ..
         }
     ));
+
     let events = cluster.done(assign(operation));
     let owner = cluster.owner().unwrap();
     assert_eq!(
@@ -81,6 +83,7 @@ fn a_failover_goes_through_its_steps_in_order() {
             .iter()
             .all(|record| record.finished.is_some())
     );
+
     assert!(
         operation
             .steps
@@ -91,6 +94,7 @@ fn a_failover_goes_through_its_steps_in_order() {
         operation.from.as_ref().map(|owner| owner.token),
         Some(Token::new(1, 1))
     );
+
     assert_eq!(
         (operation.token, operation.fence),
         (Some(Token::new(1, 2)), Some(Fence::Released))
@@ -110,6 +114,7 @@ fn a_switchover_drains_before_the_right_to_renew_ends() {
         !cluster.owner().unwrap().revoked,
         "the old owner renews while it drains"
     );
+
     cluster.refused(fence(operation), &wrong_step(operation, Step::Fence));
     cluster.refused(
         start(operation, Step::Fence),
@@ -117,6 +122,7 @@ fn a_switchover_drains_before_the_right_to_renew_ends() {
     );
     cluster.done(finish(operation, Step::Drain));
     assert!(!cluster.owner().unwrap().revoked);
+
     cluster.done(start(operation, Step::Fence));
     assert!(cluster.owner().unwrap().revoked);
     cluster.done(fence(operation));
@@ -145,6 +151,7 @@ fn invalid_operations_cannot_begin() {
             current: from,
         },
     );
+
     let stale = Some(Token::new(1, 0));
     cluster.refused(
         failover(stale, 3),
@@ -157,6 +164,7 @@ fn invalid_operations_cannot_begin() {
     cluster.refused(failover(from, 5), &Refusal::UnknownNode(NodeId(5))); // a witness never owns
     cluster.done(record_incarnation(3, 31)); // restarted: the caller knew an earlier incarnation
     cluster.refused(failover(from, 3), &Refusal::UnknownNode(NodeId(3)));
+
     let mut unknown = failover(from, 4);
     if let Command::BeginOperation { ip, .. } = &mut unknown {
         *ip = "nowhere".parse().unwrap();
@@ -179,6 +187,7 @@ fn each_address_has_an_operation_of_its_own() {
     }
     cluster.done(other);
     assert_eq!(cluster.running().unwrap().id, first);
+
     // The id of one address's operation does not work on the other.
     let wrong = Command::Assign {
         ip: "second".parse().unwrap(),
@@ -223,6 +232,7 @@ fn steps_out_of_order_are_refused() {
         cluster.refused(finish(operation, step), &wrong_step(operation, step));
     }
     cluster.done(fence(operation));
+
     for step in Step::ALL {
         cluster.refused(start(operation, step), &wrong_step(operation, step));
         cluster.refused(finish(operation, step), &wrong_step(operation, step));
@@ -232,6 +242,7 @@ fn steps_out_of_order_are_refused() {
         start(operation, Step::Announce),
         &wrong_step(operation, Step::Announce),
     );
+
     cluster.done(finish(operation, Step::Observe));
     cluster.refused(
         finish(operation, Step::Observe),
@@ -264,6 +275,7 @@ fn every_command_of_the_journal_needs_its_running_operation() {
     ] {
         cluster.refused(command, &refusal);
     }
+
     let nowhere = Command::Assign {
         ip: "nowhere".parse().unwrap(),
         operation: gone,
@@ -280,6 +292,7 @@ fn a_late_step_is_recorded_and_the_move_goes_on() {
     let operation = cluster.begin(OperationKind::Placement, 1);
     cluster.done(fence(operation));
     cluster.done(assign(operation));
+
     let result = StepResult::TimedOut;
     let detail = "not seen".to_owned();
     cluster.done(Command::FinishStep {
@@ -289,12 +302,14 @@ fn a_late_step_is_recorded_and_the_move_goes_on() {
         result,
         detail,
     });
+
     let outcome = Outcome::Unverified;
     cluster.done(Command::CloseOperation {
         ip: ip(),
         operation,
         outcome,
     });
+
     let ended = cluster.state.operation(operation).unwrap();
     assert!(matches!(
         ended.step(Step::Observe).unwrap().finished,
@@ -332,6 +347,7 @@ fn an_abort_before_the_fence_gives_the_owner_its_right_back() {
                 outcome: Outcome::Aborted
             }]
         );
+
         let owner = cluster.owner().unwrap();
         assert_eq!((owner.token, owner.revoked), (Token::new(1, 1), false));
         let ended = cluster.state.operation(operation).unwrap();
@@ -350,6 +366,7 @@ fn an_abort_after_the_fence_leaves_no_owner() {
     cluster.done(fence(operation));
     cluster.done(abort(operation));
     assert_eq!(cluster.owner(), None, "the fenced token never comes back");
+
     cluster.move_to(OperationKind::Placement, 1);
     assert_eq!(
         cluster.owner().unwrap().token,
@@ -382,6 +399,7 @@ fn a_retarget_is_recorded_once() {
             target: NodeId(2)
         }]
     );
+
     let running = cluster.running().unwrap();
     assert_eq!(
         (running.target, running.target_incarnation),
@@ -394,6 +412,7 @@ fn a_retarget_is_recorded_once() {
             .unwrap()
             .contains("the first choice died")
     );
+
     for round in 0..40 {
         cluster.done(retarget(operation, 1 + round % 2));
     }
@@ -409,6 +428,7 @@ fn the_breaker_counts_the_controllers_failovers_only() {
     cluster.move_to(OperationKind::Placement, 1);
     cluster.move_to(OperationKind::Switchover, 3);
     assert!(cluster.state.automatic_failovers.is_empty());
+
     let from = cluster.owner().map(|owner| owner.token);
     let by_hand = Proposal {
         by: "anna".to_owned(),
@@ -420,10 +440,12 @@ fn the_breaker_counts_the_controllers_failovers_only() {
     let Ok(Effect::Began(operation)) = cluster.apply(&by_hand).result else {
         panic!("refused")
     };
+
     assert!(cluster.state.automatic_failovers.is_empty());
     cluster.done(abort(operation));
     let operation = cluster.begin(OperationKind::Failover, 1);
     assert_eq!(cluster.state.automatic_failovers, [WallTime(cluster.wall)]);
+
     cluster.done(abort(operation));
     let events = cluster.done(Command::ResetBreaker);
     assert_eq!(
@@ -433,6 +455,7 @@ fn the_breaker_counts_the_controllers_failovers_only() {
         }]
     );
     assert!(cluster.state.automatic_failovers.is_empty());
+
     cluster.unchanged(Command::ResetBreaker);
     cluster.done(changed(&cluster, |spec| spec.policy.failovers_max = 1_000));
     for _ in 0..100 {
@@ -451,6 +474,7 @@ fn no_more_automatic_failovers_begin_than_the_policy_allows() {
         let operation = cluster.begin(OperationKind::Failover, 3);
         cluster.done(abort(operation));
     }
+
     let from = cluster.owner().map(|owner| owner.token);
     let third = Proposal::by_controller(
         WallTime(cluster.wall),
@@ -466,6 +490,7 @@ fn no_more_automatic_failovers_begin_than_the_policy_allows() {
         cluster.state.floating_ips, before.floating_ips,
         "the owner keeps its lease"
     );
+
     let by_hand = Proposal {
         by: "anna".to_owned(),
         ..third.clone()
@@ -473,6 +498,7 @@ fn no_more_automatic_failovers_begin_than_the_policy_allows() {
     let Ok(Effect::Began(operation)) = cluster.apply(&by_hand).result else {
         panic!("refused")
     };
+
     cluster.done(abort(operation));
     cluster.done(Command::ResetBreaker);
     assert!(matches!(cluster.apply(&third).result, Ok(Effect::Began(_))));
@@ -518,6 +544,7 @@ fn a_busy_address_does_not_displace_the_last_moves_of_the_others() {
                         }),
                 );
         }));
+
         let busy = ip();
         for name in others
             .iter()
@@ -529,18 +556,22 @@ fn a_busy_address_does_not_displace_the_last_moves_of_the_others() {
             if let Command::BeginOperation { ip, .. } = &mut command {
                 ip.clone_from(name);
             }
+
             let Ok(Effect::Began(operation)) = cluster.propose(command).result else {
                 panic!("{name}")
             };
+
             cluster.done(Command::AbortOperation {
                 ip: name.clone(),
                 operation,
                 detail: String::new(),
             });
         }
+
         let history = &cluster.state.history;
         assert_eq!(history.len(), length);
         assert!(history.iter().is_sorted_by_key(|operation| operation.id));
+
         for name in &others {
             assert_eq!(
                 history
@@ -568,16 +599,19 @@ fn tokens_grow_across_recovery_and_address_removal() {
     cluster.move_to(OperationKind::Forced, 3);
     assert_eq!(cluster.owner().unwrap().token, Token::new(2, 2));
     assert_eq!(cluster.state.session_token(), Token::new(2, 2));
+
     let mut without = samples::spec();
     let kept = without.floating_ips.remove(0);
     cluster.done(Command::ApplySpec {
         spec: Arc::new(without.clone()),
     });
+
     let withdrawal = cluster.begin(OperationKind::Placement, 1);
     cluster.done(fence(withdrawal));
     cluster.refused(assign(withdrawal), &Refusal::UnknownFloatingIp(ip()));
     cluster.done(abort(withdrawal));
     assert_eq!(cluster.owner(), None);
+
     cluster.refused(
         begin(OperationKind::Placement, None, 1),
         &Refusal::UnknownFloatingIp(ip()),

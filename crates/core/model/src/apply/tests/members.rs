@@ -108,6 +108,7 @@ fn member_command(
         .nodes
         .get(pick % known.nodes.len().max(1))
         .unwrap_or(model);
+
     let mut spec = known.clone();
     match kind {
         0 => return (Command::RetireNode { node: member.id }, "admin ada"),
@@ -136,6 +137,7 @@ fn member_command(
         4 => drop(spec.redis.servers.pop()),
         _ => spec.policy.failovers_max = u32::try_from(pick % 5).unwrap(),
     }
+
     // The API validates a specification before it proposes it.
     let spec = spec::successor_from_json(&spec::to_json(&spec), Some(known))
         .unwrap_or_else(|_| known.clone());
@@ -178,6 +180,7 @@ fn only_the_cluster_may_leave_a_server_without_its_node() {
         node: "gra-9".parse().unwrap(),
         address,
     });
+
     let text = spec::to_toml(&lost).unwrap();
     assert!(
         spec::successor_from_toml(&text, Some(&samples::spec())).is_err(),
@@ -207,12 +210,15 @@ fn a_format_needs_only_the_members_that_have_started_if_they_are_a_majority() {
                 .unwrap()
                 .format_max = *format_max;
         }
+
         cluster
             .propose(Command::RaiseFormat { format })
             .result
             .is_ok()
     };
-    let (new, old) = (Format::EXCLUSIONS, Format::RECORDS);
+
+    let new = Format::EXCLUSIONS;
+    let old = Format::RECORDS;
     assert!(raise(&[(1, new), (2, new), (3, new)], new));
     assert!(
         !raise(&[(1, new), (2, new)], new),
@@ -231,6 +237,7 @@ fn an_exclusion_exposes_the_shared_secrets_from_its_format_on() {
         serial: "b7".parse().unwrap(),
         reason: String::new(),
     };
+
     for command in [withdraw, Command::RetireNode { node: NodeId(4) }] {
         for format in [Format::RECORDS, Format::EXCLUSIONS] {
             let mut cluster = Cluster::new();
@@ -239,6 +246,7 @@ fn an_exclusion_exposes_the_shared_secrets_from_its_format_on() {
                 secret: crate::TicketSecret::new([1; 32]),
             });
             cluster.done(command.clone());
+
             let is_exposed = cluster
                 .state
                 .acme

@@ -10,7 +10,9 @@ fn cluster() -> Cluster {
 }
 
 fn record(began: u64, ended: Option<u64>) -> Command {
-    let (began, ended, cause) = (WallTime(began), ended.map(WallTime), "a test".to_owned());
+    let began = WallTime(began);
+    let ended = ended.map(WallTime);
+    let cause = "a test".to_owned();
     Command::RecordOutages {
         outages: vec![Outage {
             ip: ip(),
@@ -31,6 +33,7 @@ fn an_outage_is_one_entry_however_often_it_is_recorded() {
     cluster.unchanged(record(150, Some(400)));
     cluster.unchanged(record(100, None));
     cluster.done(record(900, None));
+
     let times: Vec<_> = cluster
         .state
         .outages
@@ -39,6 +42,7 @@ fn an_outage_is_one_entry_however_often_it_is_recorded() {
         .map(|it| (it.began.0, it.ended))
         .collect();
     assert_eq!(times, [(100, Some(WallTime(400))), (900, None)]);
+
     let availability = cluster.state.outages.availability(&ip(), WallTime(1_000));
     assert_eq!(
         (
@@ -55,6 +59,7 @@ fn the_availability_covers_only_the_time_whose_outages_are_known() {
     for start in (0..=OUTAGES_MAX as u64).map(|number| 10 * number) {
         cluster.done(record(start, Some(start + 2)));
     }
+
     let log = &cluster.state.outages;
     assert_eq!((log.entries.len(), log.since), (OUTAGES_MAX, WallTime(2)));
     let later = log.availability(
@@ -79,6 +84,7 @@ fn a_move_has_the_outage_in_which_it_took_place() {
     let first = cluster.move_to(OperationKind::Placement, 1);
     let planned = cluster.move_to(OperationKind::Switchover, 2);
     cluster.wall += 60_000;
+
     let began = cluster.wall - 50_000;
     let failover = cluster.move_to(OperationKind::Failover, 3);
     cluster.done(record(began, Some(began + 50_100)));

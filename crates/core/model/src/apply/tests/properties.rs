@@ -19,8 +19,8 @@ use proptest::prelude::*;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Template of a random command. If `fits`, ids and tokens come from the current state, so that long
-/// sequences make progress. Otherwise they are off by one.
+/// Template of a random command. If `fits`, ids and tokens come from the current state, so that
+/// long sequences make progress. Otherwise they are off by one.
 #[derive(Debug, Clone)]
 struct Draft {
     what: u8,
@@ -87,6 +87,7 @@ impl Draft {
                 .map_or(1, |recorded| recorded.incarnation.0)
                 .wrapping_sub(off),
         );
+
         let names = [
             "gra-meet-1",
             "gra-meet-2",
@@ -94,6 +95,7 @@ impl Draft {
             "sbg-meet-2",
             "not-there",
         ];
+
         let upstream = samples::upstream(names[self.upstream]);
         let session = state.session_token();
         let token = Token::new(session.generation.0, session.epoch.0.wrapping_sub(off));
@@ -104,6 +106,7 @@ impl Draft {
         } else {
             Step::ALL[self.number as usize]
         };
+
         match self.what {
             0 => Command::ApplySpec {
                 spec: Arc::new(self.spec()),
@@ -287,6 +290,7 @@ fn started() -> State {
         .apply(1, &Proposal::by_controller(WallTime(1), first))
         .result
         .unwrap();
+
     for node in 1..=5 {
         let incarnation = Command::RecordIncarnation {
             node: NodeId(node),
@@ -299,6 +303,7 @@ fn started() -> State {
             .result
             .unwrap();
     }
+
     let raise = Command::RaiseFormat {
         format: Format::NEWEST,
     };
@@ -318,6 +323,7 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
     assert!(after.sessions.token >= before.sessions.token);
     assert!(after.sessions.token <= after.session_token());
     assert!(after.retired_nodes.is_superset(&before.retired_nodes));
+
     if after.revision == before.revision {
         assert!(events.is_empty());
         assert_eq!(
@@ -329,6 +335,7 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
             "no trace without a revision"
         );
     }
+
     // A running drill affects only other drills.
     if let (None, Some(drill)) = (&before.drill, &after.drill) {
         assert!(
@@ -341,6 +348,7 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
         assert!(drill.until > after.wall && drill.until <= after.wall.plus(DRILL_LENGTH_MAX));
         assert_eq!((drill.id.0, drill.since), (after.revision.0, after.wall));
     }
+
     if let (Some(drill), None) = (&before.drill, &after.drill) {
         assert_eq!(
             after.drills.back().map(|record| record.id),
@@ -348,6 +356,7 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
             "no drill ends unrecorded"
         );
     }
+
     if after.format >= Format::AVAILABILITY {
         held_addresses_stay(before, after);
     } else if let (Some(was), Some(is)) = (&before.spec, &after.spec) {
@@ -361,6 +370,7 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
             .filter(|ip| !same(ip))
             .map(|ip| &ip.name)
             .collect();
+
         for (name, entry) in &before.floating_ips {
             let goes = is.floating_ip(name).is_none() || coming.contains(&name);
             assert!(
@@ -369,21 +379,25 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
             );
         }
     }
+
     for (name, old) in &before.floating_ips {
         let new = &after.floating_ips[name];
         assert!(new.epoch >= old.epoch);
-        let (was, is) = (&old.owner, &new.owner);
+        let was = &old.owner;
+        let is = &new.owner;
         if let (Some(was), Some(is)) = (was, is)
             && (was.node, was.incarnation) != (is.node, is.incarnation)
         {
             assert!(is.token > was.token, "a new owner without a larger token");
         }
+
         let token_of = |owner: &Option<crate::Owner>| owner.as_ref().map(|owner| owner.token);
         if is.is_some() && token_of(is) != token_of(was) {
             assert!(
                 matches!(proposal.command, Command::Assign { .. }),
                 "only Assign gives a token"
             );
+
             let operation = old
                 .operation
                 .as_ref()
@@ -416,6 +430,7 @@ fn check_state(state: &State) {
                 "revoked without a cause"
             );
         }
+
         if let Some(operation) = &entry.operation {
             assert!(operation.ended.is_none());
             assert!(operation.token.is_none() || operation.fence.is_some());
@@ -433,6 +448,7 @@ fn check_state(state: &State) {
             );
         }
     }
+
     assert!(
         state
             .history
@@ -455,6 +471,7 @@ fn check_state(state: &State) {
             .iter()
             .all(|drill| drill.summary.len() <= SUMMARY_BYTES_MAX)
     );
+
     let spec = state.spec.as_ref().expect("applied first");
     assert!(
         spec.nodes
@@ -496,8 +513,10 @@ proptest! {
 fn the_drafts_complete_moves() {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::TestRunner;
+
     let mut runner = TestRunner::deterministic();
-    let (mut moves, mut drills_ended) = (0, 0);
+    let mut moves = 0;
+    let mut drills_ended = 0;
     for _ in 0..150 {
         let drafts = drafts().new_tree(&mut runner).unwrap().current();
         let mut state = started();
@@ -517,14 +536,17 @@ fn held_addresses_stay(before: &State, after: &State) {
     let (Some(was), Some(is)) = (&before.spec, &after.spec) else {
         return;
     };
+
     for (name, _) in after
         .floating_ips
         .iter()
         .filter(|(_, entry)| entry.may_be_held())
     {
-        let (old, new) = (was.floating_ip(name), is.floating_ip(name));
+        let old = was.floating_ip(name);
+        let new = is.floating_ip(name);
         let Some(old) = old else {
-            // Removed under an earlier format: its address is not recorded, so no address may be added.
+            // Removed under an earlier format: its address is not recorded, so no address may be
+            // added.
             let known =
                 |ip: &FloatingIpSpec| was.floating_ips.iter().any(|old| old.address == ip.address);
             assert!(
@@ -533,11 +555,13 @@ fn held_addresses_stay(before: &State, after: &State) {
             );
             continue;
         };
+
         assert_eq!(
             new.map(|new| new.address),
             Some(old.address),
             "{name} is held"
         );
+
         let others = is.floating_ips.iter().filter(|ip| ip.name != *name);
         assert!(
             others.into_iter().all(|ip| ip.address != old.address),

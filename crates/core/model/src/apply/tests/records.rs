@@ -1,4 +1,5 @@
-//! Simple records (specification, nodes, verdicts, drains, pauses, announcements) and duplicate requests.
+//! Simple records (specification, nodes, verdicts, drains, pauses, announcements) and duplicate
+//! requests.
 
 use super::{
     ApplyResult, Cluster, Command, Effect, Event, Format, NewVerdict, NodeId, OperationKind,
@@ -24,6 +25,7 @@ fn a_specification_is_idempotent_and_bound_to_its_cluster() {
     cluster.unchanged(Command::ApplySpec {
         spec: Arc::new(samples::spec()),
     });
+
     let mut other = samples::spec();
     other.cluster = "other".parse().unwrap();
     cluster.refused(
@@ -46,6 +48,7 @@ fn records_of_removed_items_are_dropped() {
         draining: true,
         deadline: None,
     });
+
     let address = "192.0.2.1".parse().unwrap();
     cluster.done(Command::RecordAnnounced {
         by: NodeId(1),
@@ -57,10 +60,12 @@ fn records_of_removed_items_are_dropped() {
         replace: None,
         token,
     });
+
     let mut fewer = samples::spec();
     fewer.upstreams.remove(1);
     cluster.done(Command::RetireNode { node: NodeId(2) });
     fewer.nodes.remove(1);
+
     let events = cluster.done(Command::ApplySpec {
         spec: Arc::new(fewer),
     });
@@ -92,6 +97,7 @@ fn nodes_are_added_and_retired_permanently() {
         cluster.state.spec.as_ref().unwrap().node(NodeId(2)),
         Some(&node)
     );
+
     node.id = NodeId(6);
     node.name = "gra-3".parse().unwrap();
     node.peer.set_port(7_300);
@@ -103,12 +109,14 @@ fn nodes_are_added_and_retired_permanently() {
         [Event::NodeRetired(NodeId(6))]
     );
     assert!(!cluster.state.nodes.contains_key(&NodeId(6)));
+
     cluster.unchanged(Command::RetireNode { node: NodeId(6) });
     cluster.refused(
         Command::PutNode { node: node.clone() },
         &Refusal::RetiredNode(NodeId(6)),
     );
     cluster.refused(record_incarnation(6, 61), &Refusal::RetiredNode(NodeId(6)));
+
     let mut with = samples::spec();
     with.nodes.push(node);
     cluster.refused(
@@ -157,6 +165,7 @@ fn verdicts_change_with_their_evidence() {
         health: Verdict::Healthy,
         evidence,
     };
+
     let events = cluster.done(Command::SetVerdicts {
         verdicts: vec![new],
     });
@@ -171,8 +180,10 @@ fn verdicts_change_with_their_evidence() {
     else {
         panic!("{events:?}")
     };
+
     assert_eq!(evidence.len(), EVIDENCE_MAX);
     cluster.unchanged(verdict("gra-meet-1", Verdict::Healthy));
+
     // `Draining` is an operator's request, not a probe result. As a verdict it counts as healthy.
     cluster.unchanged(verdict("gra-meet-1", Verdict::Draining));
     cluster.unchanged(verdict("not-there", Verdict::Healthy));
@@ -194,6 +205,7 @@ fn a_drain_shows_in_the_verdict_of_a_healthy_upstream() {
     };
     cluster.done(verdict("gra-meet-1", Verdict::Healthy));
     cluster.unchanged(drain(false, None));
+
     let events = cluster.done(drain(true, None));
     assert!(matches!(
         &events[..],
@@ -203,13 +215,16 @@ fn a_drain_shows_in_the_verdict_of_a_healthy_upstream() {
             ..
         }]
     ));
+
     cluster.unchanged(drain(true, None));
     cluster.done(drain(true, Some(WallTime(9_000))));
     assert_eq!(cluster.state.drains[&name].deadline, Some(WallTime(9_000)));
+
     cluster.done(verdict("gra-meet-1", Verdict::Unhealthy));
     assert_eq!(cluster.state.verdict(&name), Verdict::Unhealthy);
     cluster.done(drain(false, None));
     assert!(cluster.state.drains.is_empty());
+
     let unknown = upstream("nope");
     let command = Command::SetDrain {
         upstream: unknown.clone(),
@@ -228,6 +243,7 @@ fn a_pause_begins_and_ends_once() {
     };
     let resume = Command::Resume { expired: false };
     cluster.unchanged(resume.clone());
+
     let events = cluster.done(pause);
     assert!(matches!(
         &events[..],
@@ -237,6 +253,7 @@ fn a_pause_begins_and_ends_once() {
         }]
     ));
     assert_eq!(cluster.state.pause.as_ref().unwrap().reason, "update");
+
     let events = cluster.done(resume.clone());
     assert_eq!(
         events,
@@ -257,6 +274,7 @@ fn announcements_are_noted_when_they_change() {
         announced: vec![(name.clone(), address.parse().unwrap(), Token::new(1, epoch))],
     };
     assert_eq!(cluster.done(note(&name, "192.0.2.1", 1)).len(), 1);
+
     cluster.unchanged(note(&name, "192.0.2.1", 1));
     cluster.done(note(&name, "192.0.2.1", 2));
     cluster.done(note(&name, "192.0.2.2", 2));
@@ -275,6 +293,7 @@ fn most_commands_need_a_specification() {
         },
         &Refusal::NoSpec,
     );
+
     cluster.refused(Command::RetireNode { node: NodeId(1) }, &Refusal::NoSpec);
     cluster.refused(Command::RaiseFormat { format: Format(2) }, &Refusal::NoSpec);
     cluster.refused(record_incarnation(1, 1), &Refusal::NoSpec);
@@ -287,6 +306,7 @@ fn most_commands_need_a_specification() {
         },
         &Refusal::NoSpec,
     );
+
     let room = crate::ids::RoomKey([1; 16]);
     let token = Token::new(1, 0);
     cluster.refused(
@@ -358,6 +378,7 @@ fn the_newest_requests_are_remembered() {
             pause(5_000 + n as u64),
         );
     }
+
     assert_eq!(cluster.state.requests.len(), REQUESTS_MAX);
     assert_eq!(cluster.state.request(&RequestId::new("r0").unwrap()), None);
     assert!(

@@ -31,7 +31,8 @@ fn appoint_with(after: Option<u64>, node: u64, loss: Option<RedisLoss>) -> Comma
 }
 
 fn begin(from: u64, to: Option<u64>) -> Command {
-    let (from, to) = (Some(Token::new(1, from)), to.map(NodeId));
+    let from = Some(Token::new(1, from));
+    let to = to.map(NodeId);
     Command::Redis(RedisCommand::Begin {
         from,
         to,
@@ -93,6 +94,7 @@ fn decisions_about_an_earlier_primary_are_refused() {
             current,
         },
     );
+
     let given = Some(Token::new(1, 9));
     cluster.refused(begin(9, None), &Refusal::OwnerChanged { given, current });
     cluster.refused(begin(1, Some(2)), &Refusal::NoRedis(NodeId(2)));
@@ -127,6 +129,7 @@ fn the_primary_stays_in_the_specification_and_tokens_outlive_the_servers() {
         },
         &Refusal::RedisPrimaryMissing(NodeId(1)),
     );
+
     cluster.done(Command::ApplySpec {
         spec: Arc::new(samples::spec()),
     });
@@ -170,17 +173,20 @@ fn a_node_with_a_redis_server_can_be_replaced() {
         .unwrap()
         .clone();
     cluster.done(Command::RetireNode { node: NodeId(1) });
+
     let spec = cluster.state.spec.clone().unwrap();
     assert_eq!(
         (spec.redis.servers.len(), spec.redis_server(NodeId(1))),
         (2, None)
     );
+
     // The removed node's primary no longer blocks a specification.
     let mut other = crate::ClusterSpec::clone(&spec);
     other.policy.failovers_max += 1;
     cluster.done(Command::ApplySpec {
         spec: Arc::new(other),
     });
+
     let new = NodeId(90);
     cluster.done(Command::PutNode {
         node: crate::spec::NodeSpec { id: new, ..former },

@@ -69,6 +69,7 @@ fn an_id_is_rejected_for_another_call_or_caller() {
         call(&mut cluster, "bob", pause()).result,
         Err(Refusal::RequestIdReused(first))
     );
+
     let resume = Command::Resume { expired: false };
     assert_eq!(
         call(&mut cluster, "ada", resume).result,
@@ -121,6 +122,7 @@ fn a_precondition_ignores_changes_of_other_objects() {
         draining: true,
         deadline: None,
     });
+
     let actual = cluster.state.revision;
     for (expected, object) in seen {
         assert!(expected > Revision(0), "{object}");
@@ -140,7 +142,8 @@ fn a_precondition_ignores_changes_of_other_objects() {
 #[test]
 fn a_specification_changes_only_the_objects_that_differ() {
     let mut cluster = current_cluster();
-    let (spec, before) = (samples::spec(), cluster.state.revision);
+    let spec = samples::spec();
+    let before = cluster.state.revision;
     let [removed, moved, same] =
         [0, 1, 2].map(|at| StateObject::Upstream(spec.upstreams[at].name.clone()));
     let mut changed = ClusterSpec::clone(&spec);
@@ -149,10 +152,12 @@ fn a_specification_changes_only_the_objects_that_differ() {
     cluster.done(Command::ApplySpec {
         spec: Arc::new(changed),
     });
+
     let now = cluster.state.revision;
     let revisions = [&removed, &moved, &same, &StateObject::Spec]
         .map(|object| cluster.state.revision_of(object));
     assert_eq!(revisions, [Revision(0), now, before, now]);
+
     cluster.done(Command::ApplySpec {
         spec: Arc::new(spec),
     });

@@ -38,6 +38,7 @@ fn the_first_placement_of_a_room_wins() {
             token
         }]
     );
+
     let before = cluster.state.clone();
     let second = place(&mut cluster, pin(ROOM, "sbg-meet-1", None, token));
     assert_eq!(second.upstream, upstream("gra-meet-1"));
@@ -58,11 +59,13 @@ fn replacing_a_pin_requires_its_current_upstream() {
         pin(ROOM, "sbg-meet-1", Some("gra-meet-2"), token),
     );
     assert_eq!(wrong.upstream, upstream("gra-meet-1"));
+
     let right = place(
         &mut cluster,
         pin(ROOM, "sbg-meet-1", Some("gra-meet-1"), token),
     );
     assert_eq!(right.upstream, upstream("sbg-meet-1"));
+
     let unknown = upstream("nope");
     cluster.refused(
         pin(ROOM, "nope", None, token),
@@ -70,21 +73,25 @@ fn replacing_a_pin_requires_its_current_upstream() {
     );
 }
 
-/// A node uses the revision to distinguish replicated placements from local ones made in the meantime.
+/// A node uses the revision to distinguish replicated placements from local ones made in the
+/// meantime.
 #[test]
 fn a_room_remembers_the_revision_that_placed_it_there() {
     let mut cluster = Cluster::new();
     let token = cluster.state.session_token();
     let early = place(&mut cluster, pin(ROOM, "gra-meet-1", None, token));
     assert_eq!(early.placed, None, "an older program could not report it");
+
     cluster.state.format = Format::PLACES;
     let same = place(&mut cluster, pin(ROOM, "gra-meet-2", None, token));
     assert_eq!(same.placed, None);
+
     let moved = place(
         &mut cluster,
         pin(ROOM, "gra-meet-2", Some("gra-meet-1"), token),
     );
     assert_eq!(moved.placed, Some(cluster.state.revision));
+
     cluster.done(Command::TouchRooms {
         rooms: vec![ROOM],
         token,
@@ -101,6 +108,7 @@ fn a_writer_that_missed_a_change_of_owner_is_refused() {
     let given = cluster.state.session_token();
     place(&mut cluster, pin(ROOM, "gra-meet-1", None, given));
     cluster.move_to(OperationKind::Placement, 1);
+
     let seen = cluster.state.session_token();
     let stale = Refusal::StaleToken { given, seen };
     cluster.refused(pin(ROOM, "sbg-meet-1", Some("gra-meet-1"), given), &stale);
@@ -112,6 +120,7 @@ fn a_writer_that_missed_a_change_of_owner_is_refused() {
         },
         &stale,
     );
+
     cluster.done(Command::TouchRooms {
         rooms: vec![ROOM],
         token: seen,
@@ -146,12 +155,14 @@ fn unused_rooms_expire() {
         rooms: vec![other, RoomKey([3; 16])],
         token,
     });
+
     let touched = cluster.state.sessions.pins[&other].touched;
     assert_eq!(touched, WallTime(cluster.wall));
     cluster.unchanged(Command::TouchRooms {
         rooms: vec![RoomKey([3; 16])],
         token,
     });
+
     let events = cluster.done(Command::ExpireRooms { before: touched });
     assert_eq!(events, [Event::RoomsExpired { count: 1 }]);
     assert!(cluster.state.sessions.pins.keys().eq([&other]));
@@ -170,6 +181,7 @@ fn the_store_is_bounded() {
     for n in 0..EMBEDDED_PINS_MAX {
         place(&mut cluster, pin(room(n), "gra-meet-1", None, token));
     }
+
     let full = pin(room(EMBEDDED_PINS_MAX), "gra-meet-1", None, token);
     assert_eq!(cluster.propose(full).result, Err(Refusal::SessionsFull));
     let replaced = place(

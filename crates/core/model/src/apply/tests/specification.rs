@@ -34,6 +34,7 @@ fn a_held_address_is_neither_renamed_nor_changed_nor_given_away() {
         held.to_string()
             .contains("apply a specification without it first")
     );
+
     cluster.refused(changed(&cluster, rename), &held);
     let other = "127.0.0.99".parse().unwrap();
     cluster.refused(
@@ -44,6 +45,7 @@ fn a_held_address_is_neither_renamed_nor_changed_nor_given_away() {
         changed(&cluster, |spec| spec.floating_ips[0].ports = vec![9_090]),
         &held,
     );
+
     // The other floating IP has no owner, but the address is not free.
     let give_away = |spec: &mut ClusterSpec| {
         let gone = spec.floating_ips.remove(0);
@@ -61,12 +63,14 @@ fn a_released_address_can_return_under_another_name() {
     cluster.move_to(OperationKind::Placement, 1);
     let removed = cluster.state.spec.as_ref().unwrap().floating_ips[0].clone();
     cluster.done(changed(&cluster, |spec| drop(spec.floating_ips.remove(0))));
+
     let mut renamed = removed.clone();
     renamed.name = "renamed".parse().unwrap();
     let with_renamed =
         |cluster: &Cluster| changed(cluster, |spec| spec.floating_ips.push(renamed.clone()));
     cluster.refused(with_renamed(&cluster), &Refusal::FloatingIpHeld(ip()));
     cluster.done(changed(&cluster, |spec| spec.policy.failovers_max = 7));
+
     let operation = cluster.begin(OperationKind::Placement, 1);
     assert!(cluster.owner().unwrap().revoked);
     cluster.refused(with_renamed(&cluster), &Refusal::FloatingIpHeld(ip()));
@@ -134,6 +138,7 @@ fn invalid_member_changes_are_refused() {
         ),
         ("already used", node(&|node| node.id = NodeId(9))),
     ];
+
     for (problem, command) in wrong {
         let before = cluster.state.revision;
         let result = cluster.propose(command).result;
@@ -143,6 +148,7 @@ fn invalid_member_changes_are_refused() {
         assert!(refusal.to_string().contains(problem), "{refusal}");
         assert_eq!(cluster.state.revision, before);
     }
+
     let edge = node(&|node| node.kind = NodeKind::Edge);
     cluster.refused(edge, &Refusal::VoteKept(NodeId(2)));
     let edge = changed(&cluster, |spec| spec.nodes[1].kind = NodeKind::Edge);
@@ -155,12 +161,14 @@ fn only_a_recovery_removes_the_last_possible_owner() {
     for node in [1, 2, 3] {
         cluster.done(Command::RetireNode { node: NodeId(node) });
     }
+
     let last = Command::RetireNode { node: NodeId(4) };
     let result = cluster.propose(last.clone()).result;
     assert!(
         matches!(&result, Err(Refusal::SpecInvalid(_))),
         "{result:?}"
     );
+
     let lost = Proposal {
         by: "node wit-1".to_owned(),
         ..Proposal::by_controller(WallTime(9_000), last)
@@ -179,6 +187,7 @@ fn longer_leases_are_forgotten_only_under_the_specification_that_the_leader_saw(
             spec_changed: cluster.state.spec_changed(),
         }
     };
+
     let [_, outdated, _, current] = [5_000, 400, 4_000, 400].map(|ms| set_lease(&mut cluster, ms));
     assert_eq!(cluster.propose(outdated).result, Ok(Effect::Unchanged));
     assert_eq!(cluster.state.lease_bound().lease, Duration::from_secs(5));
@@ -198,11 +207,14 @@ fn the_longest_lease_outlives_the_specification_that_had_it() {
         }
     };
     cluster.done(changed(&cluster, lease(5_000)));
+
     let long = LeaseBound::of(&cluster.state.spec.as_ref().unwrap().timing());
     cluster.done(changed(&cluster, lease(400)));
     assert_eq!(cluster.state.lease_bound(), long);
+
     let restored = decode_state(&encode_state(&cluster.state)).unwrap();
     assert_eq!(restored.lease_bound(), long);
+
     // A state that predates this record falls back to its own specification.
     cluster.state.longest = LeaseBound::default();
     let own = LeaseBound::of(&cluster.state.spec.as_ref().unwrap().timing());
@@ -239,6 +251,7 @@ fn pause_and_drain_deadlines_are_bounded() {
         draining: true,
         deadline: Some(deadline),
     };
+
     // The next command is proposed at `wall + 10`.
     let last = |cluster: &Cluster| WallTime(cluster.wall + 10).plus(AHEAD_MAX);
     let late = |cluster: &Cluster| last(cluster).plus(Duration::from_millis(1));
@@ -252,8 +265,10 @@ fn pause_and_drain_deadlines_are_bounded() {
 #[test]
 fn session_writers_do_not_advance_the_state_clock() {
     let mut cluster = Cluster::new();
-    let (at, wrong) = (cluster.state.wall, WallTime(2_000_000_000_000));
-    let (room, token) = (crate::ids::RoomKey([1; 16]), cluster.state.session_token());
+    let at = cluster.state.wall;
+    let wrong = WallTime(2_000_000_000_000);
+    let room = crate::ids::RoomKey([1; 16]);
+    let token = cluster.state.session_token();
     let upstream = samples::upstream("gra-meet-1");
     let commands = [
         Command::PinRoom {
@@ -270,6 +285,7 @@ fn session_writers_do_not_advance_the_state_clock() {
             before: WallTime(0),
         },
     ];
+
     for command in commands {
         let proposal = Proposal {
             by: "node gra-2".to_owned(),
@@ -278,6 +294,7 @@ fn session_writers_do_not_advance_the_state_clock() {
         assert!(cluster.apply(&proposal).result.is_ok());
         assert_eq!(cluster.state.wall, at, "{command:?}");
     }
+
     assert_eq!(cluster.state.sessions.pins[&room].touched, at);
     let by_leader = Proposal::by_controller(
         at.plus(AHEAD_MAX),
@@ -306,6 +323,7 @@ fn a_graceful_stop_does_not_count_as_a_failure() {
     else {
         unreachable!()
     };
+
     let by = |reason| Command::BeginOperation {
         ip: ip.clone(),
         kind,
@@ -317,6 +335,7 @@ fn a_graceful_stop_does_not_count_as_a_failure() {
         detection: Duration::ZERO,
         overrides: overrides.clone(),
     };
+
     for (reason, counted) in [
         (crate::Reason::OwnerStopped, 0),
         (crate::Reason::OwnerReleased, 1),
@@ -344,16 +363,19 @@ fn the_specification_history_is_kept_and_bounded() {
     let first = Arc::clone(cluster.state.spec.as_ref().unwrap());
     let applied_at = cluster.state.spec_revision;
     cluster.done(changed(&cluster, |spec| spec.policy.failovers_max = 7));
+
     let kept = cluster.state.earlier_specs.back().unwrap();
     assert_eq!(
         (&kept.spec, kept.revision, &*kept.replaced_by),
         (&first, applied_at, "controller")
     );
+
     for number in 0..2 * u32::try_from(EARLIER_SPECS_MAX).unwrap() {
         cluster.done(changed(&cluster, |spec| {
             spec.policy.failovers_max = 100 + number
         }));
     }
+
     assert_eq!(cluster.state.earlier_specs.len(), EARLIER_SPECS_MAX);
     assert!(
         cluster
@@ -366,6 +388,7 @@ fn the_specification_history_is_kept_and_bounded() {
         decode_state(&encode_state(&cluster.state)).unwrap(),
         cluster.state
     );
+
     // A rollback is an ordinary change.
     let oldest = Arc::clone(&cluster.state.earlier_specs.front().unwrap().spec);
     cluster.done(Command::ApplySpec {
@@ -384,6 +407,7 @@ fn the_specification_history_is_bounded_in_bytes() {
                 .collect();
         }));
     }
+
     let bytes: usize = cluster
         .state
         .earlier_specs
@@ -425,6 +449,7 @@ fn more_than_a_hundred_nodes_need_the_format_that_allows_them() {
                 }));
         })
     };
+
     cluster.done(with_nodes(&cluster, 100));
     cluster.refused(
         with_nodes(&cluster, 101),
@@ -455,6 +480,7 @@ fn ticket_keys_rotate_only_when_due() {
         cluster.done(rotate(byte));
         cluster.unchanged(rotate(byte));
     }
+
     let kept: Vec<_> = cluster
         .state
         .ticket_keys

@@ -1,6 +1,7 @@
 //! Everything that a format can store, by name: `golden/names/v14.txt` and so on.
 //!
-//! An older node stops at an entry with an unknown name. So a new key, value, command or field needs a new format.
+//! An older node stops at an entry with an unknown name. So a new key, value, command or field
+//! needs a new format.
 
 use crate::format::Format;
 use crate::{ClusterSpec, Command, samples};
@@ -24,7 +25,8 @@ fn stored(format: u32) -> Option<BTreeSet<String>> {
     )
 }
 
-/// Adds the keys and the fixed values of a schema. `within` has the enclosing types, because a type may contain itself.
+/// Adds the keys and the fixed values of a schema. `within` has the enclosing types, because a type
+/// may contain itself.
 fn add_keys(
     root: &Value,
     schema: &Value,
@@ -45,6 +47,7 @@ fn add_keys(
             names,
         );
     }
+
     for part in ["oneOf", "anyOf", "allOf"]
         .into_iter()
         .flat_map(list)
@@ -52,10 +55,12 @@ fn add_keys(
     {
         add_keys(root, part, key, within, names);
     }
+
     let values = list("enum")
         .chain(schema.get("const"))
         .filter_map(Value::as_str);
     names.extend(values.map(|value| format!("{key}={value}")));
+
     let named = schema["properties"]
         .as_object()
         .into_iter()
@@ -70,6 +75,7 @@ fn add_keys(
             .get("additionalProperties")
             .filter(|it| it.is_object()),
     );
+
     for (name, part) in named.chain(free.map(|it| ("*", it))) {
         let key = format!("{key}.{name}");
         add_keys(root, part, &key, within, names);
@@ -79,10 +85,8 @@ fn add_keys(
 
 /// Returns the keys of the specification, and the fields and values of the log's messages.
 fn current() -> BTreeSet<String> {
-    let (schema, mut names) = (
-        schemars::schema_for!(ClusterSpec).to_value(),
-        BTreeSet::new(),
-    );
+    let schema = schemars::schema_for!(ClusterSpec).to_value();
+    let mut names = BTreeSet::new();
     add_keys(&schema, &schema, "spec", &[], &mut names);
     let declaration = Regex::new(r"(?m)^(?:message|enum) (\w+)|^[^/\n]* (\w+) = \d+").unwrap();
     let mut parent = "";
@@ -111,7 +115,8 @@ fn has_key(value: &Value, parts: &[&str], wanted: Option<&str>) -> bool {
     }
 }
 
-/// Returns the oldest format in which a sample specification uses a key, which is given as `a.b` or `a.b=value`.
+/// Returns the oldest format in which a sample specification uses a key, which is given as `a.b` or
+/// `a.b=value`.
 fn first_format(key: &str) -> Option<Format> {
     let (key, wanted) = key
         .split_once('=')
@@ -131,7 +136,8 @@ fn first_format(key: &str) -> Option<Format> {
 
 #[test]
 fn a_new_name_needs_a_new_format() {
-    let (current, newest) = (current(), Format::NEWEST.0);
+    let current = current();
+    let newest = Format::NEWEST.0;
     if stored(newest).is_none() && std::env::var_os("TWINSITE_ADD_GOLDEN").is_some() {
         fs::write(
             path(newest),
@@ -142,6 +148,7 @@ fn a_new_name_needs_a_new_format() {
         )
         .unwrap();
     }
+
     let stored =
         stored(newest).expect("the newest format has no list of names; see golden/README.md");
     let changed: Vec<_> = current.symmetric_difference(&stored).collect();
@@ -158,10 +165,12 @@ fn a_specification_with_a_new_key_requires_its_format() {
         first_format("route.sticky=websocket"),
         Some(Format::MEETINGS)
     );
+
     // The lists begin with that format.
     for format in (Format::FIRST.0..=Format::NEWEST.0).filter(|format| *format > Format::FOUNDING.0)
     {
-        let (before, after) = (stored(format - 1).unwrap(), stored(format).unwrap());
+        let before = stored(format - 1).unwrap();
+        let after = stored(format).unwrap();
         for key in after
             .difference(&before)
             .filter_map(|name| name.strip_prefix("spec."))

@@ -85,7 +85,8 @@ impl MatchSpec {
 
     /// Whether it uses a setting of [`Format::WEB`](crate::Format::WEB).
     pub(crate) fn is_of_format_11(&self) -> bool {
-        let (headers, query) = (BTreeMap::new(), BTreeMap::new());
+        let headers = BTreeMap::new();
+        let query = BTreeMap::new();
         !Self {
             methods: Vec::new(),
             scheme: None,

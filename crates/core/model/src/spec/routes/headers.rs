@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Hop-by-hop and framing headers. Changing them breaks the proxy or allows request smuggling (RFC 9110
-/// section 7.6.1, RFC 9112 section 6).
+/// Hop-by-hop and framing headers. Changing them breaks the proxy or allows request smuggling (RFC
+/// 9110 section 7.6.1, RFC 9112 section 6).
 const NOT_OURS: [&str; 10] = [
     "connection",
     "content-length",
@@ -59,6 +59,7 @@ impl TryFrom<String> for HeaderName {
                     .collect(),
             ));
         }
+
         if NOT_OURS.contains(&name.as_str()) {
             return Err(HeaderNameError::NotOurs(name));
         }
@@ -164,6 +165,7 @@ mod tests {
             toml::from_str("remove = [\"Server\"]\nset.X-Forwarded-Proto = \"{scheme}\"\n")
                 .unwrap();
         assert_eq!(edits.remove.len(), 1);
+
         let written = serde_json::to_string(&edits).unwrap();
         assert_eq!(
             written,

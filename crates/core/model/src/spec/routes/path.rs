@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::fmt;
 
-/// Decodes a request's path, merges its slashes, and resolves `.` and `..`. A trailing slash is kept.
+/// Decodes a request's path, merges its slashes, and resolves `.` and `..`. A trailing slash is
+/// kept.
 pub fn normalize_path(path: &str) -> Cow<'_, str> {
     match percent_decode_str(path).decode_utf8_lossy() {
         Cow::Borrowed(plain) => clean_path(plain),
@@ -13,12 +14,14 @@ pub fn normalize_path(path: &str) -> Cow<'_, str> {
     }
 }
 
-/// Merges the slashes of a path, and resolves `.` and `..`. The result begins with `/`, and never rises above it.
+/// Merges the slashes of a path, and resolves `.` and `..`. The result begins with `/`, and never
+/// rises above it.
 pub fn clean_path(path: &str) -> Cow<'_, str> {
     let is_suspect = |pair: &[u8]| matches!(pair, b"//" | b"/.");
     if path.starts_with('/') && !path.as_bytes().windows(2).any(is_suspect) {
         return Cow::Borrowed(path);
     }
+
     let mut clean = String::with_capacity(path.len() + 1);
     for segment in path.split('/') {
         match segment {
@@ -27,6 +30,7 @@ pub fn clean_path(path: &str) -> Cow<'_, str> {
             _ => clean.extend(["/", segment]),
         }
     }
+
     if clean.is_empty() || path.ends_with('/') {
         clean.push('/');
     }
@@ -41,6 +45,7 @@ pub fn fold_case(text: &str) -> Cow<'_, str> {
     {
         return Cow::Borrowed(text);
     }
+
     // The first character is the simple mapping, which turns `İ` into `i`.
     Cow::Owned(
         text.chars()
@@ -58,12 +63,14 @@ pub fn matches_wildcards(pattern: &str, name: &str) -> bool {
     let Some(end) = parts.next_back() else {
         return rest.is_empty();
     };
+
     for part in parts {
         let Some(at) = rest.find(part) else {
             return false;
         };
         rest = &rest[at + part.len()..];
     }
+
     rest.ends_with(end)
 }
 
@@ -187,7 +194,8 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// A normalised path is absolute and has no empty or dot segment, so that it stays below any root.
+        /// A normalised path is absolute and has no empty or dot segment, so that it stays below
+        /// any root.
         #[test]
         fn fuzz_paths(bytes in twinsite_fuzz::mutated(
             ["/a/../%2e%2E//b%2f../c/", "*.js", "/a/*/b%ff", "../.a/./"].map(Vec::from).into()

@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A pattern such as `websocket`, `*Upgrade*`, `Mozilla/*` or `*`. The caller chooses the case sensitivity.
+/// A pattern such as `websocket`, `*Upgrade*`, `Mozilla/*` or `*`. The caller chooses the case
+/// sensitivity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Pattern {
@@ -63,9 +64,11 @@ impl TryFrom<String> for Pattern {
         if written.len() > 1_024 {
             return Err(PatternError::TooLong);
         }
+
         let (rest, open_at_begin) = written
             .strip_prefix('*')
             .map_or((written.as_str(), false), |rest| (rest, true));
+
         // A lone star is open on both sides.
         let lone = open_at_begin && rest.is_empty();
         let (text, open_at_end) = rest
@@ -74,6 +77,7 @@ impl TryFrom<String> for Pattern {
         if text.contains('*') {
             return Err(PatternError::StarWithin);
         }
+
         Ok(Self {
             text: text.to_owned(),
             open_at_begin,
@@ -134,6 +138,7 @@ mod tests {
                 "{written}"
             );
         }
+
         assert!(
             pattern("*").matches("") && pattern("*").matches("x") && pattern("**").matches("x")
         );

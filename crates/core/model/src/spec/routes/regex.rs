@@ -8,7 +8,8 @@ const BYTES_MAX: usize = 1_024;
 /// Maximum size of a compiled expression, in bytes. It bounds the work for each byte of a request.
 const COMPILED_BYTES_MAX: usize = 64 * 1_024;
 
-/// A compiled regular expression in RE2's syntax, without Unicode classes. Matching takes linear time.
+/// A compiled regular expression in RE2's syntax, without Unicode classes. Matching takes linear
+/// time.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct RegexPattern {
@@ -28,17 +29,20 @@ impl RegexPattern {
         &self.compiled
     }
 
-    /// Whether a text in lower case has the fixed parts of the expression. This is much faster than a search.
+    /// Whether a text in lower case has the fixed parts of the expression. This is much faster than
+    /// a search.
     pub fn may_match(&self, folded: &str) -> bool {
         self.literals.iter().all(|literal| folded.contains(literal))
     }
 }
 
-/// Returns the runs of fixed characters outside all groups. The flag `x` changes their meaning, so it ends the search.
+/// Returns the runs of fixed characters outside all groups. The flag `x` changes their meaning, so
+/// it ends the search.
 fn literals(written: &str) -> Box<[String]> {
     let Ok(Ast::Concat(sequence)) = &Parser::new().parse(written) else {
         return Box::default();
     };
+
     let parts = sequence.asts.iter().take_while(
         |part| !matches!(part, Ast::Flags(set) if set.flags.flag_state(Flag::IgnoreWhitespace).is_some()),
     );
@@ -51,6 +55,7 @@ fn literals(written: &str) -> Box<[String]> {
             }
         })
         .collect();
+
     fixed
         .split(Option::is_none)
         .filter(|run| !run.is_empty())

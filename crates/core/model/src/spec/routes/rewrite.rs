@@ -84,6 +84,7 @@ impl RewriteSpec {
                 ))
             }),
         ];
+
         let mut actions = actions.into_iter().flatten();
         let action = actions.next()??;
         let replaces = self.find.is_some() || self.regex.is_some();

@@ -46,7 +46,8 @@ pub enum Variable {
     /// The connection's peer address.
     RemoteIp,
     RequestId,
-    /// A request header, as in `{header.User-Agent}`; empty if absent. The name is stored in lower case.
+    /// A request header, as in `{header.User-Agent}`; empty if absent. The name is stored in lower
+    /// case.
     Header(String),
     /// A parameter of the query, `{query.roomId}`, decoded.
     Parameter(String),
@@ -73,9 +74,9 @@ pub enum TemplateError {
     WithoutBegin,
     /// An unknown variable name.
     #[error(
-        "there is no variable `{{{0}}}`; the variables are host, hostport, uri, path, query, method, \
-         scheme, port, client_ip, remote_ip, request_id, header.NAME, query.NAME, original_uri, original_path, \
-         original_query, re.NUMBER and upstream"
+        "there is no variable `{{{0}}}`; the variables are host, hostport, uri, path, query, \
+         method, scheme, port, client_ip, remote_ip, request_id, header.NAME, query.NAME, \
+         original_uri, original_path, original_query, re.NUMBER and upstream"
     )]
     Unknown(String),
     /// A control character, which could terminate a header.
@@ -174,7 +175,10 @@ impl Template {
         {
             return Err(TemplateError::Control(control));
         }
-        let (mut parts, mut text, mut rest) = (Vec::new(), String::new(), written);
+
+        let mut parts = Vec::new();
+        let mut text = String::new();
+        let mut rest = written;
         while let Some(at) = rest.find(['{', '}']) {
             text += &rest[..at];
             let brace = &rest[at..=at];
@@ -193,6 +197,7 @@ impl Template {
                 rest = after;
             }
         }
+
         text += rest;
         if !text.is_empty() {
             parts.push(Part::Text(text));
@@ -207,6 +212,7 @@ impl FromStr for Variable {
     fn from_str(name: &str) -> Result<Self, TemplateError> {
         let unknown = || TemplateError::Unknown(name.chars().take(64).collect());
         let is_token = |name: &&str| !name.is_empty() && name.bytes().all(is_token_byte);
+
         Ok(match name {
             "host" => Self::Host,
             "hostport" => Self::HostPort,
@@ -346,6 +352,7 @@ mod tests {
             error("{nonsense}"),
             TemplateError::Unknown("nonsense".to_owned())
         );
+
         assert_eq!(
             error("{header.}"),
             TemplateError::Unknown("header.".to_owned())

@@ -20,6 +20,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             "read them, then write `accept_terms = true`",
         );
     }
+
     for (authority, table) in acme.authorities().iter().zip(["acme", "acme.fallback"]) {
         let url = &authority.directory;
         let is_url = url
@@ -29,9 +30,11 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             findings.add(
                 format!("{table}.directory"),
                 format!("`{}` is not an HTTPS URL", url.escape_debug()),
-                "write the authority's directory URL, as in `https://acme-v02.api.letsencrypt.org/directory`",
+                "write the authority's directory URL, as in \
+                 `https://acme-v02.api.letsencrypt.org/directory`",
             );
         }
+
         if let Some(account) = &authority.external_account {
             check_path(
                 &format!("{table}.external_account.key_file"),
@@ -40,6 +43,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
     }
+
     if acme
         .fallback
         .as_ref()
@@ -51,9 +55,11 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             "name a second authority",
         );
     }
+
     if let Some(path) = &acme.ca_file {
         check_path("acme.ca_file", path, findings);
     }
+
     for contact in acme
         .contact
         .iter()
@@ -65,6 +71,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             "write the address alone, as in `ops@example.org`",
         );
     }
+
     if acme.challenges.contains(&ChallengeKind::Dns) && acme.dns.is_none() {
         findings.add(
             "acme.challenges",
@@ -72,6 +79,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             "write `dns = \"ovh\"` or `dns = \"exec\"`",
         );
     }
+
     findings.duration("acme.retry_delay", acme.retry_delay, 100 * MS..=DAY);
     findings.duration("acme.dns_delay", acme.dns_delay, Duration::ZERO..=HOUR);
     check_certificates(spec, acme, findings);
@@ -84,13 +92,15 @@ fn check_certificates(spec: &ClusterSpec, acme: &AcmeSpec, findings: &mut Findin
             let problem = format!("there are {}", certificate.hosts.len());
             findings.add(&key, problem, format!("write 1 to {HOSTS_MAX} host names"));
         }
+
         for host in &certificate.hosts {
             let name = host.strip_prefix("*.").unwrap_or(host);
             if !is_host_name(name) || name.parse::<IpAddr>().is_ok() {
                 findings.add(
                     &key,
                     format!("`{}` is not a host name", host.escape_debug()),
-                    "write a DNS name without scheme or port, and an international name in its `xn--` form",
+                    "write a DNS name without scheme or port, and an international name in its \
+                     `xn--` form",
                 );
             } else if name != host && acme.dns.is_none() {
                 let problem = format!("the wildcard `{host}` needs the challenge `dns-01`");
@@ -98,6 +108,7 @@ fn check_certificates(spec: &ClusterSpec, acme: &AcmeSpec, findings: &mut Findin
             }
         }
     }
+
     match spec.acme_certificates().len() {
         0 => findings.add(
             "acme",
@@ -142,6 +153,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             "add 443 to `ports` at the [[floating_ip]], and write `tls_ports = [443]`",
         );
     }
+
     let is_uncovered = |host: &&String| {
         is_public_host(host) && !certificates.iter().any(|hosts| hosts.covers(host))
     };
@@ -161,6 +173,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             remedy,
         );
     }
+
     let has_port = |port| spec.floating_ips.iter().any(|ip| ip.ports.contains(&port));
     let is_reachable = |kind: &ChallengeKind| match kind {
         ChallengeKind::Http => has_port(80),
@@ -171,7 +184,8 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     if !spec.floating_ips.is_empty() && certificates.iter().any(has_no_challenge) {
         findings.add(
             "acme.challenges",
-            "authorities validate `http-01` at port 80 and `tls-alpn-01` at port 443, and no floating IP serves that port",
+            "authorities validate `http-01` at port 80 and `tls-alpn-01` at port 443, and no \
+             floating IP serves that port",
             "add it to `ports`, forward it to the floating IP, or set `acme.dns`",
         );
     }
@@ -213,6 +227,7 @@ mod tests {
             "db.internal",
             "10.0.0.1",
         ];
+
         let plain = spec("accept_terms = true", &hosts);
         assert_eq!(check(&plain), []);
         assert_eq!(ordered(&plain), ["a.example.org", "b.example.org"]);
@@ -225,6 +240,7 @@ mod tests {
             ordered(&spec("dns = 'ovh'", &hosts)),
             ["*.example.net", "a.example.org", "b.example.org"]
         );
+
         let listed = spec(
             "certificate = [{ hosts = ['WWW.example.org', 'example.org'] }]",
             &hosts,
@@ -245,10 +261,12 @@ mod tests {
                 names(count, "n#.example.org")
             )
         };
+
         let overlap = "certificate = [{ hosts = ['*.example.org', 'A.example.org'] }]";
         let fallback =
             format!("fallback = {{ directory = '{LETS_ENCRYPT}', profile = 'tlsserver' }}");
         let other = "directory = 'https://ca.example/dir'";
+
         let staging = "directory = 'https://acme-staging-v02.api.letsencrypt.org/directory'";
         for (acme, hosts, expected) in [
             (
@@ -301,6 +319,7 @@ mod tests {
             let hosts: Vec<_> = hosts.iter().map(String::as_str).collect();
             let spec = spec(&format!("accept_terms = true\ndns = 'ovh'\n{acme}"), &hosts);
             assert_eq!(check(&spec), [], "{acme}");
+
             let mut found = warnings(&spec);
             found.retain(|it| it.problem.contains("Let's Encrypt"));
             assert_eq!(
@@ -354,6 +373,7 @@ mod tests {
                 "{acme}"
             );
         }
+
         assert_eq!(
             check(&spec("", &["a.example.org"]))[0].key,
             "acme.accept_terms"

@@ -18,6 +18,7 @@ pub(super) fn check(key: &str, auth: &BasicAuthSpec, findings: &mut Findings) {
         let remedy = "write ASCII text without quotes and backslashes";
         findings.add(format!("{key}.realm"), "a header cannot hold it", remedy);
     }
+
     let key = format!("{key}.users");
     findings.count(&key, auth.users.len(), 1..=USERS_MAX);
     for (user, hash) in &auth.users {
@@ -29,6 +30,7 @@ pub(super) fn check(key: &str, auth: &BasicAuthSpec, findings: &mut Findings) {
                 "write a name without `:`",
             );
         }
+
         // The value is not shown, because it may be the password itself.
         if !cost(hash).is_some_and(|cost| COSTS.contains(&cost)) {
             let problem = format!("`{shown}` has no bcrypt hash with a cost from 4 to 16");

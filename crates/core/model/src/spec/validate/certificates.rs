@@ -3,7 +3,8 @@
 use super::findings::{Findings, key, unique};
 use crate::spec::ClusterSpec;
 
-/// Maximum number of certificates. Each handshake searches them by name, and each node reads them all.
+/// Maximum number of certificates. Each handshake searches them by name, and each node reads them
+/// all.
 const CERTIFICATES_MAX: usize = 1_000;
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
@@ -14,6 +15,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         "give each certificate its own name",
         findings,
     );
+
     for (index, certificate) in certificates() {
         for (field, path) in [("chain", &certificate.chain), ("key", &certificate.key)] {
             if !path.is_absolute() {
@@ -28,11 +30,13 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             }
         }
     }
+
     if spec.certificates.is_empty() && spec.acme.is_none() && spec.speaks_tls() {
         findings.add(
             "certificate",
             "a port uses TLS, but there is no certificate",
-            "write [acme] or a [[certificate]] with `chain` and `key`, or remove `https` and `tls_ports`",
+            "write [acme] or a [[certificate]] with `chain` and `key`, or remove `https` and \
+             `tls_ports`",
         );
     }
 }
@@ -45,6 +49,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             "write `tls_ports = [443]` at the [[floating_ip]], or `https` at the nodes",
         );
     }
+
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         if ip.ports.contains(&443) && !ip.tls_ports.contains(&443) && !spec.has_tcp_route_at(443) {
             findings.add(

@@ -32,6 +32,7 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
             "write the method in upper case, as in `GET` or `POST`",
         );
     }
+
     let headers = wanted.headers.keys().map(|name| ("headers", name));
     let headers = headers.chain(
         wanted
@@ -46,6 +47,7 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
             "write 1 to 64 letters, digits or `-`, as in `User-Agent`",
         );
     }
+
     for name in wanted
         .query
         .keys()
@@ -60,6 +62,7 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
             "write 1 to 64 bytes, decoded",
         );
     }
+
     for port in &wanted.ports {
         findings.number(format!("{key}.ports"), (*port).into(), 1..=65_535);
     }
@@ -69,6 +72,7 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
         &wanted.after_rewrite,
         findings,
     );
+
     if let Some(file) = &wanted.file {
         check_root(&format!("{key}.file.root"), &file.root, findings);
         check_try_files(
@@ -78,6 +82,7 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
             findings,
         );
     }
+
     let mut count = wanted.methods.len() + wanted.headers.len() + wanted.query.len();
     count += wanted.header_regex.len() + wanted.paths.len();
     for (field, tables) in [("not", &wanted.not), ("all", &wanted.all)] {
@@ -100,5 +105,6 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
             }
         }
     }
+
     count
 }

@@ -38,6 +38,7 @@ fn join_problem(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec) -> Option
             "write the first entrance first, and name it here",
         ));
     };
+
     if let Some(other) = &first.joins {
         Some((
             "joins",
@@ -66,6 +67,7 @@ fn join_problem(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec) -> Option
 
 fn node_problem(spec: &ClusterSpec, ip: &FloatingIpSpec) -> Option<Problem> {
     const NAME_IT: &str = "name the node of kind `proxy` whose host has the address";
+
     match &ip.node {
         None => ip
             .is_fixed()
@@ -96,27 +98,33 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         let Some(first) = spec.first_entrance(ip) else {
             continue;
         };
+
         if let Some(site) = spec.owner_sites(ip).first()
             && spec.owner_sites(first).first() == Some(site)
         {
             findings.add(
                 key(if ip.is_fixed() { "node" } else { "sites" }),
                 format!(
-                    "it prefers `{site}` as `{}` does, so the loss of that site takes both entrances",
+                    "it prefers `{site}` as `{}` does, so the loss of that site takes both \
+                     entrances",
                     first.name
                 ),
                 "put it at the other site",
             );
         }
+
         let has_same_version =
             |other: &FloatingIpSpec| other.address.is_ipv4() == ip.address.is_ipv4();
         if !spec.other_entrances(ip).any(has_same_version) {
             continue;
         }
+
         let problem = if spec.other_entrances(ip).all(has_same_version) {
-            "both entrances have one IP version: Firefox and most programs wait at a silent one for minutes"
+            "both entrances have one IP version: Firefox and most programs wait at a silent one \
+             for minutes"
         } else {
-            "two entrances of one IP version stand beside the other version: Chromium may try only silent ones"
+            "two entrances of one IP version stand beside the other version: Chromium may try \
+             only silent ones"
         };
         findings.add(
             key("address"),
@@ -158,6 +166,7 @@ mod tests {
                 FIXED.replace("::2", "::3").replace("public", joins)
             )
         };
+
         for (text, problem) in [
             (
                 FIXED.replace("joins = 'public'", "ports = [80]"),

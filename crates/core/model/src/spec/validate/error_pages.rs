@@ -20,6 +20,7 @@ pub(super) fn check(key: &str, pages: &[ErrorPageSpec], findings: &mut Findings)
                 "write it as in `404` or `5xx`",
             );
         }
+
         if let Some(status @ (..200 | 204 | 205 | 304 | 600..)) = page.status {
             let remedy = "write 200 to 599, except 204, 205 and 304";
             findings.add(
@@ -28,6 +29,7 @@ pub(super) fn check(key: &str, pages: &[ErrorPageSpec], findings: &mut Findings)
                 remedy,
             );
         }
+
         if let Some(file) = &page.file {
             rewrites::check_root(&key("file"), file.as_ref(), findings);
             if !page.body.is_empty() {
@@ -38,6 +40,7 @@ pub(super) fn check(key: &str, pages: &[ErrorPageSpec], findings: &mut Findings)
                 );
             }
         }
+
         findings.count(&key("headers"), page.headers.len(), 0..=EDITS_MAX);
         if page
             .headers

@@ -37,7 +37,8 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Returns key and problem without the list index, which changes when other items are added or removed.
+    /// Returns key and problem without the list index, which changes when other items are added or
+    /// removed.
     pub(super) fn without_index(&self) -> (String, String) {
         let numbered = self
             .key
@@ -107,10 +108,8 @@ impl Findings {
     ) {
         if !allowed.contains(&value.0) {
             let (min, max) = allowed.into_inner();
-            let (min, max) = (
-                crate::spec::HumanDuration(min),
-                crate::spec::HumanDuration(max),
-            );
+            let min = crate::spec::HumanDuration(min);
+            let max = crate::spec::HumanDuration(max);
             self.add(
                 key,
                 format!("{value} is out of bounds"),

@@ -32,6 +32,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
             "write a unicast address",
         );
     }
+
     match ip.provider {
         ProviderKind::Loopback if !ip.address.is_loopback() => findings.add(
             key("provider"),
@@ -59,6 +60,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
         ),
         _ => {}
     }
+
     match (ip.provider, &ip.interface) {
         (ProviderKind::Netlink, None) => findings.add(
             key("interface"),
@@ -72,6 +74,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
         ),
         _ => {}
     }
+
     check_block(spec, ip, &key("block"), findings);
     check_gateway(spec, ip, &key("gateway"), findings);
     check_prefix(ip, &key("prefix"), findings);
@@ -83,6 +86,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
             "write `on_quorum_unknown = \"stop\"`, or remove it",
         );
     }
+
     if ip.ports.is_empty() && ip.joins.is_none() {
         findings.add(
             key("ports"),
@@ -90,9 +94,11 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
             "write the ports on which the owner proxies HTTP",
         );
     }
+
     if ip.ports.len() > 64 {
         findings.add(key("ports"), "more than 64 ports", "write at most 64");
     }
+
     if ip.ports.contains(&0) {
         findings.add(
             key("ports"),
@@ -100,6 +106,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
             "write ports from 1 to 65535",
         );
     }
+
     if let Some(other) = ip.tls_ports.iter().find(|port| !ip.ports.contains(port)) {
         findings.add(
             key("tls_ports"),
@@ -107,13 +114,16 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
             "list in `tls_ports` only entries of `ports` that use TLS",
         );
     }
+
     if !ip.ports.is_empty() && ip.probe_port().is_none() {
         findings.add(
             key("tls_ports"),
-            "every port uses TLS: the cluster cannot distinguish a bad certificate from a lost address",
+            "every port uses TLS: the cluster cannot distinguish a bad certificate from a lost \
+             address",
             "add a port without TLS to `ports`, such as 80, with a route that redirects to HTTPS",
         );
     }
+
     check_sites(spec, ip, &key("sites"), findings);
     if let Failback::After(stable) = ip.failback {
         findings.duration(key("failback"), stable, SECOND..=30 * DAY);
@@ -130,6 +140,7 @@ fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
         );
         findings.add(key, problem, "remove it");
     }
+
     if !block.contains(ip.address) {
         let problem = format!("{} is not in `{block}`", ip.address);
         findings.add(
@@ -138,6 +149,7 @@ fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
             "write the block as the provider lists it, with its length",
         );
     }
+
     let other = spec
         .floating_ips
         .iter()
@@ -157,6 +169,7 @@ fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
 fn check_gateway(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(gateway) = ip.gateway else { return };
     let remedy = "write the address of the router in the floating IP's network";
+
     if ip.provider != ProviderKind::Netlink {
         let problem = format!(
             "only `netlink` adds routes, and the provider is `{}`",
@@ -192,10 +205,12 @@ fn check_probe_target(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findin
     let Some(target) = ip.probe_target else {
         return;
     };
+
     let (host, remedy) = (
         target.ip(),
         "write the address and TCP port of a host beyond the router",
     );
+
     if host.is_ipv4() != ip.address.is_ipv4() {
         findings.add(
             key,
@@ -263,6 +278,7 @@ fn check_sites(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
             Some(_) => {}
         }
     }
+
     if ip.node.is_none() && spec.candidates(ip).next().is_none() {
         findings.add(
             key,
@@ -296,11 +312,12 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         if ip.provider == ProviderKind::Loopback && !on_one_machine(&owners) {
             findings.add(
                 key("floating_ip", index, &ip.name, "provider"),
-                "`loopback` prevents two owners on one machine only, but the possible owners of this \
-                 address have addresses of several machines",
+                "`loopback` prevents two owners on one machine only, but the possible owners of \
+                 this address have addresses of several machines",
                 "use it for the demo, drills and tests, with all nodes on one machine",
             );
         }
+
         if ip.provider.is_routed() && spec.nodes.iter().all(|node| owners.contains(&node)) {
             findings.add(
                 key("floating_ip", index, &ip.name, "provider"),
@@ -308,13 +325,16 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
                 "add a node of kind `witness` at a third site",
             );
         }
+
         if ip.gateway.is_some() && spec.media.forward {
             findings.add(
                 key("floating_ip", index, &ip.name, "gateway"),
                 "forwarded media does not use it, and returns by the host's own routes",
-                "let the instances announce addresses of their own, or make it the hosts' default gateway",
+                "let the instances announce addresses of their own, or make it the hosts' \
+                 default gateway",
             );
         }
+
         if owners.len() == 1 && !ip.is_fixed() {
             findings.add(
                 key("floating_ip", index, &ip.name, "sites"),

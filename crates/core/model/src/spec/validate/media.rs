@@ -18,11 +18,13 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             MEDIA_PORTS_MIN.into()..=u16::MAX.into(),
         );
     }
+
     check_given(spec, findings);
     let floats = spec
         .sites
         .iter()
         .any(|site| !site.witness && site.announce == AnnounceMode::Floating);
+
     // Where every site announces an address of its own, any two instances may use the same ports.
     if (floats || !spec.media.is_default())
         && let Err(error) = MediaPlan::of(spec)
@@ -32,12 +34,14 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             .ports_each
             .is_some_and(|each| u32::from(each) > MEDIA_PORTS_MIN)
         {
-            "enlarge `media.ports`, make `media.ports_each` smaller, or write `media_ports` for each upstream"
+            "enlarge `media.ports`, make `media.ports_each` smaller, or write `media_ports` for \
+             each upstream"
         } else {
             "enlarge `media.ports`, or write `media_ports` for each upstream"
         };
         findings.add("media.ports", error.to_string(), remedy);
     }
+
     let plan = MediaPlan::of(spec).unwrap_or_default();
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let taken = |port: &&u16| plan.iter().any(|(_, ports)| ports.all().contains(**port));
@@ -54,6 +58,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
     }
+
     if spec.media.forward {
         check_forwarding(spec, findings);
     }
@@ -71,8 +76,8 @@ fn check_range(key: impl Into<String>, range: PortRange, findings: &mut Findings
     }
 }
 
-/// Checks explicit ranges for overlaps. After sorting by start, it suffices to compare each range with the
-/// earlier one that ends last.
+/// Checks explicit ranges for overlaps. After sorting by start, it suffices to compare each range
+/// with the earlier one that ends last.
 fn check_given(spec: &ClusterSpec, findings: &mut Findings) {
     let place = |index: usize| {
         key(
@@ -87,6 +92,7 @@ fn check_given(spec: &ClusterSpec, findings: &mut Findings) {
         .filter_map(|(index, upstream)| Some((upstream.media_ports?, index)))
         .collect();
     given.sort_unstable();
+
     let mut furthest: Option<(PortRange, usize)> = None;
     for (range, index) in given {
         check_range(place(index), range, findings);
@@ -118,6 +124,7 @@ fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
             "remove it, or let another provider move the address",
         );
     }
+
     for (index, upstream) in spec
         .upstreams
         .iter()
@@ -128,11 +135,13 @@ fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
         let Ok(address) = upstream.address.parse::<SocketAddr>() else {
             findings.add(
                 place(),
-                "`media.forward` sends media to this upstream, which needs an IP address, not a host name",
+                "`media.forward` sends media to this upstream, which needs an IP address, not a \
+                 host name",
                 "write an IP address, or remove `media.forward`",
             );
             continue;
         };
+
         let other = spec
             .floating_ips
             .iter()
@@ -168,6 +177,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
                 "write `forward = true` under [media], unless another device forwards it",
             );
         }
+
         if site.announced_name.is_some() {
             findings.add(
                 key("site", index, &site.name, "announced_name"),

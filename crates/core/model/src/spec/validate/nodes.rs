@@ -17,6 +17,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         "give each node its own name",
         findings,
     );
+
     unique(
         nodes().filter_map(|(index, node)| {
             Some((
@@ -24,12 +25,14 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                 key("node", index, &node.name, "provider_server"),
             ))
         }),
-        "run one node on each server: a provider routes to a server, and cannot distinguish its nodes",
+        "run one node on each server: a provider routes to a server, and cannot distinguish its \
+         nodes",
         findings,
     );
     for (index, node) in nodes() {
         check_node(spec, index, node, findings);
     }
+
     for prefix in &spec.proxy.proxy_protocol_from {
         let of_node = |node: &&NodeSpec| {
             let own = node
@@ -39,6 +42,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                 .chain([&node.peer, &node.api]);
             own.map(SocketAddr::ip).any(|own| prefix.contains(own))
         };
+
         // A prefix that covers all addresses gets a warning instead.
         if let Some(node) = spec
             .nodes
@@ -49,16 +53,19 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             findings.add(
                 "proxy.proxy_protocol_from",
                 format!(
-                    "`{prefix}` covers node {}, whose probes of the floating IPs send no PROXY header",
+                    "`{prefix}` covers node {}, whose probes of the floating IPs send no PROXY \
+                     header",
                     node.name
                 ),
                 "write only the addresses of the load balancers",
             );
         }
     }
+
     if spec.nodes.is_empty() {
         return;
     }
+
     if !spec.nodes.iter().any(|node| node.kind.votes()) {
         findings.add(
             "node",
@@ -66,6 +73,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             "add nodes of kind `proxy` or `witness`",
         );
     }
+
     if !spec.nodes.iter().any(|node| node.kind.may_own()) {
         findings.add(
             "node",
@@ -80,6 +88,7 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
     if node.id.0 == 0 {
         findings.add(key("id"), "0 is not an id", "use an id of 1 or more");
     }
+
     match spec.site(&node.site) {
         None => findings.add(
             key("site"),
@@ -88,20 +97,29 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
         ),
         Some(site) if site.witness && node.kind != NodeKind::Witness => findings.add(
             key("kind"),
-            format!("site `{}` is a witness site, but this node is not a witness", site.name),
+            format!(
+                "site `{}` is a witness site, but this node is not a witness",
+                site.name
+            ),
             "write `kind = \"witness\"`, or move the node to a site that serves traffic",
         ),
         Some(site) if !site.witness && node.kind == NodeKind::Witness => findings.add(
             key("kind"),
-            format!("the node is a witness, but site `{}` serves traffic", site.name),
-            "move the node to a site with `witness = true`, so that it does not fail together with a serving site",
+            format!(
+                "the node is a witness, but site `{}` serves traffic",
+                site.name
+            ),
+            "move the node to a site with `witness = true`, so that it does not fail together \
+             with a serving site",
         ),
         Some(_) => {}
     }
+
     let mut routed = spec
         .floating_ips
         .iter()
         .filter(|ip| ip.provider.needs_calls());
+
     if node.provider_server.is_none()
         && let Some(ip) =
             routed.find(|ip| spec.candidates(ip).any(|candidate| candidate.id == node.id))
@@ -113,12 +131,15 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
                 ip.name,
                 ip.provider.as_str()
             ),
-            "write the provider's name for the server that this node runs on, such as \"ns3000001.ip-203-0-113.eu\"",
+            "write the provider's name for the server that this node runs on, such as \
+             \"ns3000001.ip-203-0-113.eu\"",
         );
     }
+
     for (field, address) in [("peer", node.peer), ("api", node.api)] {
         check_address(&key(field), address, findings);
     }
+
     for (field, addresses) in [("http", &node.http), ("https", &node.https)] {
         for address in addresses {
             check_address(&key(field), *address, findings);
@@ -153,11 +174,13 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         findings.add(
             "node",
             format!(
-                "{voters} nodes vote: that tolerates {tolerated} failures, the same as with one voter fewer"
+                "{voters} nodes vote: that tolerates {tolerated} failures, the same as with one \
+                 voter fewer"
             ),
             "make the number of voters odd, with a witness at a third site",
         );
     }
+
     let voting_sites = spec.sites.iter().filter(|site| {
         spec.nodes
             .iter()
@@ -166,7 +189,8 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     if voting_sites.count() < 3 {
         findings.add(
             "node",
-            "fewer than three sites vote: losing one site can lose the quorum, and failover is then manual",
+            "fewer than three sites vote: losing one site can lose the quorum, and failover is \
+             then manual",
             "add a site with `witness = true` and a node of kind `witness` elsewhere",
         );
     }

@@ -12,7 +12,8 @@ use std::time::Duration;
 /// Maximum number of blocked windows for drills.
 const WINDOWS_MAX: usize = 64;
 
-/// Maximum number of trusted prefixes, because each request of a trusted proxy is compared with all of them.
+/// Maximum number of trusted prefixes, because each request of a trusted proxy is compared with all
+/// of them.
 const TRUSTED_MAX: usize = 256;
 
 /// Number of automatic failovers that the state retains. A breaker with a higher limit never opens.
@@ -32,6 +33,7 @@ fn check_drills(drills: &DrillsSpec, findings: &mut Findings) {
         let problem = format!("there are {count}, at most {WINDOWS_MAX} are allowed");
         findings.add("drills.blocked", problem, "use fewer and longer windows");
     }
+
     for (number, window) in drills
         .blocked
         .iter()
@@ -57,6 +59,7 @@ fn check_health(health: &HealthSpec, findings: &mut Findings) {
     };
     super::probes::check("health", health.probe, &written, findings);
     findings.duration("health.interval", health.interval, 50 * MS..=HOUR);
+
     findings.duration("health.timeout", health.timeout, 10 * MS..=5 * MINUTE);
     findings.number("health.rise", health.rise.into(), 1..=100);
     findings.number("health.fall", health.fall.into(), 1..=100);
@@ -88,6 +91,7 @@ fn check_sessions(sessions: &SessionsSpec, findings: &mut Findings) {
         ),
         (SessionStoreKind::Embedded, None) => {}
     }
+
     findings.duration("sessions.room_ttl", sessions.room_ttl, SECOND..=30 * DAY);
     findings.duration(
         "sessions.placement_timeout",
@@ -102,8 +106,8 @@ pub(super) fn check_redis_url(key: &str, url: &str, findings: &mut Findings) {
         findings.add(
             key,
             problem,
-            "write `redis://HOST:PORT/DB` or `rediss://HOST:PORT/DB`; user and password go into files that node.toml \
-             names",
+            "write `redis://HOST:PORT/DB` or `rediss://HOST:PORT/DB`; user and password go into \
+             files that node.toml names",
         );
     }
 }
@@ -119,6 +123,7 @@ fn redis_url(url: &str) -> Result<(), &'static str> {
     if rest.contains(['?', '#']) {
         return Err("it has a query or a fragment");
     }
+
     let (place, database) = rest.split_once('/').unwrap_or((rest, ""));
     host_and_port(place)?;
     let number = database.is_empty() || database.parse::<u16>().is_ok();
@@ -134,6 +139,7 @@ fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings
     for upstream in spec.http_upstreams() {
         *healthy_at_most.entry(&upstream.site).or_default() += 1;
     }
+
     let most = healthy_at_most.values().max().copied().unwrap_or(0);
     if most > 0 && u64::from(policy.healthy_upstreams_min) > most {
         findings.add(
@@ -145,6 +151,7 @@ fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings
             format!("write at most {most}"),
         );
     }
+
     findings.number(
         "policy.failovers_max",
         policy.failovers_max.into(),
@@ -155,6 +162,7 @@ fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings
         policy.failover_window,
         SECOND..=30 * DAY,
     );
+
     findings.duration(
         "policy.drain_timeout",
         policy.drain_timeout,
@@ -178,6 +186,7 @@ fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
         proxy.head_timeout,
         100 * MS..=10 * MINUTE,
     );
+
     findings.duration(
         "proxy.keep_alive_timeout",
         proxy.keep_alive_timeout,
@@ -188,6 +197,7 @@ fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
         proxy.connections_max.into(),
         1..=10_000_000,
     );
+
     for (key, prefixes) in [
         ("proxy.trusted_proxies", &proxy.trusted_proxies),
         ("proxy.proxy_protocol_from", &proxy.proxy_protocol_from),
@@ -200,6 +210,7 @@ fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
             findings.add(key, problem, "use fewer and shorter prefixes");
         }
     }
+
     findings.number("proxy.retry_percent", proxy.retry_percent.into(), 0..=100);
     findings.number(
         "proxy.idle_per_upstream_max",
@@ -216,6 +227,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             "write `false` when you trust the cluster's decisions",
         );
     }
+
     if let Some(everybody) = spec
         .proxy
         .trusted_proxies
@@ -228,6 +240,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             "write the addresses of the proxies in front of these nodes only",
         );
     }
+
     if let Some(everybody) = spec
         .proxy
         .proxy_protocol_from
@@ -236,10 +249,14 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     {
         findings.add(
             "proxy.proxy_protocol_from",
-            format!("`{everybody}` treats all clients as load balancers: each client can forge its address"),
+            format!(
+                "`{everybody}` treats all clients as load balancers: each client can forge its \
+                 address"
+            ),
             "write the addresses of the load balancers in front of these nodes only",
         );
     }
+
     if spec.policy.failovers_max > BREAKER_MAX {
         findings.add(
             "policy.failovers_max",

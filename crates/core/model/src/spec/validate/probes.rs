@@ -26,7 +26,8 @@ pub fn probe_path(target: &str) -> Result<(), &'static str> {
     }
 }
 
-/// Checks the settings of the table with the key `table`. `kind` is the effective kind of the probe.
+/// Checks the settings of the table with the key `table`. `kind` is the effective kind of the
+/// probe.
 pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findings: &mut Findings) {
     let key = |field: &str| format!("{table}.{field}");
     if let Some(Err(problem)) = probe.path.as_deref().map(probe_path) {
@@ -36,6 +37,7 @@ pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findin
             "write the path of the probe, as in `/health` or `/status?full=1`",
         );
     }
+
     let is_host = |host: &str| is_host_name(host) || host_and_port(host).is_ok();
     if let Some(host) = probe.host.as_deref().filter(|host| !is_host(host)) {
         let problem = format!("`{}` is not a host name", host.escape_debug());
@@ -45,9 +47,11 @@ pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findin
             "write HOST or HOST:PORT, as in `meet.example.org`",
         );
     }
+
     if let Some(port) = probe.port {
         findings.number(key("port"), port.into(), 1..=65_535);
     }
+
     if probe
         .protocol
         .is_some_and(|protocol| kind == ProbeKind::Tcp || protocol == UpstreamProtocol::Tcp)
@@ -58,10 +62,12 @@ pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findin
             "write `path`, and `http` or `https` here",
         );
     }
+
     findings.count(&key("status"), probe.status.len(), 0..=STATUSES_MAX);
     for status in probe.status.iter().take(STATUSES_MAX) {
         findings.number(key("status"), (*status).into(), 200..=599);
     }
+
     if kind == ProbeKind::Tcp
         && (probe.path.is_some() || probe.host.is_some() || !probe.status.is_empty())
     {

@@ -18,10 +18,12 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             findings.add(
                 "redis.url",
                 "[[redis.server]] is configured too",
-                "remove it to use managed servers, or remove every [[redis.server]] to use an external one",
+                "remove it to use managed servers, or remove every [[redis.server]] to use an \
+                 external one",
             );
         }
     }
+
     if let Some(sentinel) = &redis.sentinel {
         if redis.url.is_some() || !redis.servers.is_empty() {
             let problem = "another source of Redis is configured too";
@@ -31,6 +33,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                 "keep one of url, [redis.sentinel] and [[redis.server]]",
             );
         }
+
         if sentinel.name.is_empty() || sentinel.name.contains(char::is_whitespace) {
             let problem = format!("`{}` is not a valid name", sentinel.name);
             findings.add(
@@ -39,6 +42,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                 "write the NAME from `sentinel monitor NAME ...`",
             );
         }
+
         if !(1..=SENTINELS_MAX).contains(&sentinel.addresses.len()) {
             let problem = format!("there are {}", sentinel.addresses.len());
             findings.add(
@@ -48,6 +52,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
     }
+
     if let Some(serve_stale) = redis.serve_stale {
         findings.duration("redis.serve_stale", serve_stale, MINUTE..=24 * 60 * MINUTE);
     }
@@ -59,12 +64,14 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         );
         findings.add("redis.server", problem, "one at each site is enough");
     }
+
     let servers = || redis.servers.iter().enumerate();
     unique(
         servers().map(|(index, server)| (&server.node, key(index, server, "node"))),
         "give each node at most one server",
         findings,
     );
+
     for (index, server) in servers() {
         let node = spec.node_named(&server.node);
         if node.is_none_or(|node| !node.kind.serves()) {
@@ -74,6 +81,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                 "write the name of the [[node]] on the server's host",
             );
         }
+
         if server.address.ip().is_unspecified() || server.address.port() == 0 {
             findings.add(
                 key(index, server, "address"),
@@ -97,10 +105,14 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     {
         findings.add(
             "redis.sentinel.addresses",
-            format!("with {count} of them, the Sentinels have no majority after the loss of one, so Redis does not fail over"),
+            format!(
+                "with {count} of them, the Sentinels have no majority after the loss of one, so \
+                 Redis does not fail over"
+            ),
             "run three at three places, or let the cluster manage Redis with [[redis.server]]",
         );
     }
+
     let servers = &spec.redis.servers;
     let sites: BTreeSet<_> = servers
         .iter()

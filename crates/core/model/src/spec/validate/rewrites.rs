@@ -17,16 +17,27 @@ pub(super) fn check_rewrites(key: &str, rewrites: &[RewriteSpec], findings: &mut
             None => findings.add(
                 &key,
                 "its keys do not describe exactly one change",
-                "write `to`, `strip_prefix`, `strip_suffix`, `find` and `replace`, `regex` and `replace`, or `try_files` and `root`",
+                "write `to`, `strip_prefix`, `strip_suffix`, `find` and `replace`, `regex` and \
+                 `replace`, or `try_files` and `root`",
             ),
             Some(RewriteAction::To(to)) if to.parts().is_empty() => {
-                findings.add(format!("{key}.to"), "it is empty", "write the new path, as in `/v2{path}`");
+                findings.add(
+                    format!("{key}.to"),
+                    "it is empty",
+                    "write the new path, as in `/v2{path}`",
+                );
             }
             Some(RewriteAction::StripPrefix(prefix)) => {
                 check_prefix(&format!("{key}.strip_prefix"), prefix, findings);
             }
-            Some(RewriteAction::StripSuffix(text) | RewriteAction::Replace(text, _)) if text.is_empty() => {
-                findings.add(&key, "the text to find is empty", "write the text, or remove the rewrite");
+            Some(RewriteAction::StripSuffix(text) | RewriteAction::Replace(text, _))
+                if text.is_empty() =>
+            {
+                findings.add(
+                    &key,
+                    "the text to find is empty",
+                    "write the text, or remove the rewrite",
+                );
             }
             Some(RewriteAction::TryFiles(root, paths)) => {
                 check_root(&format!("{key}.root"), root, findings);
@@ -34,9 +45,11 @@ pub(super) fn check_rewrites(key: &str, rewrites: &[RewriteSpec], findings: &mut
             }
             Some(_) => {}
         }
+
         if let Some(limit) = rewrite.limit {
             findings.number(format!("{key}.limit"), limit.into(), 1..=65_535);
         }
+
         if rewrite
             .replace
             .as_ref()
@@ -83,7 +96,8 @@ pub(super) fn check_try_files(key: &str, paths: &[Template], min: usize, finding
             findings.add(
                 key,
                 format!("`{}` is not a path", path.escape_debug()),
-                "write paths as in `{path}`, `{path}/` or `/index.html`; a missing file gets a 404 anyway",
+                "write paths as in `{path}`, `{path}/` or `/index.html`; a missing file gets a \
+                 404 anyway",
             );
         }
     }
@@ -94,6 +108,7 @@ pub(super) fn check_files(key: &str, files: &FilesSpec, findings: &mut Findings)
     check_try_files(&format!("{key}.try_files"), &files.try_files, 0, findings);
     findings.count(&format!("{key}.index"), files.index.len(), 0..=STEPS_MAX);
     findings.count(&format!("{key}.hide"), files.hide.len(), 0..=HIDDEN_MAX);
+
     let is_name = |name: &str| !matches!(name, "" | "." | "..") && !name.contains(['/', '\0']);
     for name in files.index.iter().filter(|name| !is_name(name)) {
         let problem = format!("`{}` is not the name of a file", name.escape_debug());
@@ -103,6 +118,7 @@ pub(super) fn check_files(key: &str, files: &FilesSpec, findings: &mut Findings)
             "write it as in `index.html`",
         );
     }
+
     let is_path = |text: &str| {
         text.strip_prefix('/')
             .is_some_and(|path| path.split('/').all(is_name))

@@ -17,6 +17,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         "give each route its own name",
         findings,
     );
+
     let known: BTreeSet<_> = spec
         .upstreams
         .iter()
@@ -42,6 +43,7 @@ fn check_route(
             "write a path as in `/health`, or a prefix as in `/socket.io/*`",
         );
     }
+
     let mut seen = BTreeSet::new();
     for upstream in &route.upstreams {
         if !known.contains(upstream) {
@@ -58,6 +60,7 @@ fn check_route(
             );
         }
     }
+
     conditions::check(&key("match"), &route.matches, findings);
     check_path_handling(&key, route, findings);
     check_forwarding(&key, route, findings);
@@ -67,6 +70,7 @@ fn check_route(
     }
     super::error_pages::check(&key("error_pages"), &route.error_pages, findings);
     check_direct_response(&key, route, findings);
+
     for (field, edits) in [
         ("request_headers", &route.request_headers),
         ("response_headers", &route.response_headers),
@@ -84,6 +88,7 @@ fn check_route(
             );
         }
     }
+
     if route.compress.len() > 2
         || route
             .compress
@@ -96,6 +101,7 @@ fn check_route(
             "write `zstd`, `gzip`, or both, once each",
         );
     }
+
     if let Some(parameter) = &route.room_query {
         let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'~');
         if !(1..=64).contains(&parameter.len()) || !parameter.bytes().all(plain) {
@@ -109,6 +115,7 @@ fn check_route(
             );
         }
     }
+
     check_room_path(&key("room_path"), route, findings);
     findings.duration(
         key("connect_timeout"),
@@ -120,6 +127,7 @@ fn check_route(
         route.response_timeout,
         10 * MS..=HOUR,
     );
+
     findings.duration(
         key("body_idle_timeout"),
         route.body_idle_timeout,
@@ -136,6 +144,7 @@ fn check_room_path(key: &str, route: &RouteSpec, findings: &mut Findings) {
     let Some(written) = &route.room_path else {
         return;
     };
+
     let is_valid = |prefix: &&str| {
         prefix.ends_with('/') && !prefix.contains('{') && path_pattern(prefix).is_ok()
     };
@@ -146,6 +155,7 @@ fn check_room_path(key: &str, route: &RouteSpec, findings: &mut Findings) {
         );
         return findings.add(key, problem, "write it as in `/doc/{room}`");
     };
+
     let covers = route
         .path
         .strip_suffix('*')
@@ -172,11 +182,13 @@ fn check_path_handling(key: &impl Fn(&str) -> String, route: &RouteSpec, finding
             "write the path in its plain form, or remove `normalize_path`",
         );
     }
+
     if let Some(prefix) = &route.strip_prefix {
         rewrites::check_prefix(&key("strip_prefix"), prefix, findings);
     }
     rewrites::check_rewrites(&key("rewrite"), &route.rewrite, findings);
     let Some(files) = &route.files else { return };
+
     rewrites::check_files(&key("files"), files, findings);
     let forwards = !route.upstreams.is_empty() || route.has_rooms() || route.sticky.is_some();
     if forwards || route.redirect.is_some() || route.respond.is_some() {
@@ -202,6 +214,7 @@ fn check_variables(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &
             remedy,
         );
     }
+
     let regexes = route
         .matches
         .required_tables()
@@ -211,6 +224,7 @@ fn check_variables(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &
         .map(|regex| regex.compiled().captures_len())
         .max()
         .unwrap_or(0);
+
     let is_missing =
         |it: &&Variable| matches!(it, Variable::Capture(group) if usize::from(*group) >= groups);
     if let Some(variable) = route
@@ -251,6 +265,7 @@ fn check_forwarding(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: 
             );
         }
     }
+
     if route.hash_key.is_some() && route.balance != Balance::IpHash {
         findings.add(
             key("hash_key"),
@@ -258,6 +273,7 @@ fn check_forwarding(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: 
             "remove one of the two keys",
         );
     }
+
     findings.count(
         &key("eject_status"),
         route.eject_status.len(),
@@ -274,7 +290,8 @@ fn check_direct_response(
     route: &RouteSpec,
     findings: &mut Findings,
 ) {
-    let (redirect, respond) = (route.redirect.as_ref(), route.respond.as_ref());
+    let redirect = route.redirect.as_ref();
+    let respond = route.respond.as_ref();
     if let Some(redirect) = redirect {
         if !matches!(redirect.status, 301 | 302 | 303 | 307 | 308) {
             findings.add(
@@ -283,6 +300,7 @@ fn check_direct_response(
                 "write 301, 302, 303, 307 or 308",
             );
         }
+
         if redirect.to.parts().is_empty() {
             findings.add(
                 key("redirect.to"),
@@ -291,6 +309,7 @@ fn check_direct_response(
             );
         }
     }
+
     if let Some(respond) = respond {
         findings.number(key("respond.status"), respond.status.into(), 200..=599);
         // RFC 9110 sections 15.3.5, 15.3.6 and 15.4.5.
@@ -302,6 +321,7 @@ fn check_direct_response(
             );
         }
     }
+
     if redirect.is_some() && respond.is_some() {
         findings.add(
             key("respond"),
@@ -309,12 +329,14 @@ fn check_direct_response(
             "write one of them, and another route for the other",
         );
     }
+
     let is_own = redirect.is_some() || respond.is_some();
     if is_own && (!route.upstreams.is_empty() || route.has_rooms() || route.sticky.is_some()) {
         findings.add(
             key("upstreams"),
             "the route responds directly and uses no upstream",
-            "remove `upstreams`, `room_query`, `room_path` and `sticky`, or remove `redirect` or `respond`",
+            "remove `upstreams`, `room_query`, `room_path` and `sticky`, or remove `redirect` \
+             or `respond`",
         );
     }
 }
@@ -327,12 +349,14 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             "add a [[route]]",
         );
     }
+
     for (index, route) in spec.routes.iter().enumerate() {
         let has_nginx_variable = |to: String| {
             ["$host", "$request_uri", "$scheme", "$uri"]
                 .iter()
                 .any(|name| to.contains(name))
         };
+
         if route
             .redirect
             .as_ref()
@@ -344,12 +368,14 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
                 "write variables in braces, as in `https://{host}{uri}`",
             );
         }
+
         warn_of_idle_keys(
             spec,
             &|field| key("route", index, &route.name, field),
             route,
             findings,
         );
+
         let follows = |other: &&RouteSpec| {
             other.sticky == Some(Sticky::Websocket) && other.upstreams == route.upstreams
         };
@@ -366,12 +392,14 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
                 "write `sticky = \"websocket\"` here too",
             );
         }
+
         let Some(earlier) = spec.routes[..index]
             .iter()
             .find(|earlier| covers(earlier, route))
         else {
             continue;
         };
+
         findings.add(
             key("route", index, &route.name, "path"),
             format!(
@@ -398,6 +426,7 @@ fn warn_of_idle_keys(
                 .flat_map(|node| node.http.iter().chain(&node.https))
                 .any(|at| at.port() == port)
     };
+
     // A trusted proxy may report any port.
     for port in route
         .matches
@@ -412,6 +441,7 @@ fn warn_of_idle_keys(
             remedy,
         );
     }
+
     if spec.health.eject_after == 0
         && (!route.eject_status.is_empty() || route.eject_latency.is_some())
     {

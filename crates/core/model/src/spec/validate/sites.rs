@@ -13,6 +13,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         "give each site its own name",
         findings,
     );
+
     unique(
         sites().filter_map(|(index, site)| {
             Some((
@@ -23,6 +24,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         "give each site its own public address",
         findings,
     );
+
     if spec.media.forward && !spec.media.enabled {
         findings.add(
             "media.forward",
@@ -30,6 +32,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             "remove one of the two keys",
         );
     }
+
     if !spec.sites.is_empty() && spec.sites.iter().all(|site| site.witness) {
         findings.add(
             "site",
@@ -37,11 +40,13 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             "remove `witness` from the sites that serve traffic",
         );
     }
+
     for (index, site) in sites() {
         let announced = key("site", index, &site.name, "announced_ip");
         let has_upstreams = spec
             .http_upstreams()
             .any(|upstream| upstream.site == site.name);
+
         match site.announced_ip {
             Some(_) if site.witness => {
                 findings.add(
@@ -71,12 +76,14 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                     );
                 } else if let Some(ip) = spec.floating_ips.iter().find(|ip| ip.address == address) {
                     let problem = format!("{address} is the floating IP `{}`", ip.name);
-                    let remedy = "write the site's own address; `announce = \"floating\"` announces the floating one";
+                    let remedy = "write the site's own address; `announce = \"floating\"` announces the \
+                         floating one";
                     findings.add(announced, problem, remedy);
                 }
             }
             None => {}
         }
+
         if let Some(name) = &site.announced_name {
             let place = key("site", index, &site.name, "announced_name");
             if site.announced_ip.is_none() {
@@ -94,6 +101,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                 );
             }
         }
+
         if site.announce == AnnounceMode::Floating && !spec.media.enabled {
             let place = key("site", index, &site.name, "announce");
             findings.add(
@@ -102,6 +110,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                 "remove one of the two keys",
             );
         }
+
         let may_own = spec
             .first_entrances()
             .any(|ip| spec.owner_sites(ip).contains(&&site.name));
@@ -123,8 +132,8 @@ fn is_private(address: IpAddr) -> bool {
     }
 }
 
-/// Returns the announced addresses that no client can reach. They are among the warnings, because running
-/// clusters may have them. A cluster on one machine may announce a loopback address.
+/// Returns the announced addresses that no client can reach. They are among the warnings, because
+/// running clusters may have them. A cluster on one machine may announce a loopback address.
 pub fn unreachable_announcements(spec: &ClusterSpec) -> Vec<Finding> {
     let is_on_one_machine = spec.nodes.iter().all(|node| node.peer.ip().is_loopback());
     let mut findings = Findings::default();
@@ -158,6 +167,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             "add a second site with proxies and upstreams",
         );
     }
+
     findings.0.extend(unreachable_announcements(spec));
     for (index, site) in serving() {
         if let Some(address) = site.announced_ip.filter(|address| is_private(*address)) {
@@ -169,6 +179,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
                 "write the site's public address, also behind NAT",
             );
         }
+
         if !spec
             .upstreams
             .iter()
@@ -214,6 +225,7 @@ mod tests {
                 "{address}"
             );
         }
+
         let named = from_toml(&samples::SPEC.replacen("192.0.2.10", "meet.example.org", 1));
         assert!(named.unwrap_err().to_string().contains("announced_name"));
     }

@@ -18,9 +18,11 @@ pub(super) fn check_hosts(key: &str, hosts: &[String], findings: &mut Findings) 
         findings.add(
             key,
             format!("`{}` is not a host name", host.escape_debug()),
-            "write a name or an address without a port, `*.example.org` for all subdomains, or `*` for any host",
+            "write a name or an address without a port, `*.example.org` for all subdomains, or \
+             `*` for any host",
         );
     }
+
     if hosts.len() > ROUTE_HOSTS_MAX {
         findings.add(
             key,
@@ -73,12 +75,14 @@ pub fn host_and_port(address: &str) -> Result<(), &'static str> {
             .map_err(|_| "there is no IPv6 address in the brackets")?;
         return usable(v6.into());
     }
+
     if host.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
         let v4: std::net::Ipv4Addr = host
             .parse()
             .map_err(|_| "the host is not an IPv4 address")?;
         return usable(v4.into());
     }
+
     if is_host_name(host) {
         Ok(())
     } else {

@@ -20,11 +20,13 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     let names =
         routes().map(|(index, route)| (&route.name, key("tcp_route", index, &route.name, "name")));
     unique(names, "give each route its own name", findings);
+
     for (index, route) in routes() {
         let key = |field| key("tcp_route", index, &route.name, field);
         check_hosts(&key("server_names"), &route.server_names, findings);
         findings.duration(key("connect_timeout"), route.connect_timeout, MS..=MINUTE);
         findings.duration(key("idle_timeout"), route.idle_timeout, SECOND..=365 * DAY);
+
         let problems = [
             port_problem(spec, route),
             condition_problem(spec, index, route),
@@ -34,12 +36,14 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             findings.add(key(field), problem, remedy);
         }
     }
+
     let of_tcp: BTreeSet<_> = spec
         .upstreams
         .iter()
         .filter(|it| it.is_tcp())
         .map(|it| &it.name)
         .collect();
+
     for (index, route) in spec.routes.iter().enumerate() {
         if let Some(name) = route.upstreams.iter().find(|name| of_tcp.contains(name)) {
             let remedy = "use it in a [[tcp_route]], or remove its `protocol`";
@@ -72,7 +76,8 @@ fn listeners(spec: &ClusterSpec, port: u16) -> BTreeSet<bool> {
 }
 
 fn port_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
-    let (port, listeners) = (route.port, listeners(spec, route.port));
+    let port = route.port;
+    let listeners = listeners(spec, route.port);
     let is_probed = spec
         .floating_ips
         .iter()
@@ -82,8 +87,10 @@ fn port_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
                 .first()
                 .is_some_and(|address| address.port() == port)
         });
+
     let has_tls_keys =
         route.tls.is_some() || !route.server_names.is_empty() || !route.alpn.is_empty();
+
     Some(
         match (listeners.contains(&false), listeners.contains(&true)) {
             (false, false) => (
@@ -99,7 +106,8 @@ fn port_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
             (true, false) if is_probed => (
                 "port",
                 format!(
-                    "{port} is the first port without TLS, at which the cluster verifies an address by HTTP"
+                    "{port} is the first port without TLS, at which the cluster verifies an \
+                     address by HTTP"
                 ),
                 "write an HTTP port before it, as in `ports = [80, 5432]`",
             ),
@@ -111,7 +119,8 @@ fn port_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
             (false, true) if route.tls.is_none() => (
                 "tls",
                 format!("missing, and port {port} uses TLS"),
-                "write `terminate` if the upstreams expect cleartext, or `pass` if they have the certificate",
+                "write `terminate` if the upstreams expect cleartext, or `pass` if they have \
+                 the certificate",
             ),
             _ => return None,
         },
@@ -127,6 +136,7 @@ fn condition_problem(spec: &ClusterSpec, index: usize, route: &TcpRouteSpec) -> 
             && includes(&earlier.server_names, &route.server_names)
             && includes(&earlier.alpn, &route.alpn)
     };
+
     if spec.routes.iter().any(|other| other.name == route.name) {
         Some((
             "name",
@@ -156,21 +166,28 @@ fn condition_problem(spec: &ClusterSpec, index: usize, route: &TcpRouteSpec) -> 
 
 fn upstream_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
     const NAME_THEM: &str = "write names of [[upstream]] sections";
+
     if route.upstreams.is_empty() {
         return Some(("upstreams", "there are none".to_owned(), NAME_THEM));
     }
+
     let mut seen = BTreeSet::new();
     route.upstreams.iter().find_map(|name| {
         let (problem, remedy) = match spec.upstream(name) {
             None => (format!("there is no upstream `{name}`"), NAME_THEM),
-            Some(_) if !seen.insert(name) => {
-                (format!("`{name}` is listed twice"), "write each upstream once")
-            }
-            Some(upstream) if !upstream.is_tcp() => {
-                (format!("`{name}` is an HTTP upstream"), "write `protocol = \"tcp\"` at that upstream")
-            }
+            Some(_) if !seen.insert(name) => (
+                format!("`{name}` is listed twice"),
+                "write each upstream once",
+            ),
+            Some(upstream) if !upstream.is_tcp() => (
+                format!("`{name}` is an HTTP upstream"),
+                "write `protocol = \"tcp\"` at that upstream",
+            ),
             Some(_) if !route.primary_only && spec.may_be_replica(name) => (
-                format!("`{name}` also belongs to a route with `primary_only`, which closes its connections"),
+                format!(
+                    "`{name}` also belongs to a route with `primary_only`, which closes its \
+                     connections"
+                ),
                 "add a second [[upstream]] with the same address, and its own probe",
             ),
             Some(_) => return None,
@@ -188,13 +205,19 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             .upstreams
             .iter()
             .filter_map(|name| spec.upstream(name));
+
         if let Some(upstream) = upstreams.find(only_connects).filter(|_| route.primary_only) {
             findings.add(
                 key("primary_only"),
-                format!("the probe of `{}` only connects, which a replica allows too", upstream.name),
-                "write a probe that only the primary passes, as in `health = { port = 8008, path = \"/primary\" }`",
+                format!(
+                    "the probe of `{}` only connects, which a replica allows too",
+                    upstream.name
+                ),
+                "write a probe that only the primary passes, as in `health = { port = 8008, \
+                 path = \"/primary\" }`",
             );
         }
+
         let is_web_host =
             |name: &String| name == "*" || spec.routes.iter().any(|web| web.hosts.contains(name));
         let takes_web_host =
@@ -204,6 +227,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
                 .alpn
                 .iter()
                 .any(|name| name == "h2" || name == "http/1.1");
+
         if route.port == 443
             && route.tls.is_some()
             && takes_web_host
@@ -218,6 +242,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
     }
+
     for (index, upstream) in spec
         .upstreams
         .iter()
@@ -253,6 +278,7 @@ mod tests {
         let mut spec = stored_from_toml(&format!("{example}\n{upstream}\n{routes}")).unwrap();
         (spec.floating_ips[0].ports, spec.floating_ips[0].tls_ports) =
             (vec![80, 443, 5432], vec![443]);
+
         let all = validate::check(&spec)
             .into_iter()
             .chain(validate::warnings(&spec));
@@ -264,15 +290,14 @@ mod tests {
 
     #[test]
     fn each_wrong_combination_is_named() {
-        let (tls, other) = (
-            ROUTE.replace("5432", "443"),
-            ROUTE.replace("'db'", "'other'"),
-        );
+        let tls = ROUTE.replace("5432", "443");
+        let other = ROUTE.replace("'db'", "'other'");
         assert_eq!(findings(ROUTE), "");
         assert_eq!(
             findings(&format!("{tls}tls = 'pass'\nalpn = ['stun.turn']")),
             ""
         );
+
         for (text, problem) in [
             (
                 ROUTE.replace("5432", "5433"),

@@ -1,4 +1,5 @@
-//! One test for each finding: the sample specification, changed in one place, has exactly that finding.
+//! One test for each finding: the sample specification, changed in one place, has exactly that
+//! finding.
 
 mod redis;
 mod rewrites;
@@ -61,6 +62,7 @@ fn sites() {
                 .for_each(|ip| ip.sites = vec![site("gra")]);
         },
     );
+
     found("site[2] (sbg).announced_ip", "already used", |s| {
         s.sites[1].announced_ip = s.sites[0].announced_ip;
     });
@@ -76,6 +78,7 @@ fn sites() {
     found("site[3] (wit).announced_ip", "serves no traffic", |s| {
         s.sites[2].announced_ip = Some("192.0.2.99".parse().unwrap());
     });
+
     found(
         "site[2] (sbg).announce",
         "may not own any floating IP",
@@ -90,6 +93,7 @@ fn sites() {
         "may not own any floating IP",
         |s| s.floating_ips.clear(),
     );
+
     let alone = findings(|s| {
         s.sites.truncate(1);
         s.nodes.truncate(1);
@@ -101,6 +105,7 @@ fn sites() {
         alone[0].to_string(),
         "site: there are 1; write at least 2 and at most 20 `site` entries"
     );
+
     let all_witnesses = findings(|s| s.sites.iter_mut().for_each(|site| site.witness = true));
     assert!(
         all_witnesses
@@ -125,6 +130,7 @@ fn nodes() {
     found("node[2] (gra-2).site", "no site `par`", |s| {
         s.nodes[1].site = site("par")
     });
+
     found("node[5] (wit-1).kind", "this node is not a witness", |s| {
         s.nodes[4].kind = NodeKind::Edge
     });
@@ -138,6 +144,7 @@ fn nodes() {
             s.nodes[1].peer = s.nodes[0].peer;
         },
     );
+
     found(
         "node[2] (gra-2).api",
         "already used by node[2] (gra-2).peer",
@@ -153,6 +160,7 @@ fn nodes() {
             s.nodes[0].http.push(http);
         },
     );
+
     found("node[2] (gra-2).peer", "port 0", |s| {
         s.nodes[1].peer.set_port(0)
     });
@@ -165,6 +173,7 @@ fn nodes() {
     found("node[1] (gra-1).http", "more than 16", |s| {
         s.nodes[0].http = (1..=17).map(|port| ([10, 1, 0, 1], port).into()).collect();
     });
+
     let edges = findings(|s| s.nodes.iter_mut().for_each(|n| n.kind = NodeKind::Edge));
     assert!(
         edges.iter().any(|f| f.problem == "no node has a vote"),
@@ -181,6 +190,7 @@ fn nodes() {
             .iter()
             .any(|f| f.to_string().starts_with("node: there are 0;"))
     );
+
     let many = findings(|s| {
         for n in 0..124_u16 {
             let mut node = s.nodes[1].clone();
@@ -212,6 +222,7 @@ fn upstreams() {
             s.upstreams[1].address = "meet:3443".to_owned();
         },
     );
+
     found("upstream[2] (gra-meet-1).name", "already used", |s| {
         s.upstreams[1].name = upstream("gra-meet-1")
     });
@@ -221,6 +232,7 @@ fn upstreams() {
     found("upstream[1] (gra-meet-1).site", "witness site", |s| {
         s.upstreams[0].site = site("wit")
     });
+
     found(
         "upstream[1] (gra-meet-1).address",
         "already used by node[1] (gra-1).http",
@@ -228,6 +240,7 @@ fn upstreams() {
             s.upstreams[0].address = s.nodes[0].http[0].to_string();
         },
     );
+
     found(
         "upstream[1] (gra-meet-1).address",
         "already used by floating_ip[1] (public).ports",
@@ -235,6 +248,7 @@ fn upstreams() {
             s.upstreams[0].address = "127.0.0.10:8080".to_owned();
         },
     );
+
     for bad in [
         "",
         "meet",
@@ -255,6 +269,7 @@ fn upstreams() {
         assert_eq!(found.len(), 1, "{bad}: {found:?}");
         assert_eq!(found[0].key, "upstream[1] (gra-meet-1).address", "{bad}");
     }
+
     for good in [
         "meet-1.example.org:3443",
         "multiparty_1:3443",
@@ -267,6 +282,7 @@ fn upstreams() {
             "{good}"
         );
     }
+
     let many = findings(|s| {
         s.sites[1].announce = AnnounceMode::Site; // too few ports for this many upstreams
         for n in 0..10_000_u32 {
@@ -292,6 +308,7 @@ fn media() {
             "{wanted_key} {wanted}: {found:?}"
         );
     };
+
     let second = "upstream[2] (gra-meet-2).media_ports";
     found(
         second,
@@ -301,6 +318,7 @@ fn media() {
             s.upstreams[1].media_ports = range("40500-41000");
         },
     );
+
     found(second, "out of bounds", &|s| {
         s.upstreams[1].media_ports = range("80-1000")
     });
@@ -310,6 +328,7 @@ fn media() {
     found("media.ports_each", "out of bounds", &|s| {
         s.media.ports_each = Some(1)
     });
+
     found(
         "floating_ip[1] (public).ports",
         "among the ports for media",
@@ -317,6 +336,7 @@ fn media() {
             s.floating_ips[0].ports = vec![40_080];
         },
     );
+
     found("media.forward", "`loopback`", &|s| s.media.forward = true);
     found(
         "upstream[1] (gra-meet-1).address",
@@ -326,6 +346,7 @@ fn media() {
             s.upstreams[0].address = "meet-1.example.org:3443".to_owned();
         },
     );
+
     found(
         "upstream[1] (gra-meet-1).address",
         "one is IPv4 and one is IPv6",
@@ -341,12 +362,15 @@ fn media() {
             s.sites[0].announced_name = Some("192.0.2.1".to_owned());
         },
     );
-    // Two sites that each announce an address of their own may use the same ports, and as many as they like.
+
+    // Two sites that each announce an address of their own may use the same ports, and as many as
+    // they like.
     let apart = findings(|s| {
         s.sites[1].announce = AnnounceMode::Site;
         s.floating_ips[0].ports = vec![40_080];
     });
     assert_eq!(apart, []);
+
     let mut named = spec();
     named.sites[0].announced_name = Some("media.example.org".to_owned());
     assert!(
@@ -368,6 +392,7 @@ fn floating_ips() {
     found(&format!("{first}.ports"), "already used", |s| {
         s.floating_ips[0].ports = vec![80, 80]
     });
+
     found(&format!("{first}.ports"), "more than 64", |s| {
         s.floating_ips[0].ports = (1..=65).collect()
     });
@@ -378,6 +403,7 @@ fn floating_ips() {
             s.nodes[0].http = vec!["127.0.0.10:8080".parse().unwrap()];
         },
     );
+
     found(&format!("{first}.provider"), "loopback range", |s| {
         s.floating_ips[0].address = "203.0.113.5".parse().unwrap();
     });
@@ -389,6 +415,7 @@ fn floating_ips() {
             s.floating_ips[0].interface = Some(InterfaceName::new("eth0").unwrap());
         },
     );
+
     found(&format!("{first}.interface"), "none is named", |s| {
         s.floating_ips[0].provider = ProviderKind::Netlink;
         s.floating_ips[0].address = "203.0.113.5".parse().unwrap();
@@ -404,12 +431,14 @@ fn floating_ips() {
         s.floating_ips[1].address = s.floating_ips[0].address;
         s.floating_ips[1].ports = vec![9_000];
     });
+
     let same_port = findings(|s| s.floating_ips[1].address = s.floating_ips[0].address);
     assert_eq!(
         same_port.len(),
         2,
         "the address, and the port: {same_port:?}"
     );
+
     found("floating_ip[2] (public).name", "already used", |s| {
         s.floating_ips[1].name = s.floating_ips[0].name.clone();
     });
@@ -419,6 +448,7 @@ fn floating_ips() {
     found(&format!("{first}.sites"), "witness site", |s| {
         s.floating_ips[0].sites.push(site("wit"))
     });
+
     found(&format!("{first}.sites"), "twice", |s| {
         s.floating_ips[0].sites.push(site("gra"))
     });
@@ -430,6 +460,7 @@ fn floating_ips() {
     found(&format!("{first}.failback"), "out of bounds", |s| {
         s.floating_ips[0].failback = Failback::After(ms(10));
     });
+
     let many = findings(|s| {
         for n in 0..99_u8 {
             let mut more = s.floating_ips[0].clone();
@@ -480,6 +511,7 @@ fn routed_addresses() {
             "a node that may not own it needs no name"
         );
     }
+
     let route = |s: &mut ClusterSpec| route_first(s, ProviderKind::Ovh);
     found(
         "node[2] (gra-2).provider_server",
@@ -489,6 +521,7 @@ fn routed_addresses() {
             s.nodes[1].provider_server = s.nodes[0].provider_server.clone();
         },
     );
+
     found(&format!("{first}.provider"), "no provider routes it", |s| {
         route(s);
         s.floating_ips[0].address = "127.0.0.10".parse().unwrap();
@@ -497,6 +530,7 @@ fn routed_addresses() {
         route(s);
         s.floating_ips[0].block = Some("203.0.113.16/29".parse().unwrap());
     });
+
     found(&format!("{first}.block"), "would move with it", |s| {
         route(s);
         s.floating_ips[0].block = Some("203.0.113.8/29".parse().unwrap());
@@ -505,6 +539,7 @@ fn routed_addresses() {
         s.floating_ips[1].address = "203.0.113.10".parse().unwrap();
         s.floating_ips[1].block = None;
     });
+
     found(&format!("{first}.block"), "is not one", |s| {
         s.floating_ips[0].block = Some("127.0.0.10/32".parse().unwrap());
     });
@@ -533,12 +568,14 @@ fn a_gateway_and_a_prefix_must_fit_their_address() {
             prefix.parse().ok(),
         );
     };
+
     for (gateway, prefix) in [("203.0.113.14", "203.0.113.8/29"), ("169.254.0.1", "")] {
         assert_eq!(findings(|s| set(s, gateway, prefix)), []);
         let mut spec = spec();
         set(&mut spec, gateway, prefix);
         assert_eq!(spec.required_format(), crate::Format::FOUNDING);
     }
+
     for (key, problem, gateway, prefix) in [
         ("gateway", "different IP versions", "fe80::1", ""),
         (
@@ -556,6 +593,7 @@ fn a_gateway_and_a_prefix_must_fit_their_address() {
             set(s, gateway, prefix)
         });
     }
+
     found("floating_ip[1] (public).gateway", "only `netlink`", |s| {
         s.floating_ips[0].gateway = Some([203, 0, 113, 14].into());
     });
@@ -572,9 +610,11 @@ fn a_probe_target_must_be_another_host() {
         (ip.address, ip.probe_target) = ([203, 0, 113, 10].into(), target.parse().ok());
     };
     assert_eq!(findings(|s| set(s, "198.51.100.20:443")), []);
+
     let mut spec = spec();
     set(&mut spec, "198.51.100.20:443");
     assert_eq!(spec.required_format(), crate::Format::FOUNDING);
+
     for (problem, target) in [
         ("different IP versions", "[2001:db8::1]:443"),
         ("cannot be a server", "198.51.100.20:0"),
@@ -599,6 +639,7 @@ fn health_and_proxy() {
         s.health.host = Some("a\r\nb: c".to_owned())
     });
     found("health.status", "600", |s| s.health.status = vec![200, 600]);
+
     found("health.probe", "sends no request", |s| {
         (s.health.probe, s.health.status) = (crate::spec::ProbeKind::Tcp, vec![200]);
     });
@@ -611,6 +652,7 @@ fn health_and_proxy() {
     found("health.timeout", "out of bounds", |s| {
         s.health.timeout = ms(1)
     });
+
     found("health.rise", "0 is out of bounds", |s| s.health.rise = 0);
     found("health.fall", "101 is out of bounds", |s| {
         s.health.fall = 101
@@ -621,6 +663,7 @@ fn health_and_proxy() {
     found("proxy.head_timeout", "out of bounds", |s| {
         s.proxy.head_timeout = ms(1)
     });
+
     found("proxy.keep_alive_timeout", "out of bounds", |s| {
         s.proxy.keep_alive_timeout = ms(1)
     });
@@ -643,12 +686,14 @@ fn sessions() {
     found("sessions.url", "embedded", |s| {
         s.sessions.url = Some("redis://r:6379/0".to_owned())
     });
+
     let with = |url: &str| {
         findings(|s| {
             s.sessions.store = SessionStoreKind::Redis;
             s.sessions.url = Some(url.to_owned());
         })
     };
+
     for bad in [
         "redis:6379",
         "http://r:6379",
@@ -659,9 +704,11 @@ fn sessions() {
     ] {
         assert_eq!(with(bad).len(), 1, "{bad}: {:?}", with(bad));
     }
+
     let secret = with("redis://anna:hunter2@r:6379/0");
     assert!(secret[0].problem.contains("password"), "{secret:?}");
     assert!(!secret[0].to_string().contains("hunter2"), "{secret:?}");
+
     for good in [
         "redis://10.3.0.9:6379/0",
         "rediss://redis.example.org:6379",
@@ -669,6 +716,7 @@ fn sessions() {
     ] {
         assert_eq!(with(good), [], "{good}");
     }
+
     found("sessions.room_ttl", "out of bounds", |s| {
         s.sessions.room_ttl = ms(1)
     });
@@ -684,6 +732,7 @@ fn policy() {
         "no site has 3 upstreams",
         |s| s.policy.healthy_upstreams_min = 3,
     );
+
     found("policy.failovers_max", "out of bounds", |s| {
         s.policy.failovers_max = 10_001
     });
@@ -707,6 +756,7 @@ fn timing() {
             s.timing.lease = Some(ms(250));
         },
     );
+
     found("timing", "`9/4*heartbeat < election_max`", |s| {
         s.timing.heartbeat = Some(ms(54))
     });
@@ -717,6 +767,7 @@ fn timing() {
     found("timing", "`4ms < heartbeat`", |s| {
         s.timing.heartbeat = Some(ms(4))
     });
+
     found("timing.lease", "out of bounds", |s| {
         s.timing.lease = Some(HumanDuration(Duration::MAX))
     });
@@ -793,10 +844,12 @@ fn unrouted_addresses_must_stop_with_their_lease() {
             },
         );
     }
+
     assert_eq!(
         findings(|s| s.floating_ips[0].on_quorum_unknown = Some(OnQuorumUnknown::Stop)),
         []
     );
+
     let netlink = |on_quorum_unknown| {
         findings(|s| {
             let ip = &mut s.floating_ips[0];
@@ -821,6 +874,7 @@ fn only_newly_introduced_findings_count() {
         [],
         "an existing finding is not new"
     );
+
     new.nodes[3].site = site("gra");
     let [finding] = &introduced(&former, &new)[..] else {
         panic!("{:?}", introduced(&former, &new))
@@ -843,6 +897,7 @@ fn weak_configurations_get_warnings() {
             "{found:#?}"
         );
     };
+
     warned(
         "upstream[2] (gra-b).address",
         "already used by upstream[1]",
@@ -855,6 +910,7 @@ fn weak_configurations_get_warnings() {
                 .for_each(|route| route.upstreams.clear());
         },
     );
+
     warned("route[1] (old).redirect.to", "variables of nginx", &|s| {
         let redirect = crate::spec::RedirectSpec {
             to: "https://$host$request_uri".parse().unwrap(),
@@ -865,6 +921,7 @@ fn weak_configurations_get_warnings() {
             ..crate::spec::RouteSpec::new("old".parse().unwrap())
         };
     });
+
     let no_witness = |s: &mut ClusterSpec| {
         s.nodes.pop();
         s.sites.pop();
@@ -874,6 +931,7 @@ fn weak_configurations_get_warnings() {
         "4 nodes vote: that tolerates 1 failures",
         &no_witness,
     );
+
     warned("node", "fewer than three sites vote", &no_witness);
     warned("site", "only one site serves", &|s| {
         s.sites[1].witness = true;
@@ -885,6 +943,7 @@ fn weak_configurations_get_warnings() {
             .iter_mut()
             .for_each(|ip| ip.sites = vec![site("gra")]);
     });
+
     warned("site[2] (sbg).name", "no upstreams", &|s| {
         s.upstreams.retain(|u| u.site != site("sbg"));
         s.routes[1].upstreams.pop();
@@ -897,6 +956,7 @@ fn weak_configurations_get_warnings() {
             s.nodes[3].http = vec!["10.2.0.2:8080".parse().unwrap()];
         },
     );
+
     warned(
         "floating_ip[1] (public).provider",
         "probe it from outside",
@@ -909,6 +969,7 @@ fn weak_configurations_get_warnings() {
         s.floating_ips[0].sites = vec![site("gra")];
         s.nodes[1].kind = NodeKind::Edge;
     });
+
     warned("route[2] (static).path", "comes first", &|s| {
         s.routes[0].path = "/*".to_owned();
         s.routes[0].hosts.clear();

@@ -15,24 +15,28 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         ("timing.slack", over.slack),
         ("timing.provider_call", over.provider_call),
     ];
+
     for (key, duration) in durations {
         if let Some(duration) = duration {
             findings.duration(key, duration, MS..=10 * MINUTE);
         }
     }
+
     if let Some(drift) = over.drift_ppm {
         findings.number("timing.drift_ppm", drift.into(), 1..=100_000);
     }
     if findings.0.len() > before {
         return; // the inequalities below are meaningless for invalid values
     }
+
     for rule in spec
         .timing()
         .inequalities()
         .into_iter()
         .filter(|rule| !rule.holds)
     {
-        let (low, high) = (HumanDuration(rule.low), HumanDuration(rule.high));
+        let low = HumanDuration(rule.low);
+        let high = HumanDuration(rule.high);
         findings.add(
             "timing",
             format!(

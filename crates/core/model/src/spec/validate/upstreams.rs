@@ -29,6 +29,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             "write an [[upstream]] for each address of the others",
         );
     }
+
     let upstreams = || spec.upstreams.iter().enumerate();
     unique(
         upstreams().map(|(index, upstream)| {
@@ -40,6 +41,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         "give each upstream its own name",
         findings,
     );
+
     // Numeric addresses are checked elsewhere, against all other socket addresses.
     let named = address_holders(&spec.upstreams)
         .filter(|(_, upstream)| upstream.address.parse::<std::net::SocketAddr>().is_err());
@@ -78,12 +80,14 @@ fn check_upstream(
         ),
         Some(_) => {}
     }
+
     if let Some(max) = upstream.connections_max {
         findings.number(key("connections_max"), max.into(), 1..=1_000_000);
     }
     if let Some(timeout) = upstream.keep_alive_timeout {
         findings.duration(key("keep_alive_timeout"), timeout, MS..=HOUR);
     }
+
     if let Some(path) = unix_socket(&upstream.address) {
         check_socket(
             spec,
@@ -96,9 +100,11 @@ fn check_upstream(
         findings.add(
             key("address"),
             format!("`{}`: {problem}", upstream.address),
-            "write HOST:PORT, as in `10.1.0.11:3443`, `[2001:db8::1]:3443` or `meet-1.example.org:3443`",
+            "write HOST:PORT, as in `10.1.0.11:3443`, `[2001:db8::1]:3443` or \
+             `meet-1.example.org:3443`",
         );
     }
+
     if upstream.dynamic {
         check_dynamic(spec, upstream, key("dynamic"), findings);
     }
@@ -108,6 +114,7 @@ fn check_upstream(
         &upstream.health,
         findings,
     );
+
     if upstream.is_tcp()
         && (upstream.media_ports.is_some() || upstream.keep_alive_timeout.is_some())
     {
@@ -118,6 +125,7 @@ fn check_upstream(
             remedy,
         );
     }
+
     findings.number(key("weight"), upstream.weight.into(), 1..=1_000);
     if !upstream.tls.is_default() && !upstream.uses_tls() {
         findings.add(
@@ -126,6 +134,7 @@ fn check_upstream(
             "write `protocol = \"https\"`, or remove `tls`",
         );
     }
+
     if let Some(path) = upstream
         .tls
         .ca_file
@@ -141,6 +150,7 @@ fn check_upstream(
             "write an absolute path",
         );
     }
+
     if let Some(name) = upstream
         .tls
         .name
@@ -169,6 +179,7 @@ fn check_socket(
             format!("write at most {SOCKET_PATH_BYTES_MAX} ASCII characters without spaces");
         findings.add(key, "this path cannot name a socket", remedy);
     }
+
     if upstream.dynamic || spec.health.probe_with(&upstream.health).port.is_some() {
         findings.add(
             key,
@@ -176,6 +187,7 @@ fn check_socket(
             "remove `dynamic` and `health.port`",
         );
     }
+
     if upstream.protocol == UpstreamProtocol::Https && upstream.tls.name.is_none() {
         findings.add(
             key,
@@ -215,10 +227,14 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     if interval != spec.health.interval {
         findings.add(
             "health.interval",
-            format!("a node sends at most {PROBES_PER_SECOND_MAX} probes a second, so each upstream gets one every {interval}"),
+            format!(
+                "a node sends at most {PROBES_PER_SECOND_MAX} probes a second, so each upstream \
+                 gets one every {interval}"
+            ),
             "write a longer interval",
         );
     }
+
     let addresses = address_holders(&spec.upstreams).map(|(index, upstream)| {
         (
             upstream.address.to_ascii_lowercase(),
@@ -230,14 +246,17 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         "host names ignore case, so give each upstream its own address",
         findings,
     );
+
     for (index, upstream) in spec.upstreams.iter().enumerate() {
         if upstream.protocol == UpstreamProtocol::Https && !upstream.tls.verify {
             findings.add(
                 key("upstream", index, &upstream.name, "tls.verify"),
                 "an attacker on the network path can impersonate this upstream",
-                "write `ca_file` with the certificate that signed the upstream's, and remove `verify = false`",
+                "write `ca_file` with the certificate that signed the upstream's, and remove \
+                 `verify = false`",
             );
         }
+
         let port_of_tls = upstream.address.ends_with(":443")
             && upstream.protocol != UpstreamProtocol::Https
             && !upstream.is_tcp();

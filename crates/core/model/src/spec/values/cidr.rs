@@ -38,7 +38,8 @@ impl Cidr {
 
     /// Whether the prefix contains the address.
     pub fn contains(&self, address: IpAddr) -> bool {
-        let ((base, width), (given, given_width)) = (bits(self.base), bits(address));
+        let (base, width) = bits(self.base);
+        let (given, given_width) = bits(address);
         let host_bits = width - u32::from(self.length);
         width == given_width && (host_bits == 128 || base >> host_bits == given >> host_bits)
     }
@@ -48,14 +49,16 @@ impl Cidr {
         self.length == 0
     }
 
-    /// Replaces the prefix `from` with this one and keeps the host part, as a 1:1 NAT does. `None` if the
-    /// address lies outside `from`, or the prefixes differ in family or length.
+    /// Replaces the prefix `from` with this one and keeps the host part, as a 1:1 NAT does. `None`
+    /// if the address lies outside `from`, or the prefixes differ in family or length.
     pub fn translate(&self, from: &Self, to: SocketAddr) -> Option<SocketAddr> {
         let same_shape = self.length == from.length && self.base.is_ipv4() == from.base.is_ipv4();
         if !same_shape || !from.contains(to.ip()) {
             return None;
         }
-        let ((base, width), (given, _)) = (bits(self.base), bits(to.ip()));
+
+        let (base, width) = bits(self.base);
+        let (given, _) = bits(to.ip());
         let host_bits = width - u32::from(self.length);
         let host_mask = if host_bits == 128 {
             u128::MAX
@@ -122,9 +125,11 @@ mod tests {
 
     #[test]
     fn contains_and_translates() {
-        let (near, far) = (cidr("127.7.2.0/24"), cidr("127.7.12.0/24"));
+        let near = cidr("127.7.2.0/24");
+        let far = cidr("127.7.12.0/24");
         assert!(near.contains("127.7.2.9".parse().unwrap()));
         assert!(!near.contains("127.7.3.9".parse().unwrap()));
+
         let to = "127.7.2.9:80".parse().unwrap();
         assert_eq!(
             far.translate(&near, to),
@@ -132,6 +137,7 @@ mod tests {
         );
         assert_eq!(near.translate(&far, to), None);
         assert!(cidr("::/0").contains("2001:db8::1".parse().unwrap()));
+
         for bad in ["10.0.0.1/8", "10.0.0.0/33", "x/8", "10.0.0.0"] {
             assert!(bad.parse::<Cidr>().is_err(), "{bad}");
         }

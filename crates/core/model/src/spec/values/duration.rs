@@ -40,10 +40,13 @@ impl de::Visitor<'_> for DurationVisitor {
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<HumanDuration, E> {
-        humantime::parse_duration(text).map(HumanDuration).map_err(|error| {
-            de::Error::custom(format!(
-                "`{text}` is not a duration ({error}): write it with a unit, as in \"250ms\", \"3s\" or \"10m\""
-            ))
-        })
+        humantime::parse_duration(text)
+            .map(HumanDuration)
+            .map_err(|error| {
+                de::Error::custom(format!(
+                    "`{text}` is not a duration ({error}): write it with a unit, as in \"250ms\", \
+                     \"3s\" or \"10m\""
+                ))
+            })
     }
 }

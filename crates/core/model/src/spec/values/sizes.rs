@@ -1,4 +1,5 @@
-//! Size limits that hold for every key of a specification. They apply when it is read from a user, never to the log.
+//! Size limits that hold for every key of a specification. They apply when it is read from a user,
+//! never to the log.
 
 use crate::spec::validate::Finding;
 use serde_json::Value;
@@ -12,7 +13,8 @@ pub const TEXT_BYTES_MAX: usize = 16 * 1_024;
 /// Maximum length of a pattern in `hide`, in bytes.
 const PATTERN_BYTES_MAX: usize = 1_024;
 
-/// Checks the number of regular expressions. `routes` is not typed yet, because that would compile them.
+/// Checks the number of regular expressions. `routes` is not typed yet, because that would compile
+/// them.
 pub(crate) fn too_many_regexes(routes: &Value) -> Option<Finding> {
     let count = count_regexes(routes);
     (count > REGEXES_MAX).then(|| Finding {
@@ -51,6 +53,7 @@ pub(crate) fn oversized(key: &str, value: &Value) -> Option<Finding> {
     } else {
         TEXT_BYTES_MAX
     };
+
     match value {
         Value::String(text) if text.len() > text_max => finding(
             format!("it has {} bytes", text.len()),
@@ -92,13 +95,17 @@ mod tests {
         let mut spec = sound_spec();
         let route = |number| {
             let text = format!(
-                "name = 'r{number}'\nhosts = ['r{number}.example.org']\nrewrite = [{{ regex = 'a', replace = 'b' }}]\n\
-                 match = {{ path_regex = 'a', header_regex = {{ a = 'a' }}, not = [{{ path_regex = 'b' }}] }}"
+                "name = 'r{number}'\n\
+                 hosts = ['r{number}.example.org']\n\
+                 rewrite = [{{ regex = 'a', replace = 'b' }}]\n\
+                 match = {{ path_regex = 'a', header_regex = {{ a = 'a' }}, not = [{{ path_regex \
+                 = 'b' }}] }}"
             );
             toml::from_str::<RouteSpec>(&text).unwrap()
         };
         spec.routes = (0..REGEXES_MAX / 4).map(route).collect();
         assert_eq!(error(&spec), None);
+
         spec.routes.push(route(9_999));
         assert!(
             error(&spec)

@@ -133,9 +133,8 @@ fn a_renewal_gives_a_withdrawn_holder_nothing() {
 #[test]
 fn a_rehearsal_changes_nothing_and_names_a_damaged_file() {
     let (home, folder, spec) = initial();
-    let (config, entries) = (home.path().join("hosts/sbg-1/node.toml"), || {
-        home.path().read_dir().unwrap().count()
-    });
+    let config = home.path().join("hosts/sbg-1/node.toml");
+    let entries = || home.path().read_dir().unwrap().count();
     let state = || (read(&config).unwrap(), entries(), serials(&folder, &spec));
     let before = state();
     folder.rehearse_restore(&person("admin")).unwrap();

@@ -9,12 +9,11 @@ use twinsite_model::{Generation, Role, spec};
 #[test]
 fn no_command_replaces_a_missing_authority() {
     let home = tempfile::tempdir().unwrap();
-    let (folder, spec) = (
-        ClusterFolder::at(home.path()),
-        spec::from_toml(SPEC).unwrap(),
-    );
+    let folder = ClusterFolder::at(home.path());
+    let spec = spec::from_toml(SPEC).unwrap();
     founded(&folder);
     folder.store_spec(SPEC).unwrap();
+
     let own_key = home.path().join("people/ada/client.key");
     let before = read(&own_key).unwrap();
     fs::remove_file(home.path().join("authority/ca.key")).unwrap();
@@ -39,7 +38,8 @@ fn no_command_replaces_a_missing_authority() {
 
 #[test]
 fn the_files_of_another_cluster_are_refused() {
-    let (home, spec) = (tempfile::tempdir().unwrap(), spec::from_toml(SPEC).unwrap());
+    let home = tempfile::tempdir().unwrap();
+    let spec = spec::from_toml(SPEC).unwrap();
     let [own, other, absent] =
         ["own", "other", "absent"].map(|name| ClusterFolder::at(home.path().join(name)));
     founded(&other);
@@ -76,6 +76,7 @@ fn backups_keep_every_edit_that_was_not_applied() {
         folder.save_backup(SPEC, Generation(1)).unwrap();
         folder.save_backup(SPEC, Generation(1)).unwrap();
     }
+
     let text = |name: &str| read(&home.path().join(name)).unwrap();
     assert_eq!(text("cluster.toml"), SPEC);
     assert_eq!(
@@ -87,11 +88,10 @@ fn backups_keep_every_edit_that_was_not_applied() {
 #[test]
 fn a_generated_file_is_copied_only_if_it_was_edited() {
     let home = tempfile::tempdir().unwrap();
-    let (folder, spec) = (
-        ClusterFolder::at(home.path()),
-        spec::from_toml(SPEC).unwrap(),
-    );
+    let folder = ClusterFolder::at(home.path());
+    let spec = spec::from_toml(SPEC).unwrap();
     founded(&folder);
+
     let edited = [
         "hosts/gra-1/cluster.toml",
         "hosts/gra-1/client.toml",
@@ -100,6 +100,7 @@ fn a_generated_file_is_copied_only_if_it_was_edited() {
     for name in edited {
         fs::write(home.path().join(name), "# mine").unwrap();
     }
+
     let changed = format!("{SPEC}# changed\n");
     folder
         .generate(
@@ -115,6 +116,7 @@ fn a_generated_file_is_copied_only_if_it_was_edited() {
             "# mine"
         );
     }
+
     assert_eq!(
         read(&home.path().join("hosts/gra-2/cluster.toml")).unwrap(),
         changed

@@ -22,8 +22,14 @@ pub struct BackupArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current directory [default: meet]
-    #[arg(long, value_name = "FOLDER", default_value_os_t = crate::bootstrap::default_folder(), hide_default_value = true)]
+    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current
+    /// directory [default: meet]
+    #[arg(
+        long,
+        value_name = "FOLDER",
+        default_value_os_t = crate::bootstrap::default_folder(),
+        hide_default_value = true
+    )]
     pub folder: PathBuf,
 }
 
@@ -36,10 +42,17 @@ Use this only if all hosts have lost their data. If one still has it, `twinsite 
 less. The new cluster starts in the next generation, so that Redis and the meeting instances accept it as
 newer.")]
 pub struct RestoreArguments {
-    /// Cluster folder as saved by the last `twinsite backup`; without `meet`, the only one in the current directory [default: meet]
-    #[arg(long, value_name = "FOLDER", default_value_os_t = crate::bootstrap::default_folder(), hide_default_value = true)]
+    /// Cluster folder as saved by the last `twinsite backup`; without `meet`, the only one in the
+    /// current directory [default: meet]
+    #[arg(
+        long,
+        value_name = "FOLDER",
+        default_value_os_t = crate::bootstrap::default_folder(),
+        hide_default_value = true
+    )]
     pub folder: PathBuf,
-    /// The cluster's last generation, if `twinsite recover` ran after the last backup [default: that of the backup]
+    /// The cluster's last generation, if `twinsite recover` ran after the last backup [default:
+    /// that of the backup]
     #[arg(long, value_name = "NUMBER")]
     pub last_generation: Option<u64>,
 }
@@ -51,6 +64,7 @@ pub async fn backup(arguments: &BackupArguments) -> Result<Exit, CliError> {
         &folder,
         &client_file(&folder, arguments.client.client.as_deref())?,
     )?;
+
     // A folder whose key is kept elsewhere is still brought up to date.
     let (spec, revision) = sync_folder(&folder, &client).await?;
     let root = arguments.folder.display();
@@ -61,9 +75,10 @@ pub async fn backup(arguments: &BackupArguments) -> Result<Exit, CliError> {
                 "{root} is up to date, but a restore from it would fail: {problem}"
             ))
         })?;
+
     output::line(&format!(
-        "{} now holds the specification of cluster {} at revision {revision}, and a trial restore succeeded; \
-         keep a copy of {root} outside the cluster's sites",
+        "{} now holds the specification of cluster {} at revision {revision}, and a trial \
+         restore succeeded; keep a copy of {root} outside the cluster's sites",
         folder.spec_file().display(),
         spec.cluster
     ))?;
@@ -77,7 +92,9 @@ pub fn restore(arguments: &RestoreArguments) -> Result<Exit, CliError> {
     for problem in &restored.problems {
         anstream::eprintln!("warning: correct this before you copy the files: {problem}");
     }
-    let (spec, generation) = (&restored.spec, restored.generation);
+
+    let spec = &restored.spec;
+    let generation = restored.generation;
     output::line(&format!(
         "cluster {} starts again in generation {generation}.\n",
         spec.cluster

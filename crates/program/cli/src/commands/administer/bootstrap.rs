@@ -1,4 +1,5 @@
-//! `twinsite init`, `invite`, `join` and `credentials issue`: creates a cluster and adds hosts and users to it.
+//! `twinsite init`, `invite`, `join` and `credentials issue`: creates a cluster and adds hosts and
+//! users to it.
 
 use super::certificates_arguments::CertifyArguments;
 use super::folder_sync::{folder_client, sync_folder};
@@ -66,10 +67,12 @@ pub struct InitArguments {
     /// Floating IP that clients connect to
     #[arg(long, value_name = "IP")]
     pub floating_ip: Option<IpAddr>,
-    /// Second entrance at the second site, best the IPv6 address of its first host; clients use it while the floating IP moves
+    /// Second entrance at the second site, best the IPv6 address of its first host; clients use it
+    /// while the floating IP moves
     #[arg(long, value_name = "IP", requires = "floating_ip")]
     pub second_address: Option<IpAddr>,
-    /// Method that moves the floating IP: the owner itself on a shared network, or a provider that routes it
+    /// Method that moves the floating IP: the owner itself on a shared network, or a provider that
+    /// routes it
     #[arg(long, value_enum, default_value_t = ProviderArgument::Netlink, requires = "floating_ip")]
     pub provider: ProviderArgument,
     /// Network interface for the floating IP [default with a routing provider: lo]
@@ -82,7 +85,8 @@ pub struct InitArguments {
         requires = "floating_ip"
     )]
     pub servers: Vec<SiteValues<ServerName>>,
-    /// Serve these host names by HTTPS, with certificates from Let's Encrypt; this accepts its terms of service
+    /// Serve these host names by HTTPS, with certificates from Let's Encrypt; this accepts its
+    /// terms of service
     #[arg(
         long,
         value_name = "HOST,...",
@@ -90,10 +94,12 @@ pub struct InitArguments {
         requires = "floating_ip"
     )]
     pub https: Vec<String>,
-    /// Share port 443 with TURN under this host name; coturn listens at port 3478 on each instance's host
+    /// Share port 443 with TURN under this host name; coturn listens at port 3478 on each
+    /// instance's host
     #[arg(long, value_name = "HOST", requires_all = ["https", "instances"])]
     pub turn: Option<String>,
-    /// Order the certificates at another authority: its directory's URL, or `staging` for Let's Encrypt's test authority
+    /// Order the certificates at another authority: its directory's URL, or `staging` for Let's
+    /// Encrypt's test authority
     #[arg(long, value_name = "URL", requires = "https")]
     pub acme_directory: Option<String>,
     /// Service that the routes and probes are written for
@@ -106,7 +112,11 @@ pub struct InitArguments {
     #[arg(long, value_enum, default_value_t = ProfileArgument::Wan)]
     pub profile: ProfileArgument,
     /// Use an existing specification instead of the options above
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis", "https", "service", "second_address", "turn"])]
+    #[arg(
+        long,
+        value_name = "FILE",
+        conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis", "https", "service", "second_address", "turn"]
+    )]
     pub spec: Option<PathBuf>,
     /// Your name, as recorded in the journal
     #[arg(long, default_value = "admin", value_name = "NAME")]
@@ -119,7 +129,8 @@ pub struct InitArguments {
 /// Method that moves the floating IP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ProviderArgument {
-    /// The owner adds the address itself; needs a local network or one that spans the sites (a vRack)
+    /// The owner adds the address itself; needs a local network or one that spans the sites (a
+    /// vRack)
     Netlink,
     /// OVH routes the address to one server
     Ovh,
@@ -140,8 +151,14 @@ pub struct InviteArguments {
     /// Node to invite, as named in `cluster.toml`
     #[arg(value_name = "NODE")]
     pub node: NodeName,
-    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current directory [default: meet]
-    #[arg(long, value_name = "FOLDER", default_value_os_t = crate::bootstrap::default_folder(), hide_default_value = true)]
+    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current
+    /// directory [default: meet]
+    #[arg(
+        long,
+        value_name = "FOLDER",
+        default_value_os_t = crate::bootstrap::default_folder(),
+        hide_default_value = true
+    )]
     pub folder: PathBuf,
     /// Local address to listen on; the new host must be able to reach it [default port: 7109]
     #[arg(long, value_name = "IP[:PORT]", value_parser = address)]
@@ -163,7 +180,8 @@ pub struct JoinArguments {
     /// Folder to write the node's files to
     #[arg(long, value_name = "FOLDER", default_value = "/etc/twinsite")]
     pub to: PathBuf,
-    /// Overwrite the files of a node previously set up on this host; its settings are kept as NAME.previous
+    /// Overwrite the files of a node previously set up on this host; its settings are kept as
+    /// NAME.previous
     #[arg(long)]
     pub replace: bool,
 }
@@ -189,6 +207,7 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
         (None, None) => ClusterFolder::at(arguments.cluster.as_str()),
     };
     folder.lists_instances = arguments.service.instances_announce();
+
     let (file, text, is_new) = match &arguments.spec {
         Some(file) => (file.clone(), read_cluster_text(file)?, false),
         None => (
@@ -199,6 +218,7 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
             true,
         ),
     };
+
     let spec = parse_cluster(&file, &text)?;
     let is_first = folder.is_new();
     if !is_first {
@@ -206,22 +226,27 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
         folder.authority(&spec)?;
         refuse_other_name(&folder, &spec)?;
     }
+
     if is_new {
         folder.write_initial_spec(&text)?;
     }
     folder.create_authority(&spec)?;
+
     let founded = folder.generate(&spec, &text, &folder.authority(&spec)?, &arguments.me)?;
     if is_first {
         output::line(
-            "created a new certificate authority: these files are for a new cluster, and fit no existing one",
+            "created a new certificate authority: these files are for a new cluster, and fit no \
+             existing one",
         )?;
     }
+
     if let Some(former) = folder.store_spec(&text)? {
         output::line(&format!(
             "the folder's former specification is now {}",
             former.display()
         ))?;
     }
+
     for warning in validate::warnings(&spec) {
         output::line(&format!("warning: {warning}"))?;
     }
@@ -239,7 +264,8 @@ fn refuse_other_name(folder: &ClusterFolder, spec: &ClusterSpec) -> Result<(), C
         .filter(|name| folder.has_run() && *name != spec.cluster)
     {
         Some(name) => Err(CliError::Refused(format!(
-            "the folder belongs to cluster {name}, and the specification is for {}; correct `cluster`, or choose another folder with --out",
+            "the folder belongs to cluster {name}, and the specification is for {}; correct \
+             `cluster`, or choose another folder with --out",
             spec.cluster
         ))),
         None => Ok(()),
@@ -259,6 +285,7 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
         interface: arguments.interface.clone(),
         servers: arguments.servers.clone(),
     });
+
     SpecDraft {
         cluster: arguments.cluster.clone(),
         profile: arguments.profile.into(),
@@ -294,42 +321,52 @@ pub(super) fn print_next_steps(
         founded.hosts.len(),
         file.display()
     ))?;
+
     for (node, files) in &founded.hosts {
         output::line(&format!("  {}", copy_command(files, node.peer.ip())))?;
     }
     output::line(
-        "\nor let each host generate its own key: run `twinsite invite NODE --listen IP`, then run the printed command on that host.\n\n\
+        "\n\
+         or let each host generate its own key: run `twinsite invite NODE --listen IP`, then run \
+         the printed command on that host.\n\n\
          Then, on every host:\n\n\
          \x20 twinsite check --config /etc/twinsite/node.toml\n\
          \x20 systemctl enable --now twinsite-guardian twinsite-node\n",
     )?;
+
     print_dns_records(spec)?;
     let Some(client) = founded.client.as_deref().map(shell_path) else {
         let folder = shell_path(file.parent().unwrap_or(file));
         return output::line(&format!(
-            "and on this machine, because every admin is withdrawn:\n\n  twinsite credentials issue NAME --role admin --folder {folder}"
+            "and on this machine, because every admin is withdrawn:\n\n  twinsite credentials \
+             issue NAME --role admin --folder {folder}"
         ));
     };
+
     output::line(&format!(
         "and on this machine:\n\n  twinsite status --client {client}"
     ))?;
     if let Some(acme) = &spec.acme {
         output::line(&format!(
             "  twinsite certificate list --client {client}\n\n\
-             The cluster orders its HTTPS certificates at {}, and accepts that authority's terms of service.",
+             The cluster orders its HTTPS certificates at {}, and accepts that authority's terms \
+             of service.",
             acme.directory
         ))?;
     }
+
     Ok(())
 }
 
-/// Prints the records of a service with two entrances. Clients find the second one only through them.
+/// Prints the records of a service with two entrances. Clients find the second one only through
+/// them.
 fn print_dns_records(spec: &ClusterSpec) -> Result<(), CliError> {
     let certificates = spec.acme_certificates();
     let mut hosts: Vec<_> = certificates.iter().flat_map(HostNames::iter).collect();
     if hosts.is_empty() {
         hosts.push("YOUR-HOST-NAME");
     }
+
     let entrances = spec
         .floating_ips
         .iter()
@@ -343,6 +380,7 @@ fn print_dns_records(spec: &ClusterSpec) -> Result<(), CliError> {
                 .map(|host| format!("  {host}. {kind} {}\n", ip.address)),
         );
     }
+
     if records.is_empty() {
         Ok(())
     } else {
@@ -354,6 +392,7 @@ fn print_dns_records(spec: &ClusterSpec) -> Result<(), CliError> {
 pub async fn invite(arguments: &InviteArguments) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
     let mut spec = read_folder_spec(&folder)?;
+
     // Before the first start, no node responds, and the wait for that would be in vain.
     if (folder.has_run() || spec.node_named(&arguments.node).is_none())
         && let Ok(client) =
@@ -362,6 +401,7 @@ pub async fn invite(arguments: &InviteArguments) -> Result<Exit, CliError> {
     {
         spec = known;
     }
+
     hand_over_files(
         &folder,
         &spec,
@@ -372,7 +412,8 @@ pub async fn invite(arguments: &InviteArguments) -> Result<Exit, CliError> {
     .await
 }
 
-/// Waits for a host to join and sends it its files, generated from the folder's current specification.
+/// Waits for a host to join and sends it its files, generated from the folder's current
+/// specification.
 pub async fn hand_over_files(
     folder: &ClusterFolder,
     spec: &ClusterSpec,
@@ -384,10 +425,12 @@ pub async fn hand_over_files(
     if spec.node_named(name).is_some() {
         folder.generate_hosts(spec, &read_cluster_text(&folder.spec_file())?, &authority)?;
     }
+
     let files = folder.files_of(spec, name)?;
     let Some(node) = spec.node_named(name) else {
         return Err(CliError::Usage(format!("there is no node {name}")));
     };
+
     let invitation = Invitation::new(&authority, listen).await?;
     output::line(&format!(
         "On {}, as root, within {}:\n\n  twinsite join {}\n",
@@ -395,6 +438,7 @@ pub async fn hand_over_files(
         timeout,
         invitation.token()
     ))?;
+
     let (from, certificate) = invitation.wait(&authority, node, files, timeout.0).await?;
     folder.record_issued(&Principal::Node(node.id), &certificate)?;
     output::line(&format!(
@@ -415,10 +459,12 @@ pub async fn join(arguments: &JoinArguments) -> Result<Exit, CliError> {
             config.display()
         )));
     }
+
     let write = |path: &Path, source| CliError::Write {
         path: path.to_owned(),
         source,
     };
+
     // Check that the folder is writable before using up the token.
     let credentials = to.join("credentials");
     let home = DirBuilder::new()
@@ -426,10 +472,12 @@ pub async fn join(arguments: &JoinArguments) -> Result<Exit, CliError> {
         .mode(0o700)
         .create(&credentials);
     home.map_err(|source| write(&credentials, source))?;
+
     let probe = to.join("node.toml.new");
     write_atomically(&probe, "", 0o600)
         .and_then(|()| fs::remove_file(&probe))
         .map_err(|source| write(to, source))?;
+
     let files = accept(&arguments.token).await?;
     for (name, text) in &files {
         if let Some(mode) = mode_of(name) {
@@ -442,8 +490,10 @@ pub async fn join(arguments: &JoinArguments) -> Result<Exit, CliError> {
             write_atomically(&path, text, mode).map_err(|source| write(&path, source))?;
         }
     }
+
     output::line(&format!(
-        "{} files are in {}. Next:\n\n  twinsite check --config {}\n  systemctl enable --now twinsite-guardian twinsite-node",
+        "{} files are in {}. Next:\n\n  twinsite check --config {}\n  systemctl enable --now \
+         twinsite-guardian twinsite-node",
         files.len(),
         to.display(),
         shell_path(&config)

@@ -37,6 +37,7 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
     let file = client_file(&folder, arguments.client.client.as_deref())?;
     let cluster = folder_client(&folder, &file)?;
+
     // Nodes may have been added, and certificates withdrawn, since the folder was last updated.
     let spec = match agreed_spec(&cluster).await {
         Ok(spec) => {
@@ -57,6 +58,7 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
         endpoints,
         ..client_file(&folder, arguments.client.client.as_deref())?
     })?;
+
     let mut outcomes = Vec::new();
     for one in &renewed {
         let taken = match &one.holder {
@@ -67,19 +69,24 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
                     certificate: one.identity.certificate.clone(),
                     key: one.identity.key.clone(),
                 };
+
                 let node = spec
                     .node(*id)
                     .ok_or_else(|| CliError::Usage(format!("there is no node {id}")))?;
-                let installed = if one.was_withdrawn {
-                    Err("its certificate was withdrawn, so no key was sent; a reinstalled host needs `twinsite members replace`, and a sound host with its data needs the files"
+                let installed =
+                    if one.was_withdrawn {
+                        Err("its certificate was withdrawn, so no key was sent; a reinstalled host \
+                         needs `twinsite members replace`, and a sound host with its data needs \
+                         the files"
                         .to_owned())
-                } else {
-                    cluster
-                        .install_certificate(node.api, &files)
-                        .await
-                        .map(drop)
-                        .map_err(|error| error.to_string())
-                };
+                    } else {
+                        cluster
+                            .install_certificate(node.api, &files)
+                            .await
+                            .map(drop)
+                            .map_err(|error| error.to_string())
+                    };
+
                 Some(installed.map_err(|error| {
                     let home = folder.host(&node.name);
                     format!(
@@ -92,6 +99,7 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
         };
         outcomes.push((one, taken));
     }
+
     report(arguments, &outcomes)
 }
 
@@ -112,6 +120,7 @@ fn report(
     let failed = outcomes
         .iter()
         .any(|(_, taken)| matches!(taken, Some(Err(_))));
+
     if arguments.client.json {
         let all = outcomes.iter().map(|(one, taken)| {
             json!({
@@ -148,6 +157,7 @@ fn install(arguments: &InstallArguments) -> Result<Exit, CliError> {
         output::line("no node has run here yet: it reads these files when it starts")?;
         return Ok(Exit::Done);
     }
+
     let installed = CredentialFiles::of(&node).install(&brought, TokioRuntime::wall_now());
     let status = installed
         .map_err(|error| CliError::Refused(format!("{}: {error}", node.tls.cert.display())))?;
@@ -179,11 +189,14 @@ async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
             note: format!("in use by {}", node.node_name),
         })
         .collect();
+
     if let Some(folder) = &arguments.folder {
         let folder = ClusterFolder::at(folder);
         for issued in folder.issued(&read_stored_cluster(&folder.spec_file())?)? {
             if !listed.iter().any(|known| known.serial == issued.serial) {
-                let (serial, holder, ends) = (issued.serial, issued.holder, Some(issued.ends));
+                let serial = issued.serial;
+                let holder = issued.holder;
+                let ends = Some(issued.ends);
                 listed.push(CertificateRow {
                     serial,
                     holder,
@@ -193,6 +206,7 @@ async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
             }
         }
     }
+
     for withdrawn in &known.withdrawn {
         let note = format!(
             "WITHDRAWN {} by {}: {}",
@@ -200,13 +214,15 @@ async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
             withdrawn.by,
             twinsite_diagnostics::one_line(&withdrawn.reason)
         );
+
         match listed
             .iter_mut()
             .find(|known| known.serial == withdrawn.serial)
         {
             Some(known) => known.note = note,
             None => {
-                let (serial, holder) = (withdrawn.serial.clone(), "?".to_owned());
+                let serial = withdrawn.serial.clone();
+                let holder = "?".to_owned();
                 listed.push(CertificateRow {
                     serial,
                     holder,
@@ -216,6 +232,7 @@ async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
             }
         }
     }
+
     if arguments.client.json {
         let all = listed.iter().map(|one| {
             json!({ "serial": one.serial, "holder": one.holder, "ends_ms": one.ends.map(|ends| ends.0), "note": one.note })
@@ -223,6 +240,7 @@ async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
         output::json(&Value::Array(all.collect()))?;
         return Ok(Exit::Done);
     }
+
     let mut table = output::table(&["SERIAL", "HOLDER", "ENDS", ""]);
     for one in &listed {
         table.add_row([
@@ -236,7 +254,8 @@ async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// Returns the `status` lines about node certificates and the caller's certificate that expire soon.
+/// Returns the `status` lines about node certificates and the caller's certificate that expire
+/// soon.
 pub(crate) async fn expiry_warnings(client: &Client, file: Option<&Path>) -> Vec<String> {
     let now = TokioRuntime::wall_now();
     // An older node lacks this call, and a node without a leader knows no other node's certificate.
@@ -245,6 +264,7 @@ pub(crate) async fn expiry_warnings(client: &Client, file: Option<&Path>) -> Vec
         .ok()
         .and_then(|file| live_credentials::of_command(&file.tls).ok());
     let own = own.and_then(|own| CertificateStatus::of(&own).ok());
+
     // Root on a host uses the node's certificate, which is listed already.
     let own = own.filter(|own| {
         !known
@@ -252,6 +272,7 @@ pub(crate) async fn expiry_warnings(client: &Client, file: Option<&Path>) -> Vec
             .iter()
             .any(|node| node.serial == own.serial.as_str())
     });
+
     let mut ending: Vec<_> = known
         .nodes
         .iter()
@@ -268,9 +289,11 @@ pub(crate) async fn expiry_warnings(client: &Client, file: Option<&Path>) -> Vec
     let Some((first, _)) = ending.first() else {
         return Vec::new();
     };
+
     let names: Vec<_> = ending.iter().map(|(_, name)| name.as_str()).collect();
     vec![format!(
-        "CERTIFICATES expire, the first on {} ({}): run `twinsite credentials renew` on the machine with the cluster's folder",
+        "CERTIFICATES expire, the first on {} ({}): run `twinsite credentials renew` on the \
+         machine with the cluster's folder",
         day(*first),
         names.join(", ")
     )]

@@ -29,8 +29,8 @@ pub struct CertificateListArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Also list the certificates issued from this cluster folder, created by `twinsite init` [default: only
-    /// those known to the cluster]
+    /// Also list the certificates issued from this cluster folder, created by `twinsite init`
+    /// [default: only those known to the cluster]
     #[arg(long, value_name = "FOLDER")]
     pub folder: Option<PathBuf>,
 }
@@ -51,8 +51,14 @@ pub struct RenewArguments {
     /// Renew only the certificates of these nodes and users
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
-    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current directory [default: meet]
-    #[arg(long, value_name = "FOLDER", default_value_os_t = crate::bootstrap::default_folder(), hide_default_value = true)]
+    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current
+    /// directory [default: meet]
+    #[arg(
+        long,
+        value_name = "FOLDER",
+        default_value_os_t = crate::bootstrap::default_folder(),
+        hide_default_value = true
+    )]
     pub folder: PathBuf,
 }
 
@@ -72,13 +78,15 @@ pub struct WithdrawArguments {
     /// Name of a user or node, for all its certificates; or one serial number, in hexadecimal
     #[arg(value_name = "NAME|SERIAL")]
     pub target: String,
-    /// Cluster folder that issued the certificates [default: the folder that contains your certificate, or else `meet`]
+    /// Cluster folder that issued the certificates [default: the folder that contains your
+    /// certificate, or else `meet`]
     #[arg(long, value_name = "FOLDER")]
     pub folder: Option<PathBuf>,
     /// Reason to record in the journal
     #[arg(long, default_value = "")]
     pub reason: String,
-    /// Withdraw an unknown serial number, or a certificate that a node is using; that node is then cut off
+    /// Withdraw an unknown serial number, or a certificate that a node is using; that node is then
+    /// cut off
     #[arg(long)]
     pub force: bool,
 }
@@ -110,7 +118,13 @@ pub struct CertifyArguments {
     /// Role that sets the certificate's permissions
     #[arg(long, value_name = "viewer|operator|admin")]
     pub role: Role,
-    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current directory [default: meet]
-    #[arg(long, value_name = "FOLDER", default_value_os_t = crate::bootstrap::default_folder(), hide_default_value = true)]
+    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current
+    /// directory [default: meet]
+    #[arg(
+        long,
+        value_name = "FOLDER",
+        default_value_os_t = crate::bootstrap::default_folder(),
+        hide_default_value = true
+    )]
     pub folder: PathBuf,
 }

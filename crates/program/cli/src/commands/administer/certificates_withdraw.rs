@@ -1,4 +1,5 @@
-//! `twinsite credentials withdraw`. The cluster knows only the certificates of its nodes; its folder lists the others.
+//! `twinsite credentials withdraw`. The cluster knows only the certificates of its nodes; its
+//! folder lists the others.
 
 use super::certificates_arguments::WithdrawArguments;
 use super::folder_sync::{cluster_exclusions, record_exclusions};
@@ -25,18 +26,23 @@ pub(super) async fn run(arguments: &WithdrawArguments) -> Result<Exit, CliError>
         None => ClientFile::find(named)?,
     };
     let client = client(&file)?;
-    let (cluster, before) = (client.certificates().await?, client.state().await?);
+    let cluster = client.certificates().await?;
+    let before = client.state().await?;
     let spec = stored_spec(before.state.as_ref().map_or("", |state| &state.spec_json))?;
+
     let folder = find_folder(arguments.folder.as_deref(), &file)?;
     let known = KnownCertificates::collect(cluster, &spec, &file, folder.as_ref())?;
     let serials = known.select(&arguments.target, arguments.force)?;
-    let (mut revision, mut exclusions) = (0, cluster_exclusions(&client).await?);
-    let (by, reason) = (file.principal()?.to_string(), arguments.reason.clone());
+    let mut revision = 0;
+    let mut exclusions = cluster_exclusions(&client).await?;
+    let by = file.principal()?.to_string();
+    let reason = arguments.reason.clone();
     let withdrawal = Withdrawal {
         since: TokioRuntime::wall_now(),
         by,
         reason,
     };
+
     for serial in &serials {
         revision = client
             .withdraw_certificate(serial, &arguments.reason)
@@ -47,6 +53,7 @@ pub(super) async fn run(arguments: &WithdrawArguments) -> Result<Exit, CliError>
             .entry(serial.clone())
             .or_insert_with(|| withdrawal.clone());
         record_exclusions(&client, folder.as_ref(), &exclusions);
+
         if !arguments.client.json {
             output::line(&match known.holders.get(serial) {
                 Some(holder) => {
@@ -60,11 +67,13 @@ pub(super) async fn run(arguments: &WithdrawArguments) -> Result<Exit, CliError>
             })?;
         }
     }
+
     for (serial, holder) in known.remaining(&serials) {
         anstream::eprintln!(
             "warning: {holder} also has the certificate {serial}, which is not withdrawn"
         );
     }
+
     let cut_off = known.cut_off(&serials);
     let remains = cut_off
         .as_ref()
@@ -77,11 +86,13 @@ pub(super) async fn run(arguments: &WithdrawArguments) -> Result<Exit, CliError>
     } else if let Some(((node, name), remains)) = cut_off.zip(remains) {
         if spec.node(node).is_some() {
             output::line(&format!(
-                "{name} is cut off, and counts as a failed member until you run `twinsite members remove {name}`"
+                "{name} is cut off, and counts as a failed member until you run `twinsite \
+                 members remove {name}`"
             ))?;
         }
         remains.print()?;
     }
+
     Ok(Exit::Done)
 }
 
@@ -111,6 +122,7 @@ impl KnownCertificates {
             .iter()
             .map(|node| (node.serial.clone(), node_holder(NodeId(node.node))))
             .collect();
+
         if let Some(folder) = folder {
             all.extend(
                 folder
@@ -119,6 +131,7 @@ impl KnownCertificates {
                     .map(|issued| (issued.serial, issued.holder)),
             );
         }
+
         if let Some(own) = &own
             && let Some(holder) = own
                 .names
@@ -127,13 +140,15 @@ impl KnownCertificates {
         {
             all.push((own.serial.to_string(), holder.to_string()));
         }
+
         let members = spec.nodes.iter().map(|node| (node.id, node.name.as_str()));
         let removed = cluster
             .removed
             .iter()
             .map(|node| (NodeId(node.node), node.node_name.as_str()));
         let names: Vec<_> = members.chain(removed).collect();
-        let (mut holders, mut nodes) = (BTreeMap::new(), BTreeMap::new());
+        let mut holders = BTreeMap::new();
+        let mut nodes = BTreeMap::new();
         for (serial, holder) in all
             .into_iter()
             .filter_map(|(serial, it)| Some((serial.parse::<CertificateSerial>().ok()?, it)))
@@ -145,6 +160,7 @@ impl KnownCertificates {
                 .map(|(_, name)| format!("node {name}"));
             holders.insert(serial, named.unwrap_or(holder));
         }
+
         Ok(Self {
             holders,
             nodes,
@@ -160,7 +176,8 @@ impl KnownCertificates {
             .is_some_and(|node| self.cluster.removed.iter().any(|it| it.node == node.0))
     }
 
-    /// Returns the node that loses its access, with its name. A node that reports with another certificate keeps it.
+    /// Returns the node that loses its access, with its name. A node that reports with another
+    /// certificate keeps it.
     fn cut_off(&self, serials: &[CertificateSerial]) -> Option<(NodeId, &str)> {
         let keeps_access = |node: NodeId| {
             let mut reports = self.cluster.nodes.iter().filter(|it| it.node == node.0);
@@ -172,7 +189,8 @@ impl KnownCertificates {
         of_nodes.filter(|(node, _)| !keeps_access(*node)).max()
     }
 
-    /// Returns the certificates to withdraw. The caller's own comes last, because no call succeeds after it.
+    /// Returns the certificates to withdraw. The caller's own comes last, because no call succeeds
+    /// after it.
     fn select(&self, target: &str, force: bool) -> Result<Vec<CertificateSerial>, CliError> {
         // Only the folder lists all certificates of a name.
         let named = self
@@ -183,6 +201,7 @@ impl KnownCertificates {
         if serials.is_empty() {
             serials.push(self.serial(target, force)?);
         }
+
         let mut nodes = self.cluster.nodes.iter();
         if !force
             && let Some(node) =
@@ -194,6 +213,7 @@ impl KnownCertificates {
                 .filter(|it| self.is_removed(it))
                 .map(CertificateSerial::as_str)
                 .collect();
+
             let former = if former.is_empty() {
                 String::new()
             } else {
@@ -203,11 +223,14 @@ impl KnownCertificates {
                 )
             };
             return Err(CliError::Refused(format!(
-                "{0} uses this certificate now and would be cut off: run `twinsite credentials renew {0}` and then withdraw {1}, or use --force{former}",
+                "{0} uses this certificate now and would be cut off: run `twinsite credentials \
+                 renew {0}` and then withdraw {1}, or use --force{former}",
                 node.node_name, node.serial
             )));
         }
-        // The certificate in use comes first, because the node would learn the secrets that follow another withdrawal.
+
+        // The certificate in use comes first, because the node would learn the secrets that follow
+        // another withdrawal.
         let is_in_use = |serial: &CertificateSerial| {
             self.cluster
                 .nodes
@@ -224,6 +247,7 @@ impl KnownCertificates {
         } else {
             "name the cluster's folder with --folder"
         };
+
         // A name such as `ada` is hexadecimal too.
         let has_digit = target.bytes().any(|byte| byte.is_ascii_digit());
         match target.parse::<CertificateSerial>() {
@@ -251,6 +275,7 @@ impl KnownCertificates {
                     .iter()
                     .any(|one| one.serial == serial.as_str())
         };
+
         self.holders
             .iter()
             .filter(|(serial, holder)| Some(name(holder)) == wanted && !is_withdrawn(serial))
@@ -263,13 +288,15 @@ fn name(holder: &str) -> &str {
     holder.split_once(' ').map_or(holder, |(_, name)| name)
 }
 
-/// Finds the folder that issued the caller's certificate. Another cluster's folder would give wrong serial numbers.
+/// Finds the folder that issued the caller's certificate. Another cluster's folder would give wrong
+/// serial numbers.
 pub(super) fn find_folder(
     named: Option<&Path>,
     file: &ClientFile,
 ) -> Result<Option<ClusterFolder>, CliError> {
     let credentials = live_credentials::of_command(&file.tls)?;
-    let (path, certificate) = (&file.tls.cert, credentials.cert());
+    let path = &file.tls.cert;
+    let certificate = credentials.cert();
     let open =
         |root: &Path| Some(ClusterFolder::at(root)).filter(|folder| folder.has_signed(certificate));
     let Some(root) = named else {
@@ -279,7 +306,12 @@ pub(super) fn find_folder(
             .chain([Path::new("meet")])
             .find_map(open));
     };
-    open(root).map(Some).ok_or_else(|| CliError::Usage(format!(
-        "{} does not hold the authority of your certificate: name the folder that `twinsite init` created for this cluster", root.display()
-    )))
+
+    open(root).map(Some).ok_or_else(|| {
+        CliError::Usage(format!(
+            "{} does not hold the authority of your certificate: name the folder that `twinsite \
+             init` created for this cluster",
+            root.display()
+        ))
+    })
 }

@@ -9,7 +9,8 @@ use twinsite_model::{ClusterSpec, Exclusions, Generation};
 use twinsite_node_config::config::read_cluster_text;
 use twinsite_node_config::live_credentials;
 
-/// Creates a client whose answers may be written into the folder. Fails if the two belong to different clusters.
+/// Creates a client whose answers may be written into the folder. Fails if the two belong to
+/// different clusters.
 pub(super) fn folder_client(folder: &ClusterFolder, file: &ClientFile) -> Result<Client, CliError> {
     folder.check_caller(live_credentials::of_command(&file.tls)?.cert())?;
     client(file)
@@ -32,8 +33,8 @@ pub(super) async fn sync_exclusions(
     Ok(folder.record_exclusions(&cluster_exclusions(client).await?)?)
 }
 
-/// Records the exclusions after a command has added one. It makes no call, because the command may have excluded the
-/// caller, or the node that took its calls.
+/// Records the exclusions after a command has added one. It makes no call, because the command may
+/// have excluded the caller, or the node that took its calls.
 pub(super) fn record_exclusions(
     client: &Client,
     folder: Option<&ClusterFolder>,
@@ -47,7 +48,8 @@ pub(super) fn record_exclusions(
     }
 }
 
-/// Saves the cluster's committed specification and its exclusions. Returns the specification and the state's revision.
+/// Saves the cluster's committed specification and its exclusions. Returns the specification and
+/// the state's revision.
 pub(super) async fn sync_folder(
     folder: &ClusterFolder,
     client: &Client,

@@ -23,19 +23,20 @@ pub(crate) async fn reload(arguments: &ReloadArguments) -> Result<Exit, CliError
 
 /// `twinsite members wait`.
 pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
-    let (client, name, json) = (
-        connect(&arguments.client)?,
-        &arguments.node,
-        arguments.client.json,
-    );
+    let client = connect(&arguments.client)?;
+    let name = &arguments.node;
+    let json = arguments.client.json;
     let node = node_id(&client, name).await?.0;
-    let (began, mut printed) = (Instant::now(), None);
+    let began = Instant::now();
+
+    let mut printed = None;
     loop {
         // A wait of hours must outlast an election.
         let load = client
             .state()
             .await
             .map_or(HostLoad::Unknown, |response| HostLoad::of(&response, node));
+
         let is_late = arguments
             .timeout
             .is_some_and(|timeout| began.elapsed() >= *timeout);
@@ -52,6 +53,7 @@ pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
         } else if !json && printed.replace(load.clone()).as_ref() != Some(&load) {
             output::line(&format!("{name} {load}"))?;
         }
+
         if is_final {
             return Ok(if load == HostLoad::Carries(0) {
                 Exit::Done
@@ -83,6 +85,7 @@ impl HostLoad {
         {
             return Self::Owns(ip.name.clone());
         }
+
         let member = response
             .health
             .iter()

@@ -31,26 +31,24 @@ const MOVE_MAX: Duration = Duration::from_secs(30);
 
 /// `twinsite members remove`.
 pub(crate) async fn remove(arguments: &RemoveArguments) -> Result<Exit, CliError> {
-    let (file, name) = (
-        ClientFile::find(arguments.client.client.as_deref())?,
-        &arguments.node,
-    );
+    let file = ClientFile::find(arguments.client.client.as_deref())?;
+    let name = &arguments.node;
     let client = client(&file)?;
     let node = node_id(&client, name).await?;
     let mut remains = remains_of(&client, node, name).await?;
     if let Some(question) = removal_question(name, &remains) {
         confirm(&question, arguments.yes)?;
     }
+
     if !remains.owned.is_empty() {
         for ip in &remains.owned {
             move_away(&client, ip).await;
         }
         remains = remains_of(&client, node, name).await?;
     }
-    let (folder, mut exclusions) = (
-        find_folder(None, &file)?,
-        cluster_exclusions(&client).await?,
-    );
+
+    let folder = find_folder(None, &file)?;
+    let mut exclusions = cluster_exclusions(&client).await?;
     let revision = retire(&client, node, name).await?;
     exclusions.removed.insert(node, name.parse().ok());
     record_exclusions(&client, folder.as_ref(), &exclusions);
@@ -60,6 +58,7 @@ pub(crate) async fn remove(arguments: &RemoveArguments) -> Result<Exit, CliError
         output::line(&format!("{name} is removed; its id never comes back"))?;
         remains.print()?;
     }
+
     Ok(Exit::Done)
 }
 
@@ -73,19 +72,21 @@ async fn remains_of(client: &Client, node: NodeId, name: &str) -> Result<NodeRem
 fn removal_question(name: &str, remains: &NodeRemains) -> Option<String> {
     let effect = match remains.carried.filter(|count| *count > 0) {
         _ if !remains.owned.is_empty() => format!(
-            "owns {}, which will move to another node. Its connections will be reset; `twinsite switchover` and `twinsite members wait {name}` avoid that",
+            "owns {}, which will move to another node. Its connections will be reset; `twinsite \
+             switchover` and `twinsite members wait {name}` avoid that",
             remains.owned.join(", ")
         ),
         Some(count) => format!(
-            "carries {count} connections, which will be reset; `twinsite members wait {name}` avoids that"
+            "carries {count} connections, which will be reset; `twinsite members wait {name}` \
+             avoids that"
         ),
         None => return None,
     };
     Some(format!("{name} {effect}. Remove {name} permanently?"))
 }
 
-/// Switches an address over to another node, so that removing its owner interrupts no client. This is best effort: a refused
-/// move does not block the removal.
+/// Switches an address over to another node, so that removing its owner interrupts no client. This
+/// is best effort: a refused move does not block the removal.
 async fn move_away(client: &Client, ip: &str) {
     let wanted = v1::Move {
         floating_ip: ip.to_owned(),
@@ -98,6 +99,7 @@ async fn move_away(client: &Client, ip: &str) {
     else {
         return;
     };
+
     let deadline = Instant::now() + MOVE_MAX;
     while Instant::now() < deadline {
         let state = client.operation(operation).await;
@@ -136,6 +138,7 @@ async fn list_members(arguments: &QueryArguments) -> Result<Exit, CliError> {
     })
     .await?;
     let health = answer.health.unwrap_or_default();
+
     // Without a leader, reachability is taken from the node that answers.
     let hears = |id| id == health.node || health.hears.contains(&id);
     let heard = |member: &v1::Member| {
@@ -158,6 +161,7 @@ async fn list_members(arguments: &QueryArguments) -> Result<Exit, CliError> {
         output::json(&Value::Array(members.collect()))?;
         return Ok(exit);
     }
+
     let mut table = output::table(&["ID", "NODE", "ADDRESS", "PART", "HEARD", "LOG UP TO"]);
     for member in &health.members {
         let part = match (member.leads, member.votes) {
@@ -165,6 +169,7 @@ async fn list_members(arguments: &QueryArguments) -> Result<Exit, CliError> {
             (_, true) => "voter",
             _ => "learner",
         };
+
         let heard = heard(member).map_or("?", |heard| if heard { "yes" } else { "NO" });
         let matched = member
             .matched
@@ -188,12 +193,14 @@ async fn add_member(arguments: &AddArguments) -> Result<Exit, CliError> {
     struct Fragment {
         node: Vec<NodeSpec>,
     }
+
     let Some(file) = &arguments.file else {
         let wanted = arguments.site.as_ref().zip(arguments.address);
         let (site, address) =
             wanted.ok_or_else(|| CliError::Usage("write --site and --address".to_owned()))?;
         return add_at_site(arguments, site, address).await;
     };
+
     let path = file.display();
     let fragment: Fragment =
         read_toml(file, FILE_BYTES_MAX).map_err(|error| CliError::Usage(error.to_string()))?;
@@ -202,9 +209,11 @@ async fn add_member(arguments: &AddArguments) -> Result<Exit, CliError> {
             "{path}: write exactly one [[node]] table, as in cluster.toml"
         )));
     };
+
     let revision = put_node(&connect(&arguments.client)?, node).await?;
     let text = format!(
-        "{} is in the specification. Start it; it receives the log first, and becomes a voter when it has caught up",
+        "{} is in the specification. Start it; it receives the log first, and becomes a voter \
+         when it has caught up",
         node.name
     );
     done(&arguments.client, revision, &text)

@@ -1,4 +1,5 @@
-//! `twinsite members add --site` and `members replace`: makes a new host a member, and gives it its files.
+//! `twinsite members add --site` and `members replace`: makes a new host a member, and gives it its
+//! files.
 
 use super::bootstrap::{hand_over_files, read_folder_spec};
 use super::folder_sync::{folder_client, sync_folder};
@@ -25,6 +26,7 @@ pub(crate) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
     )?;
     let known = agreed_spec(&client).await?;
     let former = known.node_named(&arguments.node).cloned();
+
     // A forced recovery, or an interrupted run of this command, has removed the node already.
     let Some(model) = former
         .clone()
@@ -38,6 +40,7 @@ pub(crate) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
         );
         return Err(CliError::Usage(problem));
     };
+
     let former_ip = folder
         .former_node(&arguments.node)
         .map_or(model.peer.ip(), |node| node.peer.ip());
@@ -85,6 +88,7 @@ async fn move_redis_server(client: &Client, node: &NodeSpec, from: IpAddr) -> Re
     else {
         return Ok(());
     };
+
     server.address.set_ip(node.peer.ip());
     let text = format!("its Redis server is expected at {}", server.address);
     let json = String::from_utf8_lossy(&spec::to_json(&spec)).into_owned();
@@ -134,6 +138,7 @@ async fn deliver_files(
             super::bootstrap::copy_command(&folder.host(&node.name), node.peer.ip())
         ))?;
     }
+
     output::line(
         "If the hosts use the firewall, run `systemctl reload twinsite-firewall` on each of them.",
     )?;
@@ -148,6 +153,7 @@ pub(super) async fn add_at_site(
 ) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
     folder.authority(&read_folder_spec(&folder)?)?;
+
     let client = folder_client(
         &folder,
         &client_file(&folder, arguments.client.client.as_deref())?,
@@ -172,6 +178,7 @@ pub(super) async fn add_at_site(
             new
         }
     };
+
     // The files of a removed host outlast it, and go with its name.
     let former_ip = folder
         .former_node(&new.name)
@@ -195,6 +202,7 @@ fn sibling(
             known.join(", ")
         )));
     };
+
     let mut names =
         (1..=u16::MAX).filter_map(|number| NodeName::new(format!("{site}-{number}")).ok());
     let name = names.find(|name| spec.node_named(name).is_none());
@@ -210,6 +218,7 @@ fn sibling(
             "--site {site}: no name fits; describe the node in a file instead"
         )));
     };
+
     let mut node = NodeSpec {
         name,
         site: site.clone(),

@@ -1,5 +1,5 @@
-//! `twinsite recover`: forced recovery after a permanent loss of quorum. It runs offline on one survivor, and
-//! the operator names the lost nodes.
+//! `twinsite recover`: forced recovery after a permanent loss of quorum. It runs offline on one
+//! survivor, and the operator names the lost nodes.
 
 use crate::commands::arguments::RecoverArguments;
 use crate::error::{CliError, Exit};
@@ -30,8 +30,9 @@ pub(crate) async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> 
     let lost = lost_nodes(&loaded, &arguments.lost)?;
     let attested = attested(&arguments.lost, &arguments.attest_power_off)?;
     refuse_if_a_quorum_answers(&loaded, &credentials).await?;
-    // Write the note before rewriting the disk, so that a crash in between cannot leave an unrecorded
-    // recovery. If the recovery fails, the note names a generation that does not exist and is ignored.
+    // Write the note before rewriting the disk, so that a crash in between cannot leave an
+    // unrecorded recovery. If the recovery fails, the note names a generation that does not exist
+    // and is ignored.
     let named = lost.iter().map(|(id, name)| LostNode {
         id: *id,
         name: name.to_string(),
@@ -68,8 +69,8 @@ pub(crate) async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> 
         }))?;
     } else {
         output::line(&format!(
-            "{} is now the only member, in generation {}. It kept {} log entries that may not have been \
-             committed.",
+            "{} is now the only member, in generation {}. It kept {} log entries that may not \
+             have been committed.",
             loaded.me.name, recovered.generation, recovered.adopted
         ))?;
         if !unnamed.is_empty() {
@@ -79,17 +80,20 @@ pub(crate) async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> 
                 ids.join(", ")
             ))?;
         }
+
         output::line(
-            "Start it now. Nodes of the older generation stop when they learn of the new one: bring each \
-             host back with `twinsite members replace NAME` and an empty data directory. That, or `twinsite backup`, \
-             also records the generation for a later restore.",
+            "Start it now. Nodes of the older generation stop when they learn of the new one: \
+             bring each host back with `twinsite members replace NAME` and an empty data \
+             directory. That, or `twinsite backup`, also records the generation for a later \
+             restore.",
         )?;
     }
     Ok(Exit::Done)
 }
 
-/// Refuses the recovery if this node and the reachable voters still form a quorum. A recovery splits the
-/// cluster permanently: every other live node stops at its next contact with the survivor.
+/// Refuses the recovery if this node and the reachable voters still form a quorum. A recovery
+/// splits the cluster permanently: every other live node stops at its next contact with the
+/// survivor.
 async fn refuse_if_a_quorum_answers(
     loaded: &HostConfig,
     credentials: &TlsCredentials,
@@ -104,6 +108,7 @@ async fn refuse_if_a_quorum_answers(
         .iter()
         .filter(|node| node.kind.votes())
         .collect();
+
     let others = voters.iter().filter(|node| node.id != loaded.me.id);
     let pings =
         others.map(async |node| (&node.name, peers.ping(node.id, PING_TIMEOUT).await.is_ok()));
@@ -115,8 +120,8 @@ async fn refuse_if_a_quorum_answers(
         .collect();
     if alive.len() + 1 > voters.len() / 2 {
         let problem = format!(
-            "{} answer: together with this node they are a quorum, and no data is lost; start this node as usual, or \
-             stop them first",
+            "{} answer: together with this node they are a quorum, and no data is lost; start \
+             this node as usual, or stop them first",
             alive.join(", ")
         );
         return Err(CliError::Usage(problem));
@@ -126,7 +131,8 @@ async fn refuse_if_a_quorum_answers(
 
 /// Reads the current contents of the survivor's disk.
 fn read_disk(loaded: &HostConfig) -> Result<DiskContents, CliError> {
-    let (cluster, node) = (loaded.spec.cluster.clone(), loaded.me.id);
+    let cluster = loaded.spec.cluster.clone();
+    let node = loaded.me.id;
     let identity = DiskIdentity {
         cluster,
         node,
@@ -139,7 +145,8 @@ fn read_disk(loaded: &HostConfig) -> Result<DiskContents, CliError> {
     Ok(contents?)
 }
 
-/// Resolves the lost nodes. Every other voter must be named, so that the operator knows which nodes are given up.
+/// Resolves the lost nodes. Every other voter must be named, so that the operator knows which nodes
+/// are given up.
 fn lost_nodes(
     loaded: &HostConfig,
     named: &[String],
@@ -158,6 +165,7 @@ fn lost_nodes(
         }
         lost.insert(node.id, node.name);
     }
+
     let missing: Vec<_> = loaded
         .spec
         .nodes
@@ -165,12 +173,13 @@ fn lost_nodes(
         .filter(|node| node.kind.votes() && node.id != loaded.me.id && !lost.contains_key(&node.id))
         .map(|node| node.name.as_str())
         .collect();
+
     if missing.is_empty() {
         Ok(lost)
     } else {
         Err(CliError::Usage(format!(
-            "voters that are not named as lost: {}; if one of them still works, start it instead of \
-             recovering; otherwise add --lost {}",
+            "voters that are not named as lost: {}; if one of them still works, start it \
+             instead of recovering; otherwise add --lost {}",
             missing.join(", "),
             missing.join(" --lost ")
         )))
@@ -182,13 +191,14 @@ fn attested(lost: &[String], again: &[String]) -> Result<bool, CliError> {
     if again.is_empty() {
         return Ok(false);
     }
+
     let lost: BTreeSet<_> = lost.iter().collect();
     let again: BTreeSet<_> = again.iter().collect();
     if lost == again {
         Ok(true)
     } else {
         let problem = "--attest-power-off must name exactly the nodes named by --lost; power off the \
-                       others, or omit the option to wait until the last lease expires";
+             others, or omit the option to wait until the last lease expires";
         Err(CliError::Usage(problem.to_owned()))
     }
 }

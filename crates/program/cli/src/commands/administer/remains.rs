@@ -12,7 +12,8 @@ pub(super) struct NodeRemains {
     name: String,
     /// The floating IPs that it owns.
     pub(super) owned: Vec<String>,
-    /// The connections that it carries from before a move or a reload; `None` if it does not report.
+    /// The connections that it carries from before a move or a reload; `None` if it does not
+    /// report.
     pub(super) carried: Option<u32>,
     secrets: Vec<Secret>,
 }
@@ -24,7 +25,8 @@ struct Secret {
 }
 
 impl NodeRemains {
-    /// Reads a state from before the change. A node that is no member any more counts as a serving one.
+    /// Reads a state from before the change. A node that is no member any more counts as a serving
+    /// one.
     pub(super) fn of(
         response: &v1::GetStateResponse,
         spec: &ClusterSpec,
@@ -38,6 +40,7 @@ impl NodeRemains {
             .iter()
             .flat_map(|health| &health.members)
             .find(|it| it.id == node.0);
+
         let format = Format(response.state.as_ref().map_or(0, |state| state.format));
         let kind = spec.node(node).map(|node| node.kind);
         Self {
@@ -73,6 +76,7 @@ impl NodeRemains {
                 "{name} did not report: any connections that it carried are reset"
             )),
         };
+
         let heading =
             format!("If the host of {name} is in other hands, replace the secrets that it knew:");
         let secrets = self
@@ -96,7 +100,8 @@ impl NodeRemains {
     }
 }
 
-/// Returns the secrets that a node of this kind has. The specification decides, because the host may not respond, or may lie.
+/// Returns the secrets that a node of this kind has. The specification decides, because the host
+/// may not respond, or may lie.
 fn secrets(spec: &ClusterSpec, kind: NodeKind, format: Format) -> Vec<Secret> {
     let automatic = |or_else| {
         if format >= Format::EXCLUSIONS {
@@ -105,11 +110,13 @@ fn secrets(spec: &ClusterSpec, kind: NodeKind, format: Format) -> Vec<Secret> {
             or_else
         }
     };
+
     let has_acme = kind.serves() && spec.acme.is_some();
     let has_dns = has_acme && spec.acme.as_ref().is_some_and(|acme| acme.dns.is_some());
     let has_provider = has_dns || spec.floating_ips.iter().any(|ip| ip.provider.needs_calls());
     let has_redis =
         !spec.redis.servers.is_empty() || spec.sessions.store != SessionStoreKind::Embedded;
+
     let has_route_secrets = spec.routes.iter().any(|route| route.basic_auth.is_some());
     let all = [
         (
@@ -135,12 +142,14 @@ fn secrets(spec: &ClusterSpec, kind: NodeKind, format: Format) -> Vec<Secret> {
         (
             kind.serves() && has_redis,
             "Redis password",
-            "change it in the servers and in each host's `credentials`, then run `systemctl restart twinsite-node twinsite-redis-endpoint` there",
+            "change it in the servers and in each host's `credentials`, then run `systemctl \
+             restart twinsite-node twinsite-redis-endpoint` there",
         ),
         (
             has_provider,
             "provider credentials, if the host had them",
-            "revoke them at the provider, put new ones in each host's `credentials`, then run `systemctl restart twinsite-node` there",
+            "revoke them at the provider, put new ones in each host's `credentials`, then run \
+             `systemctl restart twinsite-node` there",
         ),
         (
             has_route_secrets,
@@ -155,9 +164,11 @@ fn secrets(spec: &ClusterSpec, kind: NodeKind, format: Format) -> Vec<Secret> {
         (
             true,
             "notification URLs and passwords, if the host had them",
-            "put new ones in each host's `credentials`, then run `systemctl restart twinsite-node` there",
+            "put new ones in each host's `credentials`, then run `systemctl restart \
+             twinsite-node` there",
         ),
     ];
+
     all.into_iter()
         .filter(|(is_known, ..)| *is_known)
         .map(|(_, what, remedy)| Secret { what, remedy })
@@ -193,6 +204,7 @@ mod tests {
             owner,
             ..Default::default()
         }];
+
         let members = vec![v1::Member {
             id: 1,
             carried_connections: Some(6),

@@ -21,8 +21,8 @@ struct RunningNode {
 ///
 /// # Errors
 ///
-/// Returns [`CliError::Refused`] in that case. A folder without a usable client file is not an error, because
-/// no node can be queried.
+/// Returns [`CliError::Refused`] in that case. A folder without a usable client file is not an
+/// error, because no node can be queried.
 pub(crate) fn refuse(folder: &Path) -> Result<(), CliError> {
     // Every person asks, because the cluster rejects a withdrawn or expired certificate.
     let files = client_files(folder);
@@ -36,10 +36,12 @@ pub(crate) fn refuse(folder: &Path) -> Result<(), CliError> {
     let Some(((path, file), RunningNode { api, revision })) = running.next() else {
         return Ok(());
     };
+
     Err(CliError::Refused(format!(
-        "cluster {} is not lost: the node at {api} has its state, revision {revision}. `twinsite status \
-         --client {}` shows the cluster. If the quorum is permanently lost, run `twinsite recover` on that \
-         host. To discard the cluster anyway, first stop twinsite-node on all hosts",
+        "cluster {} is not lost: the node at {api} has its state, revision {revision}. \
+         `twinsite status --client {}` shows the cluster. If the quorum is permanently lost, run \
+         `twinsite recover` on that host. To discard the cluster anyway, first stop \
+         twinsite-node on all hosts",
         file.cluster,
         path.display()
     )))

@@ -26,15 +26,16 @@ pub(super) async fn retire(
         }
         if Instant::now() >= deadline {
             return Err(CliError::Refused(format!(
-                "{name} is removed from the specification, but is still a Raft member: `twinsite members \
-                 list` shows which nodes are not heard"
+                "{name} is removed from the specification, but is still a Raft member: \
+                 `twinsite members list` shows which nodes are not heard"
             )));
         }
         sleep(ASK_EVERY).await;
     }
 }
 
-/// Whether the leader counts a node as a member. Needed because older versions do not report that a removal is done.
+/// Whether the leader counts a node as a member. Needed because older versions do not report that a
+/// removal is done.
 async fn is_member(client: &Client, node: NodeId) -> bool {
     let health = client.state().await.ok().and_then(|answer| answer.health);
     health.is_none_or(|health| health.members.iter().any(|member| member.id == node.0))

@@ -92,7 +92,8 @@ pub(crate) async fn run(command: &ServerCertificateCommand) -> Result<Exit, CliE
             let chain = read(&arguments.chain)?;
             if is_self_signed(&chain) {
                 anstream::eprintln!(
-                    "warning: {} is self-signed, so browsers will reject it; `twinsite certificate renew` replaces it",
+                    "warning: {} is self-signed, so browsers will reject it; `twinsite \
+                     certificate renew` replaces it",
                     arguments.chain.display()
                 );
                 if confirm::is_interactive() && !confirm::ask("Serve it anyway?")? {
@@ -101,11 +102,13 @@ pub(crate) async fn run(command: &ServerCertificateCommand) -> Result<Exit, CliE
                     ));
                 }
             }
+
             client
                 .import_server_certificate(chain, read(&arguments.key)?)
                 .await?;
         }
     }
+
     let list = client.server_certificates().await?;
     if command.client().json {
         output::json(&to_json(&list))
@@ -123,6 +126,7 @@ async fn renew(client: &Client, arguments: &RenewalArguments) -> Result<(), CliE
     if arguments.no_wait {
         return Ok(());
     }
+
     let is_awaited = |certificate: &v1::ServerCertificate| {
         let hosts = HostNames::new(&certificate.hosts);
         let is_named = arguments.hosts.is_empty()
@@ -135,6 +139,7 @@ async fn renew(client: &Client, arguments: &RenewalArguments) -> Result<(), CliE
             .any(|old| (&old.hosts, &old.serial) == (&certificate.hosts, &certificate.serial));
         certificate.next_order_ms.is_some() && is_named && is_old
     };
+
     let deadline = Instant::now() + RENEWAL_TIMEOUT;
     loop {
         let list = client.server_certificates().await?;
@@ -146,6 +151,7 @@ async fn renew(client: &Client, arguments: &RenewalArguments) -> Result<(), CliE
         let Some(first) = awaited.first() else {
             return Ok(());
         };
+
         let latest =
             TokioRuntime::wall_now().plus(deadline.saturating_duration_since(Instant::now()));
         let is_stuck =
@@ -156,7 +162,8 @@ async fn renew(client: &Client, arguments: &RenewalArguments) -> Result<(), CliE
             } else {
                 "its order is delayed".to_owned()
             };
-            let (hosts, next) = (first.hosts.join(","), format::time(first.next_order_ms()));
+            let hosts = first.hosts.join(",");
+            let next = format::time(first.next_order_ms());
             return Err(CliError::Refused(format!(
                 "certificate {hosts} is not renewed yet: {why}; the cluster continues at {next}"
             )));
@@ -180,6 +187,7 @@ fn to_json(list: &v1::ListServerCertificatesResponse) -> Value {
             "missing_on": it.missing_on,
         })
     };
+
     let error = |it: &v1::AuthorityError| json!({ "directory": it.directory, "error": it.error });
     json!({
         "issuer": text(&list.issuer),
@@ -193,15 +201,13 @@ fn to_text(list: &v1::ListServerCertificatesResponse) -> String {
         return "There are no HTTPS certificates. To order them, add [acme] to cluster.toml."
             .to_owned();
     }
-    let (mut table, mut notes) = (
-        output::table(&["HOSTS", "EXPIRES", "SOURCE", "STATUS"]),
-        String::new(),
-    );
+
+    let mut table = output::table(&["HOSTS", "EXPIRES", "SOURCE", "STATUS"]);
+    let mut notes = String::new();
+
     for it in &list.certificates {
-        let (hosts, expires) = (
-            one_line(&it.hosts.join(",")),
-            it.expires_ms.map_or("-".to_owned(), format::time),
-        );
+        let hosts = one_line(&it.hosts.join(","));
+        let expires = it.expires_ms.map_or("-".to_owned(), format::time);
         table.add_row([
             &hosts,
             &expires,
@@ -212,12 +218,14 @@ fn to_text(list: &v1::ListServerCertificatesResponse) -> String {
             }),
             &it.status,
         ]);
+
         if it
             .expires_ms
             .is_some_and(|expires| expires <= TokioRuntime::wall_now().0)
         {
             notes += &format!("\n{hosts}: EXPIRED");
         }
+
         if it.failures > 0 {
             notes += &format!(
                 "\n{hosts}: {}; next attempt at {}",
@@ -225,10 +233,12 @@ fn to_text(list: &v1::ListServerCertificatesResponse) -> String {
                 format::time(it.next_order_ms())
             );
         }
+
         if !it.missing_on.is_empty() {
             notes += &format!("\n{hosts}: not confirmed by {}", it.missing_on.join(", "));
         }
     }
+
     for it in &list.authority_errors {
         notes += &format!(
             "\nAuthority {} is unusable: {}",
@@ -236,6 +246,7 @@ fn to_text(list: &v1::ListServerCertificatesResponse) -> String {
             one_line(&it.error)
         );
     }
+
     if !list.issuer.is_empty() {
         notes += &format!("\nNode {} orders the certificates.", list.issuer);
     }

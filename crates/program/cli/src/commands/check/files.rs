@@ -1,4 +1,5 @@
-//! Checks the files with secrets, the host's specification, and the directories that routes publish.
+//! Checks the files with secrets, the host's specification, and the directories that routes
+//! publish.
 
 use super::findings::Findings;
 use std::path::Path;
@@ -43,6 +44,7 @@ fn published_dot_file(route: &RouteSpec) -> Option<String> {
             .iter()
             .any(|it| matches_wildcards(it.trim_start_matches('/'), name))
     };
+
     let names = files
         .root
         .read_dir()
@@ -52,6 +54,7 @@ fn published_dot_file(route: &RouteSpec) -> Option<String> {
         .filter(|name| name.starts_with('.') && name != ".well-known" && !is_hidden(name))
         .collect();
     names.sort();
+
     let names = one_line(&names.join(", "));
     (!names.is_empty()).then(|| {
         format!(
@@ -71,6 +74,7 @@ mod tests {
         for name in [".env", ".git", ".well-known", "index.html"] {
             std::fs::write(root.path().join(name), "").unwrap();
         }
+
         let route = format!(
             "name = 'a'\nfiles = {{ root = '{}', hide = ['/.git'] }}",
             root.path().display()

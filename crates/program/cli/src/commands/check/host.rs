@@ -18,6 +18,7 @@ pub(super) fn check_host(loaded: &HostConfig, config: &Path) -> Findings {
     let mut found = addresses(loaded, &runner);
     found.problems.extend(files(loaded, config, &runner));
     found.problems.extend(folders(loaded, &runner));
+
     let message = test_message(loaded.spec.cluster.clone(), loaded.me.name.clone());
     for target in NotificationTarget::all(&loaded.node.notify) {
         if let Err(error) = target.validate(&message) {
@@ -27,15 +28,18 @@ pub(super) fn check_host(loaded: &HostConfig, config: &Path) -> Findings {
             ));
         }
     }
+
     if loaded.node.data.iter().any(|part| part == "~") {
         found.warnings.push(
             "data: `~` is not expanded, and becomes a folder name; write the full path".to_owned(),
         );
     }
+
     let holds_on_interface = |ip| may_hold(loaded, ip) && loaded.node.interface(ip).is_some();
     if loaded.spec.floating_ips.iter().any(holds_on_interface) {
         found.warnings.extend(audit_warning(Path::new("/")));
     }
+
     if let Some(why) = relayed_addresses(loaded)
         .next()
         .and_then(|_| relay_obstacle())
@@ -44,11 +48,13 @@ pub(super) fn check_host(loaded: &HostConfig, config: &Path) -> Findings {
             "a planned move will close this host's connections: {why}"
         ));
     }
+
     if loaded.node.cores == Some(0) {
         found
             .problems
             .push("cores: write at least 1, or omit the key to use all cores".to_owned());
     }
+
     found
 }
 
@@ -59,24 +65,28 @@ fn audit_warning(root: &Path) -> Option<String> {
         !line.starts_with('#') && line.contains("exclude") && line.contains("NETFILTER_CFG")
     };
     (root.join("run/auditd.pid").exists() && !rules.lines().any(excludes)).then(|| {
-        "auditd runs, and would log about 1 GB a day while this host holds a floating IP: unless you have done so, add \
-         `-a always,exclude -F msgtype=NETFILTER_CFG -F exe=/usr/bin/twinsite` to /etc/audit/rules.d, and run `augenrules --load`"
+        "auditd runs, and would log about 1 GB a day while this host holds a floating IP: \
+         unless you have done so, add `-a always,exclude -F msgtype=NETFILTER_CFG -F \
+         exe=/usr/bin/twinsite` to /etc/audit/rules.d, and run `augenrules --load`"
             .to_owned()
     })
 }
 
 /// Addresses at which the node itself listens, and ports of the floating IPs.
 fn addresses(loaded: &HostConfig, runner: &EffectiveUser) -> Findings {
-    let (mut found, me) = (Findings::default(), &loaded.me);
+    let mut found = Findings::default();
+    let me = &loaded.me;
     let here = |address: &SocketAddr| {
         address.ip().is_unspecified() || is_local(address.ip()).unwrap_or(true)
     };
     if !here(&me.peer) {
         let what = format!(
-            "this host does not have {}, the address of {}: its files belong on another host, or the address is missing",
+            "this host does not have {}, the address of {}: its files belong on another host, \
+             or the address is missing",
             me.peer.ip(),
             me.name
         );
+
         // Checking files before they are copied to their host is not an error.
         let list = if *runner == EffectiveUser::Caller {
             &mut found.warnings
@@ -86,6 +96,7 @@ fn addresses(loaded: &HostConfig, runner: &EffectiveUser) -> Findings {
         list.push(what);
         return found;
     }
+
     let own = [("node.peer", me.peer), ("node.api", me.api)].into_iter();
     let own = own.chain(
         me.http
@@ -101,6 +112,7 @@ fn addresses(loaded: &HostConfig, runner: &EffectiveUser) -> Findings {
             .map(|metrics| ("metrics.listen", metrics.listen)),
     );
     found.warnings.extend(entrances_without_route(loaded));
+
     let listeners = HostListeners::read().unwrap_or_default();
     for (key, address) in own {
         if !here(&address) {
@@ -113,6 +125,7 @@ fn addresses(loaded: &HostConfig, runner: &EffectiveUser) -> Findings {
             ));
         }
     }
+
     for ip in loaded
         .spec
         .floating_ips
@@ -126,6 +139,7 @@ fn addresses(loaded: &HostConfig, runner: &EffectiveUser) -> Findings {
             .problems
             .extend(taken.map(|what| format!("floating IP `{}`: {what}", ip.name)));
     }
+
     found
 }
 
@@ -164,7 +178,8 @@ fn other_program(listener: &HostListener) -> Option<String> {
     (!program.name.starts_with("twinsite")).then_some(program.name)
 }
 
-/// Checks the files that the node reads directly. systemd passes those in `credentials` to the service.
+/// Checks the files that the node reads directly. systemd passes those in `credentials` to the
+/// service.
 fn files(loaded: &HostConfig, config: &Path, runner: &EffectiveUser) -> Vec<String> {
     let handed_over = config.parent().unwrap_or(Path::new("")).join("credentials");
     let node = &loaded.node;
@@ -181,6 +196,7 @@ fn files(loaded: &HostConfig, config: &Path, runner: &EffectiveUser) -> Vec<Stri
         &node.tls.key,
     ]
     .into_iter();
+
     let files =
         files.chain(certificates.flat_map(|certificate| [&*certificate.chain, &*certificate.key]));
     let sessions = [
@@ -194,6 +210,7 @@ fn files(loaded: &HostConfig, config: &Path, runner: &EffectiveUser) -> Vec<Stri
         .iter()
         .flat_map(|program| [&program.check, &program.on_change])
         .flatten();
+
     let files = files.chain(
         commands
             .map(|command| Path::new(&command.program))
@@ -215,6 +232,7 @@ fn folders(loaded: &HostConfig, runner: &EffectiveUser) -> Vec<String> {
             .cannot_write_into(folder)
             .filter(|_| !is_made(folder))
     };
+
     let data = cannot_write(&loaded.node.data).map(|why| format!("data directory {why}"));
     let log = loaded.node.access_log.as_ref().and_then(|log| {
         let folder = log.parent()?;
@@ -242,6 +260,7 @@ mod tests {
             fs::write(file, text).unwrap();
         };
         assert_eq!(audit_warning(root.path()), None);
+
         write("run/auditd.pid", "7");
         let warning = audit_warning(root.path()).unwrap();
         let rule = warning.split('`').nth(1).unwrap();

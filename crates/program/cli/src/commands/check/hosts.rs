@@ -16,6 +16,7 @@ pub(super) async fn run(arguments: &ClientArguments) -> Result<Exit, CliError> {
     if let Some(warning) = checked.bootstrap_warning() {
         anstream::eprintln!("warning: {}", one_line(&warning));
     }
+
     let mut problems = checked.differences;
     for host in &checked.hosts {
         let lines = host
@@ -25,12 +26,14 @@ pub(super) async fn run(arguments: &ClientArguments) -> Result<Exit, CliError> {
             .filter(|line| !line.is_empty());
         problems.extend(lines.map(|line| format!("{}: {line}", host.node_name)));
     }
+
     let names: Vec<_> = checked
         .hosts
         .iter()
         .filter(|host| host.error.is_empty())
         .map(|host| &*host.node_name)
         .collect();
+
     if arguments.json {
         output::json(&json!({ "ok": problems.is_empty(), "hosts": names, "problems": problems }))?;
     } else {
@@ -43,6 +46,7 @@ pub(super) async fn run(arguments: &ClientArguments) -> Result<Exit, CliError> {
             output::line(&format!("problem: {}", one_line(problem)))?;
         }
     }
+
     Ok(if problems.is_empty() {
         Exit::Done
     } else {

@@ -1,4 +1,5 @@
-//! `twinsite check --timing`: the margins that the running nodes have measured, and the profiles that fit them.
+//! `twinsite check --timing`: the margins that the running nodes have measured, and the profiles
+//! that fit them.
 
 use crate::commands::arguments::ClientArguments;
 use crate::commands::connect::{agreed_spec, connect, enter_cluster_namespace};
@@ -37,12 +38,14 @@ impl Measurements {
                     MoveReason::OwnerSilent | MoveReason::OwnerReleased
                 ) && format::age(operation.ended_ms) < ENOUGH
             };
+
             let lost_owners = client
                 .operations()
                 .await?
                 .iter()
                 .filter(is_recent_loss)
                 .count();
+
             let spec = agreed_spec(&client).await?;
             Ok(Self {
                 in_use: spec.profile,
@@ -77,20 +80,28 @@ impl Measurements {
             Duration::from_millis(self.margins().map(|(_, margins)| margins.period_ms).sum());
         if period < ENOUGH {
             let period = rounded(period);
-            caveats.push(format!("the renewals cover only {period}; rare stalls need a week to show, and a restart forgets them"));
+            caveats.push(format!(
+                "the renewals cover only {period}; rare stalls need a week to show, and a \
+                 restart forgets them"
+            ));
         }
+
         if self.lost_owners > 0 {
             caveats.push(format!(
-                "failovers from a lost owner in the last week: {}; a stall that ends a node is not measured, so read `twinsite events` before you shorten the lease",
+                "failovers from a lost owner in the last week: {}; a stall that ends a node is \
+                 not measured, so read `twinsite events` before you shorten the lease",
                 self.lost_owners
             ));
         }
+
         if self.timing != Timing::of(self.in_use) {
             caveats.push(
-                "`[timing]` changes the profile in use; the fits are those of the unchanged profiles"
+                "`[timing]` changes the profile in use; the fits are those of the unchanged \
+                 profiles"
                     .to_owned(),
             );
         }
+
         let silent = self
             .checked
             .hosts
@@ -103,6 +114,7 @@ impl Measurements {
                 silent.join(", ")
             ));
         }
+
         let guests: Vec<_> = self
             .margins()
             .filter(|(_, it)| it.virtual_machine)
@@ -110,10 +122,12 @@ impl Measurements {
             .collect();
         if !guests.is_empty() {
             caveats.push(format!(
-                "virtual machines ({}) cannot measure their own pauses; keep `wan` if an owner may be paused or migrated",
+                "virtual machines ({}) cannot measure their own pauses; keep `wan` if an owner \
+                 may be paused or migrated",
                 guests.join(", ")
             ));
         }
+
         caveats
     }
 
@@ -123,6 +137,7 @@ impl Measurements {
             return "The nodes have no measurements yet; they are new, or run an older version."
                 .to_owned();
         }
+
         let mut nodes = output::table(&[
             "NODE",
             "ROUND TRIP",
@@ -132,6 +147,7 @@ impl Measurements {
             "99.9 %",
             "ALL",
         ]);
+
         for (node, margins) in self.margins() {
             let within = |share| {
                 percentile(&margins.renewal_delays, share)
@@ -147,6 +163,7 @@ impl Measurements {
                 within(1.0),
             ]);
         }
+
         let mut profiles = output::table(&["PROFILE", "FIT", "WHY"]);
         for assessment in &self.checked.profiles {
             let fit = fit_name(assessment.fit()).replace('_', " ");
@@ -156,10 +173,15 @@ impl Measurements {
                 one_line(&assessment.reason),
             ]);
         }
+
         let verdict = match self.shortest() {
-            Some(shortest) => format!("The shortest profile that it can bear is `{}`.", one_line(shortest)),
+            Some(shortest) => format!(
+                "The shortest profile that it can bear is `{}`.",
+                one_line(shortest)
+            ),
             None => {
-                "No profile has a good margin; use `wan`, and lengthen its `[timing]` if it is too short."
+                "No profile has a good margin; use `wan`, and lengthen its `[timing]` if it is \
+                 too short."
                     .to_owned()
             }
         };
@@ -167,9 +189,13 @@ impl Measurements {
             "{nodes}\n\n{profiles}\n\nThe cluster uses `{}`. {verdict}",
             self.in_use
         );
+
         if *shown != self.timing {
-            text += "\nnote: the inequalities above are not this cluster's; on a host, add `--config /etc/twinsite/node.toml`";
+            text += "\n\
+                 note: the inequalities above are not this cluster's; on a host, add `--config \
+                 /etc/twinsite/node.toml`";
         }
+
         for caveat in self.caveats() {
             text += &format!("\nnote: {}", one_line(&caveat));
         }
@@ -186,6 +212,7 @@ impl Measurements {
                 "virtual_machine": margins.virtual_machine
             })
         });
+
         let profiles = self.checked.profiles.iter().map(|assessment| {
             json!({ "profile": assessment.profile, "fit": fit_name(assessment.fit()), "reason": assessment.reason })
         });
@@ -219,7 +246,8 @@ fn renewals(buckets: &[v1::DelayBucket]) -> u64 {
 
 /// Returns the delay that this share of the renewals did not exceed, in milliseconds.
 fn percentile(buckets: &[v1::DelayBucket], share: f64) -> Option<u32> {
-    let (wanted, mut sum) = (renewals(buckets) as f64 * share, 0);
+    let wanted = renewals(buckets) as f64 * share;
+    let mut sum = 0;
     let reached = buckets.iter().find(|bucket| {
         sum += bucket.count;
         sum as f64 >= wanted
@@ -243,6 +271,7 @@ mod tests {
             round_trip_ms: 10.4,
             ..Default::default()
         };
+
         let owner = v1::TimingMargins {
             period_ms: 30 * 3_600_000,
             renewal_delays: [(25, 539_000), (50, 990), (255, 10)]
@@ -252,6 +281,7 @@ mod tests {
             round_trip_ms: 10.3,
             virtual_machine: true,
         };
+
         let assessment = |profile: &str, fit: ProfileFit, reason: &str| v1::ProfileAssessment {
             profile: profile.to_owned(),
             fit: fit.into(),
@@ -274,6 +304,7 @@ mod tests {
             ],
             ..v1::CheckHostsResponse::default()
         };
+
         let [lan, _, wan] = Profile::ALL.map(Timing::of);
         let measurements = Measurements {
             in_use: Profile::Wan,

@@ -1,4 +1,5 @@
-//! Connectivity checks from this host to the other nodes, the meeting instances and the session store.
+//! Connectivity checks from this host to the other nodes, the meeting instances and the session
+//! store.
 
 mod link_quality;
 
@@ -24,7 +25,8 @@ use twinsite_node_config::identity::{TlsCredentials, server_name};
 
 /// Timeout for each target.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for resolving a target's name. The system waits 5 s for a dead name server before it asks the next.
+/// Timeout for resolving a target's name. The system waits 5 s for a dead name server before it
+/// asks the next.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Results of the connectivity checks.
@@ -70,13 +72,17 @@ pub(super) async fn probe_all(
             .push("tls: the certificate and its key do not match".to_owned());
         return found;
     };
+
     let round_trip_max = loaded.spec.timing().round_trip_max();
     let handshake = TlsProbe::new(credentials, &loaded.spec.cluster)
         .ok()
         .map(Arc::new);
+
     let mut tried = JoinSet::new();
     for place in port_targets(loaded) {
-        let (peers, handshake, me) = (peers.clone(), handshake.clone(), loaded.me.name.clone());
+        let peers = peers.clone();
+        let handshake = handshake.clone();
+        let me = loaded.me.name.clone();
         tried.spawn(async move {
             let way = connect(&place.address).await;
             let node = place.node.filter(|_| way == PortState::Open);
@@ -90,6 +96,7 @@ pub(super) async fn probe_all(
                 Some(node) => link_quality::check_link(&peers, node, round_trip_max).await,
                 None => link_quality::Findings::default(),
             };
+
             let refusal = match refusal {
                 None if way == PortState::Open => {
                     lost_large_packets(handshake.as_deref(), &place).await
@@ -99,10 +106,12 @@ pub(super) async fn probe_all(
             (place, way, refusal, findings)
         });
     }
+
     let states = local_states(loaded, credentials, &loaded.spec.nodes).await;
     found
         .problems
         .extend(known_with_another_disk(loaded, &states));
+
     let truths = states
         .iter()
         .filter_map(|answer| answer.health.as_ref())
@@ -111,6 +120,7 @@ pub(super) async fn probe_all(
     found.warnings.extend(
         unprobed.map(|truth| format!("floating IP `{}`: {SEGMENT_ONLY}", truth.floating_ip)),
     );
+
     for (place, way, refusal, findings) in tried.join_all().await {
         let PortTarget { what, address, .. } = place;
         found.problems.extend(
@@ -125,23 +135,29 @@ pub(super) async fn probe_all(
                 .iter()
                 .map(|finding| format!("{what}: {finding}")),
         );
+
         match way {
             PortState::Open => match refusal {
                 None => found.well += 1,
                 Some(why) => found.problems.push(format!("{what}: {why}")),
             },
-            PortState::Refused => found.warnings.push(format!("{what}: no process listens at {address} yet")),
+            PortState::Refused => found
+                .warnings
+                .push(format!("{what}: no process listens at {address} yet")),
             PortState::Closed(why) => found.problems.push(format!(
-                "{what}: {address} is unreachable ({why}); `twinsite render firewall` prints the traffic that must pass"
+                "{what}: {address} is unreachable ({why}); `twinsite render firewall` prints \
+                 the traffic that must pass"
             )),
         }
     }
+
     found.problems.sort();
     found.warnings.sort();
     found
 }
 
-/// Returns why the node behind an open port does not respond to this node, or `None` if it responds.
+/// Returns why the node behind an open port does not respond to this node, or `None` if it
+/// responds.
 async fn refusal(
     peers: &PeerClient,
     handshake: Option<&TlsProbe>,
@@ -153,6 +169,7 @@ async fn refusal(
     if let PeerError::Refused { why, .. } = &error {
         return Some(refused(me, "that node", why));
     }
+
     let address = place.address.parse().ok();
     let tried = match handshake.zip(address) {
         Some((handshake, address)) => handshake.probe(address, TIMEOUT).await,
@@ -193,6 +210,7 @@ async fn local_states(
     let Ok(client) = Client::new(options) else {
         return Vec::new();
     };
+
     client
         .local_states()
         .await
@@ -222,12 +240,13 @@ pub(super) async fn owners(
         .collect()
 }
 
-/// Checks whether the cluster already knows this node although its data directory is empty. The cluster
-/// rejects such a node.
+/// Checks whether the cluster already knows this node although its data directory is empty. The
+/// cluster rejects such a node.
 fn known_with_another_disk(loaded: &HostConfig, states: &[v1::GetStateResponse]) -> Option<String> {
     if loaded.node.data.join(RedbDisk::FILE).exists() {
         return None;
     }
+
     let known = states.iter().find(|answer| {
         let mut nodes = answer.state.iter().flat_map(|state| &state.nodes);
         nodes.any(|node| node.id == loaded.me.id.0 && !node.incarnation.is_empty())
@@ -263,6 +282,7 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
             [of_peers, of_people]
         })
         .collect();
+
     if loaded.me.kind.serves() {
         let upstream = |upstream: &twinsite_model::spec::UpstreamSpec| PortTarget {
             what: format!("upstream {}", upstream.name),
@@ -274,6 +294,7 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
             is_api: false,
         };
         places.extend(loaded.spec.upstreams.iter().map(upstream));
+
         let store = loaded.spec.sessions.url.as_deref().and_then(host_and_port);
         places.extend(store.map(|address| PortTarget {
             what: "session store".to_owned(),
@@ -281,6 +302,7 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
             node: None,
             is_api: false,
         }));
+
         let servers = loaded.spec.redis.servers.iter().map(|server| PortTarget {
             what: format!("Redis beside {}", server.node),
             address: dial(server.address),
@@ -288,6 +310,7 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
             is_api: false,
         });
         places.extend(servers);
+
         let sentinels = loaded
             .spec
             .redis
@@ -300,6 +323,7 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
             node: None,
             is_api: false,
         }));
+
         let other = loaded.spec.redis.url.as_deref().and_then(host_and_port);
         places.extend(other.map(|address| PortTarget {
             what: "Redis of the upstreams".to_owned(),
@@ -339,6 +363,7 @@ async fn connect(address: &str) -> PortState {
             Err(_) => PortState::Refused,
         };
     }
+
     let addresses = match twinsite_connector::resolve(address, LOOKUP_TIMEOUT).await {
         Ok(addresses) => addresses,
         Err(error) => return PortState::Closed(error),
@@ -353,6 +378,7 @@ async fn connect(address: &str) -> PortState {
         }
         Err(last)
     };
+
     match timeout(TIMEOUT, connecting).await {
         Ok(Ok(())) => PortState::Open,
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => PortState::Refused,

@@ -9,10 +9,12 @@ use twinsite_rooms::{RedisAdmin, StoreDownReason, version_warning};
 /// Timeout for each server.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Logs in to the server of this host. With `network`, a host with an endpoint also logs in to the others.
+/// Logs in to the server of this host. With `network`, a host with an endpoint also logs in to the
+/// others.
 pub(super) async fn check_redis(loaded: &HostConfig, network: bool) -> Findings {
     let mut found = Findings::default();
     let uses_all = network && loaded.node.redis.is_some();
+
     let mut versions = Vec::new();
     for spec in loaded
         .spec
@@ -24,6 +26,7 @@ pub(super) async fn check_redis(loaded: &HostConfig, network: bool) -> Findings 
         let Some(server) = redis_server(&loaded.node, spec.address) else {
             continue;
         };
+
         let inspected =
             tokio::time::timeout(TIMEOUT, RedisAdmin::new(server, spec.address).examine()).await;
         let place = format!("the Redis beside {} ({})", spec.node, spec.address);
@@ -34,6 +37,7 @@ pub(super) async fn check_redis(loaded: &HostConfig, network: bool) -> Findings 
                         "{place} cannot write to its disk; free space in its `dir`"
                     ));
                 }
+
                 if seen.out_of_memory {
                     found
                         .warnings
@@ -44,6 +48,7 @@ pub(super) async fn check_redis(loaded: &HostConfig, network: bool) -> Findings 
             }
             Err(why) => why,
         };
+
         // A server that is down may simply not be started yet.
         let is_misconfigured = matches!(
             why,
@@ -56,6 +61,7 @@ pub(super) async fn check_redis(loaded: &HostConfig, network: bool) -> Findings 
         };
         list.push(format!("{place}: {}", redis_failure(why)));
     }
+
     found.warnings.extend(version_warning(
         versions
             .iter()

@@ -54,6 +54,7 @@ impl EffectiveUser {
         let Self::Service(user) = self else {
             return Ok(work());
         };
+
         std::thread::scope(|scope| {
             let acting = scope.spawn(|| {
                 user.switch_thread_user()?;
@@ -73,8 +74,8 @@ impl EffectiveUser {
         Some(self.refusal(path, &read.err()?, "r"))
     }
 
-    /// Returns why this user cannot write to a folder, with the remedy. For a missing folder it checks the
-    /// parent, where the folder will be created.
+    /// Returns why this user cannot write to a folder, with the remedy. For a missing folder it
+    /// checks the parent, where the folder will be created.
     pub(super) fn cannot_write_into(&self, folder: &Path) -> Option<String> {
         match fs::metadata(folder) {
             Ok(found) if !found.is_dir() => {
@@ -87,6 +88,7 @@ impl EffectiveUser {
             }
             _ => {}
         }
+
         let allowed = self
             .act(|| access(folder, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from));
         Some(self.refusal(folder, &allowed.and_then(|allowed| allowed).err()?, "rwx"))
@@ -100,14 +102,16 @@ impl EffectiveUser {
         if error.kind() != io::ErrorKind::PermissionDenied {
             return format!("{shown}: {error}");
         }
-        let (name, closed) = (&user.name, self.closed_folder(path));
+
+        let name = &user.name;
+        let closed = self.closed_folder(path);
         let (what, rights) = closed
             .as_deref()
             .map_or((path, rights), |folder| (folder, "rx"));
         let what = twinsite_diagnostics::shell_path(what);
         format!(
-            "{shown}: the user `{name}`, which runs the service, has no access: `chgrp {name} {what} && \
-             chmod g+{rights} {what}`"
+            "{shown}: the user `{name}`, which runs the service, has no access: `chgrp {name} \
+             {what} && chmod g+{rights} {what}`"
         )
     }
 
@@ -136,7 +140,8 @@ impl User {
         let mut fields = fields
             .find_map(|mut fields| (fields.next() == Some(name)).then_some(fields))?
             .skip(1);
-        let (id, own) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let id = fields.next()?.parse().ok()?;
+        let own = fields.next()?.parse().ok()?;
         let others = groups.lines().filter_map(|line| {
             let fields: Vec<_> = line.split(':').collect();
             let [_, _, id, members] = fields[..] else {
@@ -147,6 +152,7 @@ impl User {
                 .any(|member| member == name)
                 .then(|| id.parse().ok())?
         });
+
         Some(Self {
             name: name.to_owned(),
             id,

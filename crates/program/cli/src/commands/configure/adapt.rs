@@ -1,4 +1,5 @@
-//! `twinsite adapt`: converts a Caddyfile to a specification fragment, or merges it into a full specification.
+//! `twinsite adapt`: converts a Caddyfile to a specification fragment, or merges it into a full
+//! specification.
 
 use crate::error::{CliError, Exit};
 use crate::output;
@@ -34,7 +35,8 @@ pub struct AdaptArguments {
     /// Caddyfile to convert; `{$NAME}` in it expands to the environment variable NAME
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Print this specification with its upstreams, routes, health checks, certificates and ports taken from the Caddyfile
+    /// Print this specification with its upstreams, routes, health checks, certificates and ports
+    /// taken from the Caddyfile
     #[arg(long, value_name = "FILE")]
     pub cluster: Option<PathBuf>,
     /// Site for upstreams whose host name does not begin with a site name
@@ -79,12 +81,14 @@ pub(crate) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
         }
     };
     if document.sites.is_empty() {
-        let problem = "there is no site in this file; write one, such as `meet.example.org { ... }`, or check the path";
+        let problem = "there is no site in this file; write one, such as `meet.example.org { ... }`, or \
+             check the path";
         return Ok(print_errors([FileError::new(
             name,
             Diagnostic::new(problem),
         )]));
     }
+
     let adapted = match adapt(&document, &adapt_options(arguments, cluster.as_ref())) {
         Ok(adapted) => adapted,
         Err(errors) => return Ok(print_errors(errors)),
@@ -127,13 +131,15 @@ fn check_named(arguments: &AdaptArguments, adapted: &AdaptedConfig) -> Result<()
             .iter()
             .any(|upstream| upstream.address == *address)
     };
+
     match arguments
         .upstream_sites
         .iter()
         .find(|(address, _)| !is_known(address))
     {
         Some((address, _)) => Err(CliError::Usage(format!(
-            "--upstream-site {address}: the Caddyfile has no such upstream; use the host and port shown as `address` under [[upstream]]"
+            "--upstream-site {address}: the Caddyfile has no such upstream; use the host and \
+             port shown as `address` under [[upstream]]"
         ))),
         None => Ok(()),
     }
@@ -197,6 +203,7 @@ fn print_whole(
     let text = spec::to_toml(&cluster).map_err(|error| {
         CliError::Usage(format!("TOML cannot hold this specification: {error}"))
     })?;
+
     // The merged specification may be invalid, for example with an upstream at an unknown site.
     let cluster = match spec::from_toml(&text) {
         Ok(cluster) => cluster,
@@ -207,6 +214,7 @@ fn print_whole(
         .iter()
         .map(ToString::to_string)
         .collect();
+
     for (ip, _) in cluster
         .floating_ips
         .iter()
@@ -214,15 +222,19 @@ fn print_whole(
         .filter(|(ip, former)| ip != former)
     {
         warnings.push(format!(
-            "floating_ip ({}): it now has `ports = {:?}` and `tls_ports = {:?}`; open them in your firewalls",
+            "floating_ip ({}): it now has `ports = {:?}` and `tls_ports = {:?}`; open them in \
+             your firewalls",
             ip.name, ip.ports, ip.tls_ports
         ));
     }
+
     let is_of_https = |route: &RouteSpec| route.matches.scheme == Some(Scheme::Https);
     if cluster.routes.iter().any(is_of_https) && !cluster.speaks_tls() {
-        let what = "route: some routes match only HTTPS, but no port uses TLS; set `tls_ports` in [[floating_ip]]";
+        let what = "route: some routes match only HTTPS, but no port uses TLS; set `tls_ports` in \
+             [[floating_ip]]";
         warnings.push(what.to_owned());
     }
+
     print(arguments, &cluster, &text, &adapted.traps, &warnings)
 }
 
@@ -242,6 +254,7 @@ fn print(
         )?;
         return Ok(Exit::Done);
     }
+
     for trap in traps {
         anstream::eprintln!("{trap}");
     }
@@ -272,10 +285,12 @@ impl SourceEnvironment for ProcessEnvironment {
         let paths = matching(&path)?;
         if paths.len() > IMPORTED_FILES_MAX {
             return Err(format!(
-                "it matches {} files, and at most {IMPORTED_FILES_MAX} are read; use a narrower pattern",
+                "it matches {} files, and at most {IMPORTED_FILES_MAX} are read; use a narrower \
+                 pattern",
                 paths.len()
             ));
         }
+
         for path in paths {
             let text = read_text(&path, BYTES_MAX).map_err(|error| error.to_string())?;
             files.push((path.display().to_string(), text));
@@ -284,13 +299,14 @@ impl SourceEnvironment for ProcessEnvironment {
     }
 }
 
-/// Returns the path itself, or the sorted files that match a name with `*`. No match is not an error, because
-/// a folder may be empty or absent.
+/// Returns the path itself, or the sorted files that match a name with `*`. No match is not an
+/// error, because a folder may be empty or absent.
 fn matching(path: &Path) -> Result<Vec<PathBuf>, String> {
     let written = path.to_string_lossy();
     if !written.contains('*') {
         return Ok(vec![path.to_owned()]);
     }
+
     let folder = path
         .parent()
         .filter(|folder| !folder.as_os_str().is_empty())
@@ -302,11 +318,13 @@ fn matching(path: &Path) -> Result<Vec<PathBuf>, String> {
     if folder.to_string_lossy().contains('*') {
         return Err("`*` is allowed only in the file name, not in a folder name".to_owned());
     }
+
     let mut found = Vec::new();
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(found),
         entries => entries.map_err(|error| error.to_string())?,
     };
+
     for entry in entries {
         let path = entry.map_err(|error| error.to_string())?.path();
         let name = path
@@ -336,6 +354,7 @@ mod tests {
         ] {
             fs::write(folder.path().join(name), text).unwrap();
         }
+
         let from = folder.path().join("Caddyfile");
         let files = ProcessEnvironment
             .files("*.caddy", &from.to_string_lossy())
@@ -347,6 +366,7 @@ mod tests {
                 .files("none", &from.to_string_lossy())
                 .is_err()
         );
+
         assert_eq!(
             ProcessEnvironment.files("none*", &from.to_string_lossy()),
             Ok(Vec::new())
@@ -372,6 +392,7 @@ mod tests {
         adapt(&document, &adapt_options)
             .unwrap()
             .put_into(&mut cluster);
+
         let written = spec::to_toml(&cluster).unwrap();
         assert_eq!(spec::from_toml(&written).unwrap(), cluster);
         assert_eq!(cluster.upstreams.len(), 4);

@@ -17,7 +17,8 @@ use twinsite_model::spec::{self, ClusterSpec, SpecError, validate};
 use twinsite_model::{Format, Revision, WallTime};
 use twinsite_node_config::config::read_cluster_text;
 
-/// Maximum number of attempts at a cluster without object revisions, when unrelated state changes keep advancing the revision.
+/// Maximum number of attempts at a cluster without object revisions, when unrelated state changes
+/// keep advancing the revision.
 const TRIES: usize = 10;
 
 /// Shows the changes and applies them, unless this is a dry run.
@@ -38,7 +39,8 @@ pub(crate) async fn run(arguments: &ApplyArguments) -> Result<Exit, CliError> {
     propose_spec(&client, &arguments.client, &proposed, arguments.dry_run).await
 }
 
-/// Reads the file. An error that the cluster's own specification has too is no obstacle: the loss of a node can leave one.
+/// Reads the file. An error that the cluster's own specification has too is no obstacle: the loss
+/// of a node can leave one.
 async fn read_wanted(arguments: &ApplyArguments) -> Result<ClusterSpec, CliError> {
     let text = read_cluster_text(&arguments.file)?;
     let mut parsed = spec::from_toml(&text);
@@ -85,8 +87,10 @@ pub(crate) async fn propose_spec(
     if proposed.trial.is_some() {
         trial::require_format(seen.format)?;
     }
+
     let revision = seen.state;
     let found = changes(&former, wanted);
+
     // A JSON dry run keeps the same output format when there are no changes.
     if found.is_empty() && !(dry_run && arguments.json) {
         return done(
@@ -95,19 +99,23 @@ pub(crate) async fn propose_spec(
             "nothing changes: this is what the cluster has agreed on",
         );
     }
+
     let reverted = match proposed.undoes {
         RevertPolicy::OnPurpose => Vec::new(),
         RevertPolicy::ByAccident { .. } => {
             reverted::find(&earlier_specs(client).await, &former, &found)
         }
     };
+
     let warnings: Vec<_> = validate::warnings(wanted)
         .iter()
         .map(ToString::to_string)
         .collect();
+
     if dry_run {
         let checked = client.check_spec(&json_of(wanted), proposed.force).await?;
         let refusal = Some(checked.refusal).filter(|refusal| !refusal.is_empty());
+
         // An older cluster returns only the refusal.
         let (found, warnings) = if checked.spec_revision == 0 {
             (found, warnings)
@@ -118,6 +126,7 @@ pub(crate) async fn propose_spec(
                 checked.warnings,
             )
         };
+
         return preview(
             arguments,
             &Preview {
@@ -129,6 +138,7 @@ pub(crate) async fn propose_spec(
             },
         );
     }
+
     // The probes only warn, so a cluster that cannot run them takes the change without.
     let checked = client
         .check_spec(&json_of(wanted), proposed.force)
@@ -139,6 +149,7 @@ pub(crate) async fn propose_spec(
     } else {
         checked.warnings
     };
+
     let breaks_route = !checked.broken_routes.is_empty() && proposed.trial.is_none();
     if arguments.json {
         list(&[], &[], &warnings)?;
@@ -152,6 +163,7 @@ pub(crate) async fn propose_spec(
             ));
         }
     }
+
     let applied = apply(client, &former, proposed, seen).await?;
     let text = format!("applied: {}", format_change_count(&found));
     match proposed.trial {
@@ -183,8 +195,8 @@ async fn committed_spec(client: &Client) -> Result<(ClusterSpec, ReadRevisions),
     ))
 }
 
-/// Returns the earlier specifications that the cluster keeps and this version can parse. Errors are ignored,
-/// because the result only feeds a warning.
+/// Returns the earlier specifications that the cluster keeps and this version can parse. Errors are
+/// ignored, because the result only feeds a warning.
 async fn earlier_specs(client: &Client) -> Vec<SpecHistoryEntry> {
     let specs = client.specs().await.unwrap_or_default();
     let read = |earlier: v1::EarlierSpec| {
@@ -215,6 +227,7 @@ fn preview(arguments: &ClientArguments, preview: &Preview) -> Result<Exit, CliEr
         warnings,
         refusal,
     } = preview;
+
     if arguments.json {
         let changes = found.iter().map(
             |change| json!({ "key": change.key, "before": change.before, "after": change.after }),
@@ -229,18 +242,21 @@ fn preview(arguments: &ClientArguments, preview: &Preview) -> Result<Exit, CliEr
             "reverts": reverts.collect::<Vec<_>>(),
             "refusal": refusal,
         }))?;
+
         return Ok(if refusal.is_some() {
             Exit::Refused
         } else {
             Exit::Done
         });
     }
+
     list(found, reverted, warnings)?;
     if let Some(refusal) = refusal {
         return Err(CliError::Refused(format!(
             "`apply` would refuse this: {refusal}"
         )));
     }
+
     output::line(&format!(
         "{}; nothing was changed (--dry-run)",
         format_change_count(found)
@@ -260,6 +276,7 @@ fn list(
     for warning in warnings {
         anstream::eprintln!("warning: {warning}");
     }
+
     for RevertedChange { by, at, keys } in reverted {
         anstream::eprintln!(
             "warning: this undoes what {by} applied {} ago: {}",
@@ -267,11 +284,13 @@ fn list(
             keys.join(", ")
         );
     }
+
     if !reverted.is_empty() {
         anstream::eprintln!(
             "If your file predates that change, start from `twinsite spec show > cluster.toml`."
         );
     }
+
     Ok(())
 }
 
@@ -312,6 +331,7 @@ async fn apply(
             }
         });
     }
+
     let mut revision = seen.state;
     for _ in 0..TRIES {
         match client.apply_spec(json.clone(), Some(revision)).await {

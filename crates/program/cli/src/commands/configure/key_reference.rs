@@ -1,4 +1,5 @@
-//! Reference of all configuration keys, generated from a file's schema: as a manual page, and for `docs/reference/configuration.md`.
+//! Reference of all configuration keys, generated from a file's schema: as a manual page, and for
+//! `docs/reference/configuration.md`.
 
 use clap_mangen::roff::{Roff, bold, roman};
 use serde_json::Value;
@@ -65,6 +66,7 @@ fn alternatives(schema: &Value) -> impl Iterator<Item = String> {
 fn collect(root: &Value, table: KeyTable, path: &str, schema: &Value, tables: &mut Vec<KeyTable>) {
     let index = tables.len();
     tables.push(table);
+
     let properties = schema["properties"].as_object().into_iter().flatten();
     for (name, property) in properties.filter(|(_, property)| property["deprecated"] != true) {
         let value = resolve(root, property);
@@ -82,6 +84,7 @@ fn collect(root: &Value, table: KeyTable, path: &str, schema: &Value, tables: &m
             } else {
                 format!("[{path}]")
             };
+
             let table = KeyTable {
                 header,
                 description: description(property),
@@ -90,6 +93,7 @@ fn collect(root: &Value, table: KeyTable, path: &str, schema: &Value, tables: &m
             collect(root, table, &path, element, tables);
             continue;
         }
+
         let is_required = schema["required"]
             .as_array()
             .is_some_and(|keys| keys.iter().any(|key| key == name));
@@ -101,6 +105,7 @@ fn collect(root: &Value, table: KeyTable, path: &str, schema: &Value, tables: &m
             Value::Null => "not set".to_owned(),
             default => format!("`{default}`"),
         };
+
         let parts: Vec<_> = [description(property)]
             .into_iter()
             .chain(alternatives(element))
@@ -155,11 +160,13 @@ pub(crate) fn manual_page(file: &str, schema: &Value) -> String {
     roff.control("SH", ["NAME"])
         .text([roman(format!("twinsite-{file} - keys of {file}.toml"))]);
     roff.control("SH", ["DESCRIPTION"]);
+
     for table in tables(schema) {
         if !table.header.is_empty() {
             roff.control("SS", [table.header.as_str()]);
         }
         roff.text([roman(table.description.replace('`', ""))]);
+
         for key in table.keys {
             let default = if key.default == "required" {
                 key.default
@@ -182,9 +189,12 @@ mod tests {
     use crate::commands::configure::schema::configuration_files;
 
     fn markdown() -> String {
-        let mut page = "# Configuration keys\n\nGenerated from `twinsite schema`. The same text is in `man 5 twinsite-cluster` and \
-                        `man 5 twinsite-node`.\nDurations are strings such as `\"800ms\"` or `\"1h\"`.\n"
+        let mut page = "# Configuration keys\n\n\
+             Generated from `twinsite schema`. The same text is in `man 5 twinsite-cluster` and \
+             `man 5 twinsite-node`.\n\
+             Durations are strings such as `\"800ms\"` or `\"1h\"`.\n"
             .to_owned();
+
         for (file, schema) in configuration_files() {
             for table in tables(schema.as_value()) {
                 let title = if table.header.is_empty() {
@@ -196,6 +206,7 @@ mod tests {
                 if !table.keys.is_empty() {
                     page += "\n| key | default | description |\n|---|---|---|\n";
                 }
+
                 for KeyEntry {
                     name,
                     default,
@@ -219,13 +230,12 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_key_with_its_default() {
-        let (path, page) = (
-            concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/../../../docs/reference/configuration.md"
-            ),
-            markdown(),
+        let path = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../../docs/reference/configuration.md"
         );
+
+        let page = markdown();
         for expected in [
             "### `[[floating_ip]]`",
             "| `failovers_max` | `2` |",
@@ -237,9 +247,11 @@ mod tests {
         ] {
             assert!(page.contains(expected), "{expected}");
         }
+
         if std::env::var_os("TWINSITE_UPDATE_DOCS").is_some() {
             std::fs::write(path, &page).unwrap();
         }
+
         let is_current = std::fs::read_to_string(path).unwrap() == page;
         assert!(
             is_current,

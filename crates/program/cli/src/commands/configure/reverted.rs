@@ -1,5 +1,6 @@
-//! Finds changes that undo an earlier one. A file that predates a colleague's change lacks that change, so applying the
-//! file reverts it. The history of the specification shows this, regardless of the file's age.
+//! Finds changes that undo an earlier one. A file that predates a colleague's change lacks that
+//! change, so applying the file reverts it. The history of the specification shows this, regardless
+//! of the file's age.
 
 use std::collections::BTreeMap;
 use twinsite_model::spec::diff::{Change, changes};
@@ -26,8 +27,8 @@ pub(super) struct RevertedChange {
     pub keys: Vec<String>,
 }
 
-/// Returns the earlier changes that `wanted` reverts, newest first. `wanted` holds the changes to the current
-/// specification, and `earlier` is ordered oldest first.
+/// Returns the earlier changes that `wanted` reverts, newest first. `wanted` holds the changes to
+/// the current specification, and `earlier` is ordered oldest first.
 pub(super) fn find(
     earlier: &[SpecHistoryEntry],
     current: &ClusterSpec,
@@ -39,9 +40,11 @@ pub(super) fn find(
         if left.is_empty() {
             break;
         }
+
         let back = changes(current, &earlier.spec);
         for change in left.extract_if(.., |change| back.contains(change)) {
-            let (by, at) = (earlier.replaced_by.clone(), earlier.until);
+            let by = earlier.replaced_by.clone();
+            let at = earlier.until;
             let reverted = found.entry(age).or_insert_with(|| RevertedChange {
                 by,
                 at,
@@ -88,6 +91,7 @@ mod tests {
             replaced(with(|spec| spec.health.fall += 1), "ada", 10),
             replaced(old, "bob", 20),
         ];
+
         let reverted = find(&earlier, &current, &changes(&current, &file));
         let keys = vec!["upstream (new)".to_owned()];
         assert_eq!(
@@ -102,7 +106,8 @@ mod tests {
 
     #[test]
     fn a_new_value_is_not_a_revert() {
-        let (old, current) = (with(|_| ()), with(|spec| spec.health.rise = 7));
+        let old = with(|_| ());
+        let current = with(|spec| spec.health.rise = 7);
         let earlier = [replaced(old, "bob", 20)];
         let file = with(|spec| spec.health.rise = 8);
         assert!(find(&earlier, &current, &changes(&current, &file)).is_empty());

@@ -66,10 +66,12 @@ mod tests {
         if let Some(reference) = schema["$ref"].as_str() {
             return check_keys(root, root.pointer(&reference[1..]).unwrap(), file, at);
         }
+
         let choices = schema["anyOf"].as_array().into_iter().flatten();
         if let Some(one) = choices.clone().find(|one| one["type"] != "null") {
             return check_keys(root, one, file, at);
         }
+
         match file {
             Value::Object(table) => table
                 .iter()
@@ -102,6 +104,7 @@ mod tests {
                 include_str!("../../../../../../deploy/example/node.toml"),
             ),
         ];
+
         for (schema, text) in examples {
             let schema = serde_json::to_value(schema).unwrap();
             assert_eq!(

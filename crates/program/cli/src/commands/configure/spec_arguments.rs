@@ -20,7 +20,8 @@ pub struct ApplyArguments {
     /// Only show the changes, and whether the cluster would accept them
     #[arg(long)]
     pub dry_run: bool,
-    /// Apply without confirmation, even if the file reverts other changes, or leaves a route without a working upstream
+    /// Apply without confirmation, even if the file reverts other changes, or leaves a route
+    /// without a working upstream
     #[arg(long, short)]
     pub yes: bool,
     /// Apply it even if no node could then serve a floating IP
@@ -81,7 +82,8 @@ pub struct RollbackArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Revision to restore, as listed by `twinsite spec history` [default: the previous specification]
+    /// Revision to restore, as listed by `twinsite spec history` [default: the previous
+    /// specification]
     #[arg(long, value_name = "REVISION")]
     pub revision: Option<u64>,
     /// Apply it even if no node could then serve a floating IP

@@ -30,6 +30,7 @@ async fn show(arguments: &SpecArguments) -> Result<Exit, CliError> {
         Some(revision) if revision != specs.spec_revision => &find(&specs, revision)?.spec_json,
         _ => &specs.spec_json,
     };
+
     let spec = stored_spec(json)?;
     if arguments.client.json {
         output::line(&twinsite_diagnostics::printable_document(
@@ -40,6 +41,7 @@ async fn show(arguments: &SpecArguments) -> Result<Exit, CliError> {
             CliError::Usage(format!("TOML cannot hold this specification: {error}"))
         })?;
         let printable = twinsite_diagnostics::printable_document(&text);
+
         // A string in single quotes has no escapes, and a saved copy must keep its meaning.
         let is_same = || printable.parse::<toml::Table>().ok() == text.parse().ok();
         let escapes =
@@ -71,20 +73,24 @@ async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
         output::json(&json!({ "revision": specs.spec_revision, "earlier": earlier }))?;
         return Ok(exit);
     }
+
     let mut table = output::table(&["REVISION", "APPLIED", "BY", "CHANGES"]);
     let earlier = specs
         .earlier
         .iter()
         .map(|earlier| (earlier.revision, &earlier.spec_json));
     let all = earlier.chain([(specs.spec_revision, &specs.spec_json)]);
+
     // Each entry knows who replaced it, and so who applied the next one.
     let predecessors = std::iter::once(None).chain(specs.earlier.iter().map(Some));
+
     for ((revision, json), former) in all.zip(predecessors) {
         let in_force = if revision == specs.spec_revision {
             " (in force)"
         } else {
             ""
         };
+
         let mut row = vec![format!("{revision}{in_force}")];
         if let Some(former) = former {
             let changed = diff::changes(&stored_spec(&former.spec_json)?, &stored_spec(json)?);
@@ -92,6 +98,7 @@ async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
                 .first()
                 .map(|change| change.key.clone())
                 .unwrap_or_default();
+
             let more = changed.len().saturating_sub(1);
             let what = if more == 0 {
                 first
@@ -108,6 +115,7 @@ async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
         }
         table.add_row(row);
     }
+
     output::line(&table.to_string())?;
     Ok(exit)
 }
@@ -124,6 +132,7 @@ async fn rollback(arguments: &RollbackArguments) -> Result<Exit, CliError> {
             )
         })?,
     };
+
     let proposed = SpecProposal {
         wanted: &stored_spec(&wanted.spec_json)?,
         undoes: RevertPolicy::OnPurpose,
@@ -134,9 +143,14 @@ async fn rollback(arguments: &RollbackArguments) -> Result<Exit, CliError> {
 }
 
 fn find(specs: &v1::ListSpecsResponse, revision: u64) -> Result<&v1::EarlierSpec, CliError> {
-    specs.earlier.iter().find(|earlier| earlier.revision == revision).ok_or_else(|| {
-        CliError::Usage(format!(
-            "--revision {revision}: the cluster has no specification with this revision; see `twinsite spec history`"
-        ))
-    })
+    specs
+        .earlier
+        .iter()
+        .find(|earlier| earlier.revision == revision)
+        .ok_or_else(|| {
+            CliError::Usage(format!(
+                "--revision {revision}: the cluster has no specification with this revision; see \
+                 `twinsite spec history`"
+            ))
+        })
 }

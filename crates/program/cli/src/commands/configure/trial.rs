@@ -1,4 +1,5 @@
-//! `apply --trial`: reports how the trial of a change ends. The cluster runs the trial, with or without this command.
+//! `apply --trial`: reports how the trial of a change ends. The cluster runs the trial, with or
+//! without this command.
 
 use crate::commands::arguments::ClientArguments;
 use crate::commands::outcome::done;
@@ -27,11 +28,13 @@ pub(super) fn require_format(agreed: Format) -> Result<(), CliError> {
     if agreed >= Format(17) {
         return Ok(());
     }
-    let problem = "--trial needs version 0.17 on every node; finish the upgrade, or apply the change without a trial";
+    let problem = "--trial needs version 0.17 on every node; finish the upgrade, or apply the change \
+         without a trial";
     Err(CliError::Refused(problem.to_owned()))
 }
 
-/// Waits for the end of the trial that began at `applied`. Fails if the change made the service fail.
+/// Waits for the end of the trial that began at `applied`. Fails if the change made the service
+/// fail.
 pub(super) async fn follow(
     client: &Client,
     arguments: &ClientArguments,
@@ -46,11 +49,13 @@ pub(super) async fn follow(
     if !request.waits {
         return done(arguments, applied, &begun);
     }
+
     if !arguments.json {
         output::line(&format!(
             "{begun}; the trial goes on if you stop this command"
         ))?;
     }
+
     let outcome = async {
         loop {
             // The change may have cut this command off, until the cluster undoes it.
@@ -65,6 +70,7 @@ pub(super) async fn follow(
             tokio::time::sleep(INTERVAL).await;
         }
     };
+
     match tokio::time::timeout(request.length + GRACE, outcome).await {
         Ok(Ok(text)) => done(arguments, applied, text),
         Ok(Err(problem)) => Err(CliError::Refused(problem)),
@@ -77,9 +83,11 @@ pub(super) async fn follow(
 /// Returns `None` while the trial runs.
 fn verdict(trial: &v1::Trial, applied: Revision) -> Option<Result<&'static str, String>> {
     if trial.revision != applied.0 {
-        let problem = "another trial has begun meanwhile; `twinsite spec history` shows what became of this change";
+        let problem = "another trial has begun meanwhile; `twinsite spec history` shows what became of \
+             this change";
         return (trial.revision > applied.0).then(|| Err(problem.to_owned()));
     }
+
     let failure = one_line(&trial.failure);
     match trial.outcome() {
         v1::TrialOutcome::Unspecified => None,
@@ -91,7 +99,8 @@ fn verdict(trial: &v1::Trial, applied: Revision) -> Option<Result<&'static str, 
             "the change failed its trial, and was undone: {failure}"
         ))),
         v1::TrialOutcome::Failed => Some(Err(format!(
-            "the change failed its trial, but the former specification no longer fits: {failure}; correct the file, and apply it"
+            "the change failed its trial, but the former specification no longer fits: \
+             {failure}; correct the file, and apply it"
         ))),
     }
 }

@@ -22,7 +22,8 @@ pub enum DrillCommand {
 
 The exit code is 2 if a file is invalid.")]
     Check(CheckFilesArguments),
-    /// Run a scenario on a test cluster, or planned moves on the live cluster, and report the effect on clients
+    /// Run a scenario on a test cluster, or planned moves on the live cluster, and report the
+    /// effect on clients
     Run(RunArguments),
     /// Inject random faults generated from a seed, repairing each before the next
     Random(RandomArguments),
@@ -74,7 +75,8 @@ pub struct ArchiveArguments {
         long,
         env = "TWINSITE_REPORTS",
         value_name = "DIR",
-        help = "Folder of the reports [default: $XDG_STATE_HOME/twinsite/drills, else ~/.local/state/twinsite/drills]"
+        help = "Folder of the reports [default: $XDG_STATE_HOME/twinsite/drills, else \
+             ~/.local/state/twinsite/drills]"
     )]
     pub reports: Option<PathBuf>,
 }
@@ -101,7 +103,8 @@ pub struct CheckFilesArguments {
 /// Options of a drill's test cluster.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArguments {
-    /// Run in a lab, with a network namespace for every host [default: as root, if a lab can be created]
+    /// Run in a lab, with a network namespace for every host [default: as root, if a lab can be
+    /// created]
     #[arg(long, conflicts_with_all = ["no_lab", "redis"])]
     pub lab: bool,
     /// Run as plain processes on loopback addresses
@@ -116,8 +119,8 @@ pub struct ClusterArguments {
     /// Use this Redis instead of starting one; the drill then runs on loopback addresses
     #[arg(long, value_name = "URL", conflicts_with = "embedded")]
     pub redis: Option<String>,
-    /// Write the cluster's files and logs to this folder and keep them; otherwise they are temporary, in
-    /// TMPDIR if set, or in memory if there is room
+    /// Write the cluster's files and logs to this folder and keep them; otherwise they are
+    /// temporary, in TMPDIR if set, or in memory if there is room
     #[arg(long, value_name = "DIR")]
     pub keep: Option<PathBuf>,
 }
@@ -183,7 +186,10 @@ pub struct RunArguments {
 #[command(next_help_heading = "On the live cluster")]
 pub struct LiveRunArguments {
     /// Run on the live (production) cluster instead of a test cluster
-    #[arg(long, conflicts_with_all = ["lab", "no_lab", "profile", "embedded", "redis", "keep", "runs"])]
+    #[arg(
+        long,
+        conflicts_with_all = ["lab", "no_lab", "profile", "embedded", "redis", "keep", "runs"]
+    )]
     pub live: bool,
     /// Client file with node addresses and certificates [default: ./client.toml, then
     /// /etc/twinsite/client.toml, then the running demo's]

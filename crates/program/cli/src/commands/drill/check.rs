@@ -14,6 +14,7 @@ pub(super) fn run(arguments: &CheckFilesArguments) -> Result<Exit, CliError> {
         .iter()
         .map(|file| (file, Scenario::load(file)))
         .collect();
+
     if arguments.json {
         let entry = |(file, loaded): &(_, Result<Scenario, Vec<ScenarioError>>)| {
             let errors: Vec<_> = loaded
@@ -45,6 +46,7 @@ pub(super) fn run(arguments: &CheckFilesArguments) -> Result<Exit, CliError> {
             }
         }
     }
+
     Ok(if found.iter().all(|(_, loaded)| loaded.is_ok()) {
         Exit::Done
     } else {

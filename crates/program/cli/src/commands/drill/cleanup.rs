@@ -1,8 +1,8 @@
 //! Cleans up after a killed drill.
 //!
-//! A separate process waits until its standard input closes, which the kernel does however the runner exits.
-//! The cluster's processes then exit automatically (see the reaper). This process removes the lab's
-//! namespaces and mounts, and the cluster's folder.
+//! A separate process waits until its standard input closes, which the kernel does however the
+//! runner exits. The cluster's processes then exit automatically (see the reaper). This process
+//! removes the lab's namespaces and mounts, and the cluster's folder.
 
 use crate::error::{CliError, Exit};
 use clap::Args;
@@ -44,6 +44,7 @@ pub(crate) fn run(arguments: &CleanupArguments) -> Exit {
     if !runner.wait(DEATH_MAX) {
         return Exit::Refused;
     }
+
     let left = leftovers::namespaces(runner.pid);
     if !left.is_empty() {
         leftovers::kill_processes_in(&left);
@@ -64,12 +65,14 @@ fn remove(folder: &Path) {
     }
 }
 
-/// Handle of the waiting cleanup process. Dropping it kills the process, because no cleanup is needed then.
+/// Handle of the waiting cleanup process. Dropping it kills the process, because no cleanup is
+/// needed then.
 #[derive(Debug)]
 pub(crate) struct CleanupProcess(Child);
 
 impl CleanupProcess {
-    /// Starts the cleanup process. Call it before entering a lab, because the cleanup process must run outside.
+    /// Starts the cleanup process. Call it before entering a lab, because the cleanup process must
+    /// run outside.
     pub(crate) fn start(folder: Option<&Path>) -> Result<Self, CliError> {
         let failed = |source| CliError::System {
             what: "start the cleanup process",
@@ -78,6 +81,7 @@ impl CleanupProcess {
         let own = ProcessIdentity::own().map_err(failed)?;
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);
         command.arg("janitor");
+
         command.args([
             "--pid",
             &own.pid.to_string(),
@@ -87,6 +91,7 @@ impl CleanupProcess {
         if let Some(folder) = folder {
             command.arg("--folder").arg(folder);
         }
+
         // A separate process group keeps Ctrl-C from reaching it.
         command
             .process_group(0)

@@ -16,6 +16,7 @@ pub(super) fn list(arguments: &HistoryArguments) -> Result<Exit, CliError> {
         output::json(&entries.iter().map(as_json).collect())?;
         return Ok(Exit::Done);
     }
+
     let mut table = output::table(&[
         "WHEN (UTC)",
         "SCENARIO",
@@ -25,6 +26,7 @@ pub(super) fn list(arguments: &HistoryArguments) -> Result<Exit, CliError> {
         "VERDICT",
         "ID",
     ]);
+
     for entry in &entries {
         match &entry.report {
             Ok(report) => {
@@ -45,11 +47,13 @@ pub(super) fn list(arguments: &HistoryArguments) -> Result<Exit, CliError> {
             Err(error) => anstream::eprintln!("twinsite: {error}"),
         }
     }
+
     if entries.is_empty() {
         anstream::eprintln!("no drill reports yet; `twinsite drill run` creates one");
     } else {
         output::line(&table.to_string())?;
     }
+
     Ok(Exit::Done)
 }
 
@@ -73,7 +77,8 @@ fn as_json(entry: &ArchiveEntry) -> serde_json::Value {
     }
 }
 
-/// Returns the median over the runs that have the value. For an even count it is the upper middle value.
+/// Returns the median over the runs that have the value. For an even count it is the upper middle
+/// value.
 fn median(report: &DrillReport, number: fn(&RunReport) -> Option<u64>) -> Option<u64> {
     let mut numbers: Vec<_> = report.runs.iter().filter_map(number).collect();
     numbers.sort_unstable();
@@ -110,6 +115,7 @@ pub(super) fn output_report(
         ReportFormat::Junit => archive::junit(report),
         ReportFormat::Html => archive::page(report),
     };
+
     match into {
         Some(file) => write(file, text.as_bytes()),
         None => output::line(text.trim_end()).map(|()| Exit::Done),
@@ -129,6 +135,7 @@ pub(super) fn archive(arguments: &ArchiveArguments) -> Result<Archive, CliError>
     if let Some(folder) = &arguments.reports {
         return Ok(Archive::at(folder));
     }
+
     let home = || Some(PathBuf::from(env::var_os("HOME")?).join(".local/state"));
     // The XDG specification requires ignoring a relative path.
     let state = env::var_os("XDG_STATE_HOME")
@@ -136,7 +143,8 @@ pub(super) fn archive(arguments: &ArchiveArguments) -> Result<Archive, CliError>
         .filter(|path| path.is_absolute())
         .or_else(home);
     let missing = || {
-        let problem = "neither HOME nor XDG_STATE_HOME gives a location for reports: name a folder with --reports DIR";
+        let problem = "neither HOME nor XDG_STATE_HOME gives a location for reports: name a folder with \
+             --reports DIR";
         CliError::Usage(problem.to_owned())
     };
     Ok(Archive::at(

@@ -35,6 +35,7 @@ pub(super) async fn run(
         Some(node) => Some(api_address(&client, node).await?),
         None => None,
     };
+
     let wanted = DrillSubmission {
         scenario: chosen.text.clone(),
         file: file_name(&arguments.scenario),
@@ -42,9 +43,12 @@ pub(super) async fn run(
         dry_run: *plan,
         on,
     };
+
     let mut messages = client.run_drill(&wanted).await?;
     let progress = ProgressLine::new();
-    let (mut begun, mut last_shown) = (None, (String::new(), String::new()));
+    let mut begun = None;
+
+    let mut last_shown = (String::new(), String::new());
     loop {
         let message = messages.message().await;
         let message = message.map_err(|status| watching_ended(begun, ApiError::from(status)))?;
@@ -61,6 +65,7 @@ pub(super) async fn run(
                 ),
             ));
         };
+
         match message {
             Message::Preview(preview) if *plan => {
                 progress.end();
@@ -112,7 +117,8 @@ fn watching_ended(begun: Option<u64>, error: ApiError) -> CliError {
         return error.into();
     };
     CliError::Unreachable(format!(
-        "the node that runs drill {drill} stopped reporting ({error}); `twinsite drill history --live` shows the outcome"
+        "the node that runs drill {drill} stopped reporting ({error}); `twinsite drill history \
+         --live` shows the outcome"
     ))
 }
 
@@ -160,7 +166,8 @@ pub(super) async fn abort(
     done(
         client,
         revision,
-        "abort requested; the drill first returns to the initial state: see `twinsite drill history --live`",
+        "abort requested; the drill first returns to the initial state: see `twinsite drill \
+         history --live`",
     )
 }
 
@@ -197,6 +204,7 @@ pub(super) async fn report(
         show_report(&drill, client.json)?;
         return Ok(Exit::Done);
     }
+
     let report = serde_json::from_str(&drill.report_json).map_err(|error| {
         CliError::Refused(format!(
             "drill {} has no report that this program can read: {error}",
@@ -214,6 +222,7 @@ fn show_report(drill: &v1::Drill, json: bool) -> Result<(), CliError> {
         value["report"] = json!(report);
         return output::json(&value);
     }
+
     output::line(&history_text(std::slice::from_ref(drill)))?;
     // A report from a newer version is printed unparsed.
     match report.map(serde_json::from_value::<DrillReport>) {

@@ -20,6 +20,7 @@ pub(crate) fn preview_text(preview: &v1::DrillPreview, nothing_is_done: bool) ->
         let mark = if step.moves { "MOVES" } else { "" };
         lines.push(format!("  step      {mark:<7}{}", step.what));
     }
+
     for guard in &preview.guards {
         let mark = if guard.holds { "holds" } else { "FAILS" };
         lines.push(format!(
@@ -27,6 +28,7 @@ pub(crate) fn preview_text(preview: &v1::DrillPreview, nothing_is_done: bool) ->
             guard.name, guard.detail
         ));
     }
+
     let lasts = humantime::format_duration(Duration::from_millis(preview.lasts_at_most_ms));
     lines.push(format!("  time      {lasts} at most"));
     if preview.predicted_outage_ms > 0 {
@@ -35,6 +37,7 @@ pub(crate) fn preview_text(preview: &v1::DrillPreview, nothing_is_done: bool) ->
             preview.predicted_outage_ms
         ));
     }
+
     if let (Some(rooms), Some(tunnels)) = (preview.rooms, preview.tunnels) {
         let effect = if preview.keeps_connections {
             "stay open"
@@ -45,12 +48,14 @@ pub(crate) fn preview_text(preview: &v1::DrillPreview, nothing_is_done: bool) ->
             "  people    {tunnels} connections in {rooms} rooms would {effect}"
         ));
     }
+
     if !preview.not_measured.is_empty() {
         lines.push(format!(
             "  not measured on a live cluster: {}",
             preview.not_measured.join(", ")
         ));
     }
+
     lines.join("\n")
 }
 
@@ -156,6 +161,7 @@ pub(crate) fn status_line(state: &v1::State) -> Option<String> {
             format::time(drill.until_ms)
         ));
     }
+
     let last = state.last_drill.as_ref()?;
     (last.outcome() == v1::DrillOutcome::Abandoned).then(|| {
         format!(

@@ -10,7 +10,8 @@ use twinsite_lab::engine::DrillProgress;
 /// Refresh interval of the progress line on a terminal.
 const EVERY: Duration = Duration::from_millis(250);
 
-/// Shows the current step and client counters on a terminal. Without a terminal it prints one line per change.
+/// Shows the current step and client counters on a terminal. Without a terminal it prints one line
+/// per change.
 pub(super) struct ProgressDisplay {
     progress: ProgressLine,
     scenario: String,
@@ -37,11 +38,9 @@ impl ProgressDisplay {
     }
 
     fn tick(&self) -> AbortHandle {
-        let (progress, scenario, now) = (
-            self.progress.clone(),
-            self.scenario.clone(),
-            Arc::clone(&self.now),
-        );
+        let progress = self.progress.clone();
+        let scenario = self.scenario.clone();
+        let now = Arc::clone(&self.now);
         let ticking = tokio::spawn(async move {
             loop {
                 tokio::time::sleep(EVERY).await;
@@ -107,6 +106,7 @@ mod tests {
             with_clients("switchover", &at),
             "switchover run 2/3: clients begin"
         );
+
         let clients = Arc::new(Recorder::default());
         clients.request_ok(false);
         clients.connect(Ok(()));

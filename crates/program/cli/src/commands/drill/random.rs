@@ -28,6 +28,7 @@ pub(super) fn run(arguments: &RandomArguments) -> Result<Exit, CliError> {
         ground: choose_network_mode(cluster, None)?,
         own_redis: store == StoreChoice::OwnRedis,
     };
+
     let drawn = random::scenario(&options).map_err(|errors| {
         CliError::Usage(
             errors
@@ -40,11 +41,13 @@ pub(super) fn run(arguments: &RandomArguments) -> Result<Exit, CliError> {
     if arguments.print {
         return output::line(drawn.text.trim_end()).map(|()| Exit::Done);
     }
+
     anstream::eprintln!(
         "seed {seed}: {} faults in about {} min",
         drawn.faults,
         options.minutes
     );
+
     let text = drawn.text;
     let chosen = LoadedScenario {
         scenario: drawn.scenario,

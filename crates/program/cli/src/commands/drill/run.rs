@@ -61,6 +61,7 @@ pub(super) fn run(arguments: &RunArguments) -> Result<Exit, CliError> {
         Some(&chosen.scenario),
         &launcher,
     )?;
+
     let plan = DrillRunPlan {
         chosen,
         runs: arguments.runs,
@@ -71,7 +72,8 @@ pub(super) fn run(arguments: &RunArguments) -> Result<Exit, CliError> {
     run_plan(plan, &arguments.cluster, &arguments.outcome)
 }
 
-/// Chooses a lab if one is requested, required or possible. Prints a notice when it falls back to loopback addresses.
+/// Chooses a lab if one is requested, required or possible. Prints a notice when it falls back to
+/// loopback addresses.
 pub(super) fn choose_network_mode(
     arguments: &ClusterArguments,
     scenario: Option<&Scenario>,
@@ -85,14 +87,15 @@ pub(super) fn choose_network_mode(
         // The engine rejects the scenario if it needs a lab.
         return Ok(NetworkMode::Loopback);
     }
+
     match lab::require() {
         Ok(()) => Ok(NetworkMode::Lab),
         Err(error) if needed => {
             let name = scenario.map_or("it", Scenario::name);
             let problem = format!(
-                "`{name}` acts on network packets and needs a lab: {error}; other scenarios (`twinsite \
-                 drill list`) run on loopback addresses, for example `twinsite drill run owner-killed \
-                 --no-lab`"
+                "`{name}` acts on network packets and needs a lab: {error}; other scenarios \
+                 (`twinsite drill list`) run on loopback addresses, for example `twinsite drill \
+                 run owner-killed --no-lab`"
             );
             Err(CliError::Refused(problem))
         }
@@ -122,6 +125,7 @@ pub(super) fn run_plan(
     };
     let folder = temporary.as_ref().map(tempfile::TempDir::path);
     let janitor = CleanupProcess::start(folder)?;
+
     let lab = match plan.ground {
         NetworkMode::Loopback => None,
         NetworkMode::Lab => match local_cluster::enter_lab(&shape) {
@@ -136,6 +140,7 @@ pub(super) fn run_plan(
             Err(error) => return Err(error),
         },
     };
+
     let options = ClusterOptions {
         store: plan.store,
         launcher: plan.launcher,
@@ -144,6 +149,7 @@ pub(super) fn run_plan(
         shape,
         lab: lab.clone(),
     };
+
     let runtime = runtime()?;
     let ended = runtime.block_on(run_until_aborted(
         &plan.chosen,
@@ -153,6 +159,7 @@ pub(super) fn run_plan(
         &mut reports,
     ));
     runtime.shutdown_timeout(Duration::from_millis(200));
+
     // Dropping the last reference removes the lab.
     drop(lab);
     drop(temporary);
@@ -163,13 +170,15 @@ pub(super) fn run_plan(
             "aborted before the first result, so there is no report".to_owned(),
         ));
     };
+
     print(&report, outcome.json)?;
     reports.print_location();
     Ok(report.verdict.into())
 }
 
-/// Creates the temporary folder for the cluster's files, in memory if there is room and `TMPDIR` is unset.
-/// Real nodes have their own disks; here they would share one and wait for each other's writes.
+/// Creates the temporary folder for the cluster's files, in memory if there is room and `TMPDIR` is
+/// unset. Real nodes have their own disks; here they would share one and wait for each other's
+/// writes.
 fn temporary_folder() -> Result<tempfile::TempDir, CliError> {
     let mut named = tempfile::Builder::new();
     named.prefix("twinsite-");
@@ -190,7 +199,8 @@ fn has_room(folder: &Path) -> bool {
     room.is_ok_and(|room| room >= MEMORY_MIN)
 }
 
-/// Destinations of the report. They are opened early, so that a write error appears before the drill starts.
+/// Destinations of the report. They are opened early, so that a write error appears before the
+/// drill starts.
 pub(super) struct ReportOutputs {
     archive: Archive,
     junit: Option<ReportFile>,
@@ -232,7 +242,8 @@ impl ReportOutputs {
     }
 }
 
-/// Runs the drill and handles abort requests. Returns no report after an abort during start-up or a forced stop.
+/// Runs the drill and handles abort requests. Returns no report after an abort during start-up or a
+/// forced stop.
 async fn run_until_aborted(
     chosen: &LoadedScenario,
     runs: u32,
@@ -245,6 +256,7 @@ async fn run_until_aborted(
     let mut interrupts = Interrupts::new();
     let work = perform(chosen, runs, options, &progress, &abort, reports);
     tokio::pin!(work);
+
     let outcome = loop {
         tokio::select! {
             outcome = &mut work => break outcome,
@@ -253,7 +265,9 @@ async fn run_until_aborted(
                     // Dropping the future stops all started processes.
                     break Ok(None);
                 }
-                progress.show("aborting after the return to the initial state; press Ctrl-C again to stop immediately");
+                progress.show(
+                    "aborting after the return to the initial state; press Ctrl-C again to stop \
+                     immediately");
                 abort.cancel();
             }
             () = wait_for_abort(claim), if !abort.is_cancelled() => {
@@ -287,12 +301,14 @@ async fn perform(
     else {
         return Ok(None);
     };
+
     let mut local = started?;
     let watching = ProgressDisplay::new(progress.clone(), scenario.name());
     let options = engine::DrillOptions {
         runs,
         abort: abort.clone(),
     };
+
     let mut on_progress = |at: engine::DrillProgress| watching.update(at);
     let report = engine::run(
         scenario,
@@ -303,6 +319,7 @@ async fn perform(
     )
     .await;
     drop(watching);
+
     // Save the report before stopping the cluster, so that it survives a failure during shutdown.
     let kept = report.map_err(CliError::from).and_then(|report| {
         reports.keep(&report, text)?;
@@ -372,24 +389,28 @@ pub(super) fn abort(arguments: &AbortDrillArguments) -> Result<Exit, CliError> {
             archive.root().display()
         )));
     };
+
     archive.ask_to_abort(&running)?;
     let progress = ProgressLine::new();
     progress.show(&format!(
         "`{}` is returning to the initial state",
         running.scenario
     ));
+
     let deadline = Instant::now() + WAY_BACK_MAX;
     while archive.running().as_ref() == Some(&running) {
         if Instant::now() > deadline {
             progress.end();
             return Err(CliError::Refused(format!(
-                "process {} did not end within {}; you can kill it without leaving other processes behind",
+                "process {} did not end within {}; you can kill it without leaving other \
+                 processes behind",
                 running.identity.pid,
                 humantime::format_duration(WAY_BACK_MAX)
             )));
         }
         std::thread::sleep(LOOK_EVERY);
     }
+
     progress.end();
     output::line(&format!(
         "`{}` has ended; `twinsite drill report` shows the results",

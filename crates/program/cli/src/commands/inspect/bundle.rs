@@ -1,4 +1,5 @@
-//! `twinsite support-bundle`: writes a support bundle as one file. It contains no keys, passwords or room names.
+//! `twinsite support-bundle`: writes a support bundle as one file. It contains no keys, passwords
+//! or room names.
 
 mod secrets;
 mod tasks;
@@ -191,7 +192,8 @@ pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// Returns the host's files and the cluster's specifications without their secrets, each with its name in the bundle.
+/// Returns the host's files and the cluster's specifications without their secrets, each with its
+/// name in the bundle.
 async fn configurations(
     this: &str,
     config: &Path,
@@ -202,11 +204,10 @@ async fn configurations(
         Ok(text) => secrets.mask_toml(&text, schema),
         Err(error) => format!("{error}\n"),
     };
+
     let own_schema = schemas::node();
-    let (own, first) = (
-        file(config, &own_schema),
-        file(&config.with_file_name("cluster.toml"), &cluster),
-    );
+    let own = file(config, &own_schema);
+    let first = file(&config.with_file_name("cluster.toml"), &cluster);
     let (agreed, agreed_errors) = output_and_errors(&[this, "spec", "show"]).await;
     let (history, history_errors) = output_and_errors(&[this, "spec", "history", "--json"]).await;
     [
@@ -237,6 +238,7 @@ impl Bundle {
         let mut header = tar::Header::new_gnu();
         header.set_size(end.len() as u64);
         header.set_mode(0o600);
+
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
@@ -260,11 +262,13 @@ async fn output_and_errors(words: &[&str]) -> (String, String) {
     let Some((program, arguments)) = words.split_first() else {
         return Default::default();
     };
+
     let mut command = Command::new(program);
     command
         .args(arguments)
         .stdin(Stdio::null())
         .kill_on_drop(true);
+
     match timeout(PART_TIMEOUT, command.output()).await {
         Err(_) => (
             String::new(),
@@ -296,8 +300,8 @@ fn fetch_metrics(metrics: SocketAddr) -> io::Result<String> {
     Ok(page)
 }
 
-/// Returns the newest JSON reports with their names in the bundle, or none if the folder is missing. The name
-/// includes the report's folder, because every file is called `report.json`.
+/// Returns the newest JSON reports with their names in the bundle, or none if the folder is
+/// missing. The name includes the report's folder, because every file is called `report.json`.
 fn newest(folder: &Path) -> Vec<(String, PathBuf)> {
     let entries = fs::read_dir(folder)
         .into_iter()
@@ -318,6 +322,7 @@ fn newest(folder: &Path) -> Vec<(String, PathBuf)> {
                 && path.is_file()
         })
         .collect();
+
     let age = |path: &PathBuf| {
         fs::metadata(path)
             .and_then(|metadata| metadata.modified())
@@ -325,6 +330,7 @@ fn newest(folder: &Path) -> Vec<(String, PathBuf)> {
     };
     reports.sort_by_key(|path| std::cmp::Reverse(age(path)));
     reports.truncate(REPORTS_MAX);
+
     let name = |path: &Path| {
         path.strip_prefix(folder)
             .unwrap_or(path)
@@ -348,6 +354,7 @@ mod tests {
             fs::create_dir(folder.path().join(report)).unwrap();
             fs::write(folder.path().join(report).join("report.json"), report).unwrap();
         }
+
         let mut names: Vec<_> = newest(folder.path())
             .into_iter()
             .map(|(name, _)| name)

@@ -1,4 +1,5 @@
-//! `twinsite console`: serves the cluster's page on loopback, with the rights of the client certificate.
+//! `twinsite console`: serves the cluster's page on loopback, with the rights of the client
+//! certificate.
 
 use crate::client_file::{self, ClientFile};
 use crate::commands::arguments::ClientArguments;
@@ -36,6 +37,7 @@ pub struct ConsoleArguments {
 pub(crate) fn run(arguments: &ConsoleArguments) -> Result<Exit, CliError> {
     let file = ClientFile::find(arguments.client.client.as_deref())?;
     file.principal()?; // an unusable certificate fails before a browser starts
+
     // The port and the browser must stay outside the network namespace of a lab.
     let server = bind(arguments.port.unwrap_or(0))?;
     let url = server.url();
@@ -47,6 +49,7 @@ pub(crate) fn run(arguments: &ConsoleArguments) -> Result<Exit, CliError> {
             anstream::eprintln!("cannot start xdg-open ({error}); open the address yourself");
         })
     });
+
     file.enter()?;
     if arguments.client.json {
         output::json(&json!({ "url": url }))?;
@@ -56,6 +59,7 @@ pub(crate) fn run(arguments: &ConsoleArguments) -> Result<Exit, CliError> {
             file.cluster
         ))?;
     }
+
     runtime()?.block_on(async {
         tokio::select! {
             error = serve(server, &file) => Err(error),
@@ -87,7 +91,8 @@ pub(crate) async fn serve(server: ConsoleServer, file: &ClientFile) -> CliError 
     }
 }
 
-/// Starts the browser on a private file that redirects to the page, because other users can read command lines.
+/// Starts the browser on a private file that redirects to the page, because other users can read
+/// command lines.
 fn open_browser(url: &str) -> io::Result<NamedTempFile> {
     let mut file = tempfile::Builder::new()
         .prefix("twinsite-console-")
@@ -97,6 +102,7 @@ fn open_browser(url: &str) -> io::Result<NamedTempFile> {
         file,
         r#"<!doctype html><meta http-equiv="refresh" content="0;url={url}"><a href="{url}">twinsite</a>"#
     )?;
+
     let mut opener = Command::new("xdg-open");
     let mut opener = opener
         .arg(file.path())

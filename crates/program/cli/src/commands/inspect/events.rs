@@ -32,14 +32,17 @@ pub(crate) async fn watch(arguments: &WatchArguments) -> Result<Exit, CliError> 
         Ok(answer) => answer.state.as_ref().map(NodeNames::of).unwrap_or_default(),
         Err(_) => NodeNames::default(),
     };
+
     let mut messages = client.watch(arguments.since.map(Revision)).await?;
     let mut had_quorum = true;
+
     while let Some(message) = messages.recv().await {
         let is_first_warning =
             std::mem::replace(&mut had_quorum, message != WatchMessage::NoQuorum);
         if let WatchMessage::Change { events, .. } = &message {
             names.follow(&client, events).await;
         }
+
         match message {
             WatchMessage::Snapshot(state) => {
                 names = NodeNames::of(&state);
@@ -76,12 +79,14 @@ pub(crate) async fn watch(arguments: &WatchArguments) -> Result<Exit, CliError> 
             }
             WatchMessage::NoQuorum if is_first_warning => {
                 anstream::eprintln!(
-                    "NO QUORUM at the watched node: changes are delayed until a node with a quorum responds"
+                    "NO QUORUM at the watched node: changes are delayed until a node with a \
+                     quorum responds"
                 );
             }
             WatchMessage::Bookmark(_) | WatchMessage::NoQuorum => {}
         }
     }
+
     Err(CliError::Unreachable(
         "the watch ended: this certificate is no longer authorised".to_owned(),
     ))
@@ -117,11 +122,13 @@ fn event_json(names: &NodeNames, event: &Event) -> Value {
     if let Some((kind, fields)) = event_fields(&event_to_pb(names, event)) {
         (value["kind"], value["fields"]) = (json!(kind), fields);
     }
+
     if let Event::OwnerChanged { ip, owner } = event {
         value["floating_ip"] = json!(ip.as_str());
         value["owner"] =
             json!({ "node": names.name(owner.node), "token": owner.token.to_string() });
     }
+
     value
 }
 
@@ -142,9 +149,11 @@ pub(crate) async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
         ))?;
         return Ok(exit);
     }
+
     if operations.is_empty() {
         output::line("no moves yet")?;
     }
+
     let began =
         |operation: &v1::Operation| operation.steps.first().map_or(0, |step| step.started_ms);
     let moves = operations
@@ -201,6 +210,7 @@ pub(crate) fn operation_text(operation: &v1::Operation) -> String {
     } else {
         format!(" by {}", operation.by)
     };
+
     let mut text = format!(
         "{}  {} {} of {}: {from} -> {} ({}{by}), {}",
         format::time(operation.steps.first().map_or(0, |step| step.started_ms)),
@@ -211,6 +221,7 @@ pub(crate) fn operation_text(operation: &v1::Operation) -> String {
         format::reason(operation.reason()),
         format::outcome(operation.outcome()),
     );
+
     if operation.outage_ms == Some(0) {
         text.push_str("\n    outage   none");
     } else if let Some(outage) = operation.outage_ms {
@@ -227,9 +238,11 @@ pub(crate) fn operation_text(operation: &v1::Operation) -> String {
             ));
         }
     }
+
     for line in &operation.evidence {
         text.push_str(&format!("\n    saw      {line}"));
     }
+
     for step in &operation.steps {
         // An older node leaves the last step open.
         let finished = if step.finished_ms > 0 {
@@ -246,6 +259,7 @@ pub(crate) fn operation_text(operation: &v1::Operation) -> String {
             step.detail
         ));
     }
+
     text
 }
 
@@ -260,6 +274,7 @@ pub(crate) fn operation_json(operation: &v1::Operation) -> Value {
             "detail": step.detail,
         })
     });
+
     json!({
         "id": operation.id,
         "floating_ip": operation.floating_ip,

@@ -29,6 +29,7 @@ pub(crate) async fn run(arguments: &ExplainArguments) -> Result<Exit, CliError> 
         Ok((state, all))
     })
     .await?;
+
     if arguments.client.json {
         output::json(&Value::Array(all.iter().map(to_json).collect()))?;
     } else {
@@ -47,6 +48,7 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
     let mut say = |head: &str, line: String| {
         let _ = writeln!(text, "  {head:<12}{line}"); // writing to a string cannot fail
     };
+
     match explained
         .owner
         .as_ref()
@@ -64,9 +66,11 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
                 ),
             );
             if why.operation > 0 {
-                let (kind, reason) = (format::kind(why.kind()), format::reason(why.reason()));
+                let kind = format::kind(why.kind());
+                let reason = format::reason(why.reason());
                 say("because", format!("{kind} {}: {reason}", why.operation));
             }
+
             let lease = match why.last_grant_age_ms {
                 Some(age) => format!("last renewed {age} ms ago"),
                 None => "not renewed in this leader's term yet".to_owned(),
@@ -83,8 +87,10 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
             }
         }
     }
+
     if let Some(moving) = &explained.moving {
-        let (kind, step) = (format::kind(moving.kind()), format::step(moving.step()));
+        let kind = format::kind(moving.kind());
+        let step = format::step(moving.step());
         let waiting = &moving.waiting_for;
         say(
             "moving",
@@ -94,12 +100,14 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
             ),
         );
     }
+
     for quiet in &explained.quiet {
         say("no move", quiet.text.clone());
         for rule in quiet.rules.iter().filter(|rule| !rule.satisfied) {
             say("", format!("rule {}: {}", rule.rule, rule.detail));
         }
     }
+
     if let Some(forecast) = &explained.failover {
         match forecast.possible {
             Some(true) => {
@@ -121,6 +129,7 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
             None => {}
         }
     }
+
     for candidate in &explained.candidates {
         match candidate.rank {
             Some(rank) => say(
@@ -130,6 +139,7 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
             None => say("not", candidate.unfit.clone()),
         }
     }
+
     for candidate in explained
         .candidates
         .iter()
@@ -149,6 +159,7 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
         };
         say("grade", format!("{node_name}: {grade}{cause}"));
     }
+
     if let Some(tolerated) = explained.tolerated_failures {
         let failures = if tolerated == 1 {
             "failure"
@@ -160,10 +171,12 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
             format!("{tolerated} more voter {failures} while keeping a quorum"),
         );
     }
+
     text
 }
 
-/// Formats the media address that each instance announces, its age, and the expected address if that differs.
+/// Formats the media address that each instance announces, its age, and the expected address if
+/// that differs.
 pub(crate) fn announced_text(upstreams: &[v1::UpstreamState]) -> String {
     let mut text = "announced for media\n".to_owned();
     for upstream in upstreams.iter().filter(|upstream| !upstream.tcp) {
@@ -175,6 +188,7 @@ pub(crate) fn announced_text(upstreams: &[v1::UpstreamState]) -> String {
             expected_ip,
             ..
         } = upstream;
+
         let what = match (announced_ip.as_str(), expected_ip.as_str()) {
             ("", expected) if upstream.invalid_announcement.is_some() => {
                 let expected = if expected.is_empty() {

@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 use twinsite_api::v1;
 use twinsite_diagnostics::one_line;
 
-/// Formats the headline and the problems. An older leader knows no problems, so its alarms take their place.
+/// Formats the headline and the problems. An older leader knows no problems, so its alarms take
+/// their place.
 pub(super) fn summary(health: &v1::ClusterHealth) -> String {
     let mut text = String::new();
     if let Some(headline) = &health.headline {
@@ -14,6 +15,7 @@ pub(super) fn summary(health: &v1::ClusterHealth) -> String {
             one_line(&headline.text)
         ));
     }
+
     for problem in &health.problems {
         let label = if problem.alarms.is_empty() {
             "PROBLEM"
@@ -26,12 +28,14 @@ pub(super) fn summary(health: &v1::ClusterHealth) -> String {
             title.trim_end_matches('.'),
             one_line(&problem.remedy)
         ));
+
         text.extend(
             problem
                 .consequences
                 .iter()
                 .map(|line| format!("             - {}\n", one_line(line))),
         );
+
         if !problem.runbook.is_empty() {
             text.push_str(&format!(
                 "             Runbook: {}\n",
@@ -39,6 +43,7 @@ pub(super) fn summary(health: &v1::ClusterHealth) -> String {
             ));
         }
     }
+
     if health.problems.is_empty() {
         text.extend(
             health
@@ -47,6 +52,7 @@ pub(super) fn summary(health: &v1::ClusterHealth) -> String {
                 .map(|alarm| format!("  ALARM      {}\n", one_line(&alarm.title))),
         );
     }
+
     text
 }
 

@@ -48,12 +48,14 @@ impl NodeSurvey {
         self.views.iter().any(|view| view.response.has_quorum)
     }
 
-    /// Returns a notice with the age of the data, the known causes, the missing voters and the remedy, one line each.
+    /// Returns a notice with the age of the data, the known causes, the missing voters and the
+    /// remedy, one line each.
     pub(crate) fn notice(&self) -> String {
         self.notice_with(true)
     }
 
-    /// Returns the notice for a screen that shows the nodes' problems, which have the missing voters and the remedy.
+    /// Returns the notice for a screen that shows the nodes' problems, which have the missing
+    /// voters and the remedy.
     pub(super) fn notice_below_problems(&self) -> String {
         self.notice_with(ClusterView::of(&self.views).is_none_or(|view| view.problems().is_empty()))
     }
@@ -62,6 +64,7 @@ impl NodeSurvey {
         let Some(view) = ClusterView::of(&self.views) else {
             return "NO QUORUM".to_owned();
         };
+
         let answer = view.newest;
         let node = answer
             .health
@@ -71,11 +74,13 @@ impl NodeSurvey {
             || "of unknown age".to_owned(),
             |age| format!("{:.1} s old", age as f64 / 1e3),
         );
+
         let problem = if self.has_quorum() {
             "the leader is unreachable from here"
         } else {
             "NO QUORUM"
         };
+
         let mut lines = vec![format!(
             "{problem}: showing the local state of {node}, {age}"
         )];
@@ -87,11 +92,14 @@ impl NodeSurvey {
                     .map(|line| format!("  cause      {}: {line}", health.node_name)),
             );
         }
-        let (all, missing) = (view.voters().count(), view.missing_voters());
+
+        let all = view.voters().count();
+        let missing = view.missing_voters();
         if self.views.iter().all(|view| view.response.revision == 0) && all == 0 {
             lines.push(
-                "  to do      no node that answers has joined a cluster: start a majority of the voters; a new \
-                 cluster needs `bootstrap = true` in the node.toml of one of them"
+                "  to do      no node that answers has joined a cluster: start a majority of \
+                 the voters; a new cluster needs `bootstrap = true` in the node.toml of one of \
+                 them"
                     .to_owned(),
             );
         } else if has_remedy && !self.has_quorum() && !missing.is_empty() {
@@ -102,16 +110,19 @@ impl NodeSurvey {
                 missing.join(" ")
             ));
             lines.push(
-                "  to do      start the missing nodes (`systemctl start twinsite-node`), or repair their \
-                 network; only if they are permanently lost, run `twinsite recover` on a surviving node"
+                "  to do      start the missing nodes (`systemctl start twinsite-node`), or \
+                 repair their network; only if they are permanently lost, run `twinsite recover` \
+                 on a surviving node"
                     .to_owned(),
             );
         }
+
         lines.join("\n")
     }
 }
 
-/// Queries the cluster. Without a quorum it reads one node's local state, and reports that on standard error.
+/// Queries the cluster. Without a quorum it reads one node's local state, and reports that on
+/// standard error.
 pub(crate) async fn read<T>(
     client: &Client,
     question: impl AsyncFn(&Client) -> Result<T, ApiError>,
@@ -125,6 +136,7 @@ pub(crate) async fn read<T>(
     let Some(local) = client.local(survey.newest) else {
         return Err(ApiError::new(ErrorReason::NoQuorum, survey.notice()).into());
     };
+
     let answer = question(&local).await.map_err(|error| match error.reason {
         // An older version serves only `status` from local state.
         ErrorReason::NotLeader | ErrorReason::NoQuorum => {
@@ -133,6 +145,7 @@ pub(crate) async fn read<T>(
         _ => error,
     })?;
     anstream::eprintln!("{}", survey.notice());
+
     Ok((
         answer,
         if survey.has_quorum() {
@@ -143,7 +156,8 @@ pub(crate) async fn read<T>(
     ))
 }
 
-/// Returns the cluster's answer, or the nodes' local states if every node that answers reports no quorum.
+/// Returns the cluster's answer, or the nodes' local states if every node that answers reports no
+/// quorum.
 pub(crate) async fn ask<T>(
     client: &Client,
     question: impl AsyncFn(&Client) -> Result<T, ApiError>,
@@ -190,6 +204,7 @@ mod tests {
             members: (1..=6).map(member).collect(),
             ..v1::ClusterHealth::default()
         };
+
         let response = v1::GetStateResponse {
             revision,
             has_quorum,
@@ -215,6 +230,7 @@ mod tests {
         let view = ClusterView::of(&survey.views).unwrap();
         assert_eq!(view.newest.revision, 9);
         assert_eq!(view.missing_voters(), ["node-4", "node-5"]);
+
         let survey = NodeSurvey::of(vec![answer(1, &[2], 7, false)]).unwrap();
         let notice = survey.notice();
         let lines: Vec<_> = notice.lines().collect();
@@ -250,6 +266,7 @@ mod tests {
             .unwrap()
             .diagnosis
             .push("the clock is wrong".to_owned());
+
         let notice = NodeSurvey::of(vec![older, answer(2, &[1], 9, false)])
             .unwrap()
             .notice();

@@ -21,6 +21,7 @@ pub(crate) async fn run(arguments: &QueryArguments) -> Result<Exit, CliError> {
         output::json(&Value::Array(rows.iter().map(row_json).collect()))?;
         return Ok(exit);
     }
+
     for address in &availability {
         output::line(&format!(
             "availability of {}: {}",
@@ -28,6 +29,7 @@ pub(crate) async fn run(arguments: &QueryArguments) -> Result<Exit, CliError> {
             address.text()
         ))?;
     }
+
     if rows.is_empty() {
         output::line(
             "no address has moved from one owner to another yet; `twinsite drill` rehearses it",
@@ -35,6 +37,7 @@ pub(crate) async fn run(arguments: &QueryArguments) -> Result<Exit, CliError> {
     } else {
         output::line(&text(&rows))?;
     }
+
     Ok(exit)
 }
 
@@ -79,9 +82,11 @@ fn text(rows: &[v1::LedgerRow]) -> String {
             ("= outage", row.outage.as_ref()),
             ("= whole", row.whole.as_ref()),
         ];
+
         for (phase, spread) in steps.chain(sums) {
             let Some(spread) = spread else { continue };
             let ms = |ms: u64| format!("{ms} ms");
+
             // A percentile of few moves only repeats the longest one.
             let percentile = |least, value| {
                 if spread.count < least {
@@ -90,6 +95,7 @@ fn text(rows: &[v1::LedgerRow]) -> String {
                     ms(value)
                 }
             };
+
             table.add_row([
                 way.to_owned(),
                 phase.to_owned(),
@@ -101,11 +107,14 @@ fn text(rows: &[v1::LedgerRow]) -> String {
             ]);
         }
     }
+
     format!(
         "{table}\n\n\
-         handover: from the fence until the new owner holds the address; outage: the time without service;\n\
+         handover: from the fence until the new owner holds the address; outage: the time \
+         without service;\n\
          whole: from the decision to the external verification.\n\
-         planned: the owner released the address; released: its process had ended; silent: its lease expired first; attested: by an operator."
+         planned: the owner released the address; released: its process had ended; silent: its \
+         lease expired first; attested: by an operator."
     )
 }
 
@@ -128,6 +137,7 @@ mod tests {
             step: v1::Step::Fence.into(),
             spread: spread(5),
         };
+
         let row = v1::LedgerRow {
             way: v1::MoveWay::Released.into(),
             steps: vec![fence],
@@ -135,6 +145,7 @@ mod tests {
             outage: spread(12),
             whole: spread(70),
         };
+
         let text = text(std::slice::from_ref(&row));
         let lines: Vec<Vec<_>> = text
             .lines()
@@ -145,6 +156,7 @@ mod tests {
             ["released", "fence", "3", "5", "ms", "-", "-", "5", "ms"]
         );
         assert_eq!(lines[2][..5], ["released", "=", "handover", "3", "9"]);
+
         let json = row_json(&row);
         assert_eq!(
             (&json["way"], &json["steps"][0]["step"]),

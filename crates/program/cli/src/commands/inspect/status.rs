@@ -1,4 +1,5 @@
-//! `status`: prints the cluster's state, most important facts first. It also works without a quorum.
+//! `status`: prints the cluster's state, most important facts first. It also works without a
+//! quorum.
 
 use super::problem_text;
 use super::quorum::{NodeSurvey, ask};
@@ -18,8 +19,8 @@ use twinsite_api::{Client, WatchMessage, v1};
 const SETTLE: Duration = Duration::from_millis(100);
 
 /// The note for an address that no node probes through a router.
-pub(crate) const SEGMENT_ONLY: &str = "no node probes it from beyond the router, so a fault there can stay unseen; \
-                                       put the witness there, or set the floating IP's `probe_target`";
+pub(crate) const SEGMENT_ONLY: &str = "no node probes it from beyond the router, so a fault there can stay unseen; put the \
+     witness there, or set the floating IP's `probe_target`";
 
 /// `twinsite status`.
 pub(crate) async fn run(arguments: &StatusArguments) -> Result<Exit, CliError> {
@@ -28,6 +29,7 @@ pub(crate) async fn run(arguments: &StatusArguments) -> Result<Exit, CliError> {
     if !arguments.watch {
         return Ok(exit);
     }
+
     let mut changes = client.watch(None).await?;
     let mut had_quorum = exit == Exit::Done;
     while let Some(message) = changes.recv().await {
@@ -41,12 +43,16 @@ pub(crate) async fn run(arguments: &StatusArguments) -> Result<Exit, CliError> {
         output::line("")?;
         show(&client, arguments).await?;
     }
+
     Ok(exit)
 }
 
 async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliError> {
     let (mut views, notice) = fetch_views(client, arguments.local).await?;
-    let (mut certificates, mut hosts, mut bootstrap) = (Vec::new(), Vec::new(), None);
+    let mut certificates = Vec::new();
+    let mut hosts = Vec::new();
+
+    let mut bootstrap = None;
     if notice.is_none()
         && let Some(view) = views
             .iter_mut()
@@ -58,8 +64,10 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
             expiry_warnings(client, arguments.client.client.as_deref()),
             checks
         );
+
         // An older node lacks the call.
         let checks = checks.unwrap_or_default();
+
         // A demo ends with its only machine.
         let mut members = view
             .response
@@ -69,6 +77,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
         let is_demo = members.all(|member| member.address.starts_with("127."));
         bootstrap = checks.bootstrap_warning().filter(|_| !is_demo);
         (certificates, hosts) = (warnings, checks.differences);
+
         for ip in view
             .response
             .state
@@ -80,6 +89,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
                 .extend(client.explain(Some(&ip.name)).await.ok());
         }
     }
+
     let screen = StatusScreen::of(&views, notice)
         .ok_or_else(|| CliError::Unreachable("no node has sent its state; try again".to_owned()))?;
     let screen = StatusScreen {
@@ -93,6 +103,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
     } else {
         output::escaped(&screen.text())?;
     }
+
     Ok(if screen.view.newest.has_quorum {
         Exit::Done
     } else {
@@ -100,7 +111,8 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
     })
 }
 
-/// Returns the cluster's response. Without one, it returns the nodes' local states and a notice about them.
+/// Returns the cluster's response. Without one, it returns the nodes' local states and a notice
+/// about them.
 async fn fetch_views(
     client: &Client,
     local: bool,
@@ -188,6 +200,7 @@ impl<'a> StatusScreen<'a> {
     fn ip_json(&self, ip: &v1::FloatingIpState) -> Value {
         let truth = self.truth(&ip.name);
         let forecast = self.view.forecast(&ip.name);
+
         json!({
             "name": ip.name,
             "address": ip.address,
@@ -278,6 +291,7 @@ impl<'a> StatusScreen<'a> {
         } else {
             &self.health.leader_name
         };
+
         let tolerates = self
             .health
             .tolerated_failures
@@ -291,12 +305,14 @@ impl<'a> StatusScreen<'a> {
             "cluster {}, revision {}; {leader} leads{tolerates}\n",
             self.state.cluster, self.view.newest.revision
         ));
+
         for line in self.hosts.iter().chain(&self.bootstrap) {
             text.push_str(&format!(
                 "  HOST       {}\n",
                 twinsite_diagnostics::one_line(line)
             ));
         }
+
         for line in &self.certificates {
             text.push_str(&format!("{line}\n"));
         }
@@ -311,12 +327,14 @@ impl<'a> StatusScreen<'a> {
         for difference in self.misannounced() {
             text.push_str(&format!("  DIFFERS    {difference}\n"));
         }
+
         if let Some(redis) = &self.state.redis {
             text.push_str(&format!(
                 "\nredis  {}\n",
                 crate::commands::operate::redis::summary(redis, &self.health.redis_problems)
             ));
         }
+
         if let Some(pause) = &self.state.pause {
             let until = format::time(pause.until_ms);
             text.push_str(&format!(
@@ -325,6 +343,7 @@ impl<'a> StatusScreen<'a> {
                 twinsite_diagnostics::one_line(&pause.reason)
             ));
         }
+
         if let Some(trial) = self
             .state
             .trial
@@ -337,6 +356,7 @@ impl<'a> StatusScreen<'a> {
                 format::time(trial.until_ms)
             ));
         }
+
         if let Some(drill) = live_text::status_line(self.state) {
             text.push_str(&format!("\n{drill}\n"));
         }
@@ -362,6 +382,7 @@ impl<'a> StatusScreen<'a> {
                 )
             },
         );
+
         let joins = if ip.joins.is_empty() {
             String::new()
         } else {
@@ -376,11 +397,14 @@ impl<'a> StatusScreen<'a> {
                     format::ago(closure.since_ms)
                 );
         }
+
         if let Some(site) = self.view.shared_site(ip) {
             text.push_str(&format!(
-                "  SAME SITE  both entrances are at {site}, so its loss takes both; `twinsite switchover --return` separates them\n"
+                "  SAME SITE  both entrances are at {site}, so its loss takes both; `twinsite \
+                 switchover --return` separates them\n"
             ));
         }
+
         if let Some(outage) = self.view.running_outage(&ip.name) {
             text.push_str(&format!(
                 "  DOWN       since {} ({})\n",
@@ -388,6 +412,7 @@ impl<'a> StatusScreen<'a> {
                 format::ago(outage.began_ms)
             ));
         }
+
         let list = |items: Vec<String>, none: &str| {
             if items.is_empty() {
                 none.to_owned()
@@ -400,6 +425,7 @@ impl<'a> StatusScreen<'a> {
         } else {
             "nobody"
         };
+
         let held = truth.held_by.iter().map(|holder| {
             format!(
                 "{} (token {})",
@@ -408,6 +434,7 @@ impl<'a> StatusScreen<'a> {
             )
         });
         text.push_str(&format!("  kernel     {}\n", list(held.collect(), unknown)));
+
         let mut seen = std::collections::BTreeMap::<String, Vec<&str>>::new();
         for probe in &truth.outside {
             let what = if probe.node.is_some() {
@@ -421,6 +448,7 @@ impl<'a> StatusScreen<'a> {
             };
             seen.entry(what).or_default().push(&probe.asked_by);
         }
+
         let seen = seen
             .into_iter()
             .map(|(what, by)| format!("{what}, seen by {}", by.join(" ")));
@@ -431,6 +459,7 @@ impl<'a> StatusScreen<'a> {
         text.push_str(&provider_text(&truth.provider, |line| {
             self.view.without_known_reason(line).to_owned()
         }));
+
         for unable in &truth.unable {
             let line = format!("{} could not serve it: {}", unable.node_name, unable.why);
             text.push_str(&format!(
@@ -438,15 +467,18 @@ impl<'a> StatusScreen<'a> {
                 self.view.without_known_reason(&line)
             ));
         }
+
         if let Some(pending) = self.view.pending(&ip.name) {
             text.push_str(&format!("  PENDING    {pending}\n"));
         }
+
         let mut announced = std::collections::BTreeMap::<(&str, &str), u32>::new();
         for upstream in self.state.upstreams.iter().filter(|upstream| !upstream.tcp) {
             *announced
                 .entry((&upstream.site, &upstream.announced_ip))
                 .or_default() += 1;
         }
+
         let announced = announced.into_iter().map(|((site, address), count)| {
             let address = if address.is_empty() {
                 "unknown"
@@ -461,6 +493,7 @@ impl<'a> StatusScreen<'a> {
                 list(announced.collect(), "nothing")
             ));
         }
+
         let media = truth.media.iter().map(|probe| {
             let lost = probe
                 .lost
@@ -471,30 +504,36 @@ impl<'a> StatusScreen<'a> {
                 .collect::<Vec<_>>();
             format!("{} from {}", lost.join(", "), probe.asked_by)
         });
+
         if !truth.media.is_empty() {
             text.push_str(&format!(
                 "  media      {}\n",
                 media.collect::<Vec<_>>().join("; ")
             ));
         }
+
         for difference in self.view.disagreements(ip) {
             text.push_str(&format!("  DIFFERS    {difference}\n"));
         }
+
         if !truth.stranger.is_empty() {
             text.push_str(&format!(
                 "  CONFLICT   a host that is no node answers for it too, hardware address {}\n",
                 truth.stranger
             ));
         }
+
         if let Some(operation) = &ip.operation {
             text.push_str(&format!(
                 "  MOVING     {}\n",
                 super::events::operation_text(operation)
             ));
         }
+
         if let Some(forecast) = self.view.forecast(&ip.name).filter(|_| !ip.fixed) {
             text.push_str(&if forecast.possible() {
-                let (to, site) = (&forecast.target_name, self.site_suffix(forecast.target));
+                let to = &forecast.target_name;
+                let site = self.site_suffix(forecast.target);
                 format!(
                     "  failover   possible now, to {to}{site}: {}\n",
                     forecast.outages()
@@ -506,6 +545,7 @@ impl<'a> StatusScreen<'a> {
                 )
             });
         }
+
         text
     }
 
@@ -515,15 +555,14 @@ impl<'a> StatusScreen<'a> {
         node.map_or_else(String::new, |node| format!(" at {}", node.site))
     }
 
-    /// Lists the instances whose announced address differs from the one expected for the current owners.
+    /// Lists the instances whose announced address differs from the one expected for the current
+    /// owners.
     fn misannounced(&self) -> Vec<String> {
         let wrong = self.state.upstreams.iter().filter_map(|upstream| {
-            let (
-                v1::UpstreamState {
-                    name, expected_ip, ..
-                },
-                announced,
-            ) = (upstream, announcement(upstream));
+            let v1::UpstreamState {
+                name, expected_ip, ..
+            } = upstream;
+            let announced = announcement(upstream);
             let differs =
                 !announced.is_empty() && !expected_ip.is_empty() && announced != *expected_ip;
             differs
@@ -535,6 +574,7 @@ impl<'a> StatusScreen<'a> {
     fn nodes_text(&self) -> String {
         let mut table =
             output::table(&["NODE", "SITE", "KIND", "PART", "HEARD", "VERSION", "UP FOR"]);
+
         for node in &self.state.nodes {
             let member = self.view.member(node.id);
             let part = match member {
@@ -548,6 +588,7 @@ impl<'a> StatusScreen<'a> {
                 Some(false) => "NO",
                 None => "?",
             };
+
             let up = format::ago(node.since_ms);
             table.add_row([
                 &*node.name,
@@ -563,7 +604,8 @@ impl<'a> StatusScreen<'a> {
     }
 }
 
-/// Formats the newest routing, and the nodes that failed to move the address. `shorten` omits a known reason.
+/// Formats the newest routing, and the nodes that failed to move the address. `shorten` omits a
+/// known reason.
 fn provider_text(sights: &[v1::ProviderSight], shorten: impl Fn(&str) -> String) -> String {
     let mut text = String::new();
     let known = sights
@@ -581,6 +623,7 @@ fn provider_text(sights: &[v1::ProviderSight], shorten: impl Fn(&str) -> String)
         } else {
             &sight.read_by
         };
+
         let age = sight
             .age_ms
             .map(|age| format!(" {} s ago", age / 1_000))
@@ -589,6 +632,7 @@ fn provider_text(sights: &[v1::ProviderSight], shorten: impl Fn(&str) -> String)
             "  provider   routes it to {to}{busy}, seen by {by}{age}\n"
         ));
     }
+
     for sight in sights.iter().filter(|sight| !sight.trouble.is_empty()) {
         let line = format!("{} could not move it: {}", sight.asked_by, sight.trouble);
         text.push_str(&format!("  PROVIDER   {}\n", shorten(&line)));
@@ -621,7 +665,9 @@ mod tests {
             explanation,
         }: SampleCluster,
     ) -> String {
-        let (revision, state, health) = (state.revision, Some(state), Some(health));
+        let revision = state.revision;
+        let state = Some(state);
+        let health = Some(health);
         let response = v1::GetStateResponse {
             revision,
             has_quorum: true,
@@ -658,6 +704,7 @@ mod tests {
             read_by: "wit-1".to_owned(),
             age_ms: node.map(|_| 12_345),
         };
+
         let all = [
             sight("gra-1", Some(1), ""),
             sight("wit-1", Some(1), ""),
@@ -665,7 +712,8 @@ mod tests {
         ];
         assert_eq!(
             provider_text(&all, str::to_owned),
-            "  provider   routes it to gra-1, seen by wit-1 12 s ago\n  PROVIDER   sbg-1 could not move it: the key has ended\n"
+            "  provider   routes it to gra-1, seen by wit-1 12 s ago\n  PROVIDER   sbg-1 could \
+             not move it: the key has ended\n"
         );
         assert_eq!(provider_text(&[], str::to_owned), "");
     }

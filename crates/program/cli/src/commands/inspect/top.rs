@@ -26,8 +26,12 @@ pub(crate) async fn run(arguments: &QueryArguments) -> Result<Exit, CliError> {
     if arguments.client.json || !io::stdout().is_terminal() || !io::stdin().is_terminal() {
         return print_once(&overview, arguments.client.json);
     }
-    let (mut interrupts, mut keys, mut first_line) = (Interrupts::new(), read_keys(), 0_usize);
+
+    let mut interrupts = Interrupts::new();
+    let mut keys = read_keys();
+    let mut first_line = 0_usize;
     let _screen = FullScreen::enter().map_err(CliError::Output)?;
+
     loop {
         first_line = draw(&overview, first_line).map_err(CliError::Output)?;
         tokio::select! {
@@ -50,11 +54,13 @@ fn print_once(overview: &Overview, as_json: bool) -> Result<Exit, CliError> {
             "no node answers; `twinsite status` shows the errors".to_owned(),
         ));
     }
+
     if as_json {
         output::json(&json!(overview))?;
     } else {
         output::line(&lines(overview, DEFAULT_COLUMNS).join("\n"))?;
     }
+
     Ok(if overview.has_quorum {
         Exit::Done
     } else {
@@ -77,10 +83,8 @@ fn read_keys() -> mpsc::Receiver<u8> {
 /// Draws the lines that fit, from `first_line` on. Returns that line, limited to the text's end.
 fn draw(overview: &Overview, first_line: usize) -> io::Result<usize> {
     let (columns, rows) = terminal::size()?;
-    let (lines, room) = (
-        lines(overview, columns.into()),
-        usize::from(rows).saturating_sub(1),
-    );
+    let lines = lines(overview, columns.into());
+    let room = usize::from(rows).saturating_sub(1);
     let first_line = first_line.min(lines.len().saturating_sub(room));
     let footer = if lines.len() > room {
         "q quits; the arrow keys scroll"
@@ -93,6 +97,7 @@ fn draw(overview: &Overview, first_line: usize) -> io::Result<usize> {
         write!(frame, "{}{line}\r\n", Clear(ClearType::CurrentLine))?;
     }
     write!(frame, "{}{footer}", Clear(ClearType::FromCursorDown))?;
+
     let mut out = io::stdout().lock();
     out.write_all(&frame).and_then(|()| out.flush())?;
     Ok(first_line)

@@ -1,4 +1,5 @@
-//! What `status` and the notifications say in the usual troubles. The real controller judges scripted reports.
+//! What `status` and the notifications say in the usual troubles. The real controller judges
+//! scripted reports.
 
 mod cluster;
 
@@ -27,11 +28,13 @@ fn assert_texts(
     let [message] = messages else {
         panic!("one cause needs one message: {messages:#?}")
     };
+
     let message = format!("{}\n{}", message.title, message.text);
     assert_screen(
         &format!("trouble-{name}"),
         &format!("{status}\n\n--- notification ---\n{message}"),
     );
+
     for text in [status, &message] {
         let beginning = text.lines().take(2).collect::<Vec<_>>().join("\n");
         for part in [effect, cause, command] {
@@ -66,6 +69,7 @@ fn a_lost_quorum() {
         probes: [("public".parse().unwrap(), silent)].into(),
         have_leases_ended: true,
     };
+
     let loss = loss.text(&cluster.core.state);
     let (headline, problem) = twinsite_api::convert::quorum_loss_to_pb(&loss);
     let health = response.health.as_mut().unwrap();
@@ -76,6 +80,7 @@ fn a_lost_quorum() {
         .iter_mut()
         .for_each(|member| (member.leads, member.heard) = (false, None));
     (response.has_quorum, response.quorum_age_ms) = (false, Some(30_000));
+
     let survey = NodeSurvey::of(vec![(([10, 3, 0, 1], 7_101).into(), response)]).unwrap();
     let status = StatusScreen::of(&survey.views, Some(survey.notice_below_problems()))
         .unwrap()
@@ -118,6 +123,7 @@ fn a_bad_change() {
             .iter_mut()
             .for_each(|it| it.address = it.address.replace("3443", "3444"));
     });
+
     cluster.upstream_error = |_| Some("connection refused");
     assert_trouble(
         "bad-change",
@@ -154,6 +160,7 @@ fn a_lost_redis() {
         (report.redis.server, report.redis.server_error) =
             (None, Some("connection refused".to_owned()));
     };
+
     assert_trouble(
         "lost-redis",
         cluster,
@@ -174,6 +181,7 @@ fn an_expired_certificate() {
             seen.unable = Some(why.to_owned());
         }
     };
+
     assert_trouble(
         "expired-certificate",
         cluster,
@@ -197,6 +205,7 @@ fn a_refusing_provider() {
             });
         }
     };
+
     assert_trouble(
         "refusing-provider",
         cluster,
@@ -224,6 +233,7 @@ fn a_pulled_cable() {
             };
         }
     };
+
     assert_trouble(
         "pulled-cable",
         cluster,
@@ -244,6 +254,7 @@ fn a_plan_is_refused_once_the_target_has_a_fault() {
     };
     cluster.run(HALF_MINUTE);
     assert_screen("plan-healthy", &plan_text(&cluster.plan("sbg")));
+
     cluster.fault = |report| {
         for seen in report
             .floating_ips

@@ -28,6 +28,7 @@ pub(crate) fn upstreams_text(state: &v1::State) -> String {
     if let Some(column) = table.column_mut(5).filter(|_| state.without_media) {
         column.set_constraint(ColumnConstraint::Hidden);
     }
+
     for upstream in &state.upstreams {
         let verdict = if upstream.not_primary {
             "not primary"
@@ -35,6 +36,7 @@ pub(crate) fn upstreams_text(state: &v1::State) -> String {
             format::verdict(upstream.verdict())
         };
         let since = format::ago(upstream.since_ms);
+
         // Without the leader, the evidence is that of the last change of the verdict.
         let age = upstream
             .evidence_age_ms
@@ -44,6 +46,7 @@ pub(crate) fn upstreams_text(state: &v1::State) -> String {
         } else {
             format!("{} [{age} ago]", group_evidence(&upstream.evidence))
         };
+
         table.add_row([
             &*upstream.name,
             &upstream.site,
@@ -54,10 +57,12 @@ pub(crate) fn upstreams_text(state: &v1::State) -> String {
             &evidence,
         ]);
     }
+
     table.to_string()
 }
 
-/// Groups the observers by their result: `good (answers): gra-1 gra-2`. Lines in another format are kept.
+/// Groups the observers by their result: `good (answers): gra-1 gra-2`. Lines in another format are
+/// kept.
 fn group_evidence(evidence: &[String]) -> String {
     let mut opinions: Vec<(&str, Vec<&str>)> = Vec::new();
     for line in evidence {
@@ -67,6 +72,7 @@ fn group_evidence(evidence: &[String]) -> String {
             None => opinions.push((opinion, vec![who])),
         }
     }
+
     let texts = opinions
         .iter()
         .map(|(opinion, observers)| format!("{opinion}: {}", observers.join(" ")));

@@ -85,12 +85,23 @@ pub struct UpArguments {
     #[arg(long, value_enum, default_value_t = ProfileArgument::Wan)]
     pub profile: ProfileArgument,
     /// Number of proxy nodes at each of the two sites
-    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=8))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 2,
+        value_parser = clap::value_parser!(u8).range(1..=8)
+    )]
     pub nodes_per_site: u8,
     /// Number of meeting instances at each of the two sites
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=8))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 3,
+        value_parser = clap::value_parser!(u8).range(1..=8)
+    )]
     pub instances_per_site: u8,
-    /// Media address of the meeting instances; only with `site` does a switchover close no WebSocket
+    /// Media address of the meeting instances; only with `site` does a switchover close no
+    /// WebSocket
     #[arg(long, value_enum, default_value_t = AnnounceArgument::Floating)]
     pub announce: AnnounceArgument,
     /// Use IPv6 instead of IPv4
@@ -242,8 +253,9 @@ impl ShapeArguments {
 pub struct CutArguments {
     /// Host name, as shown by `lab status`
     pub host: String,
-    /// Break only one part of the host's network: no-carrier, dead-uplink, no-default-route, gateway-drops,
-    /// public-black-hole, peer-black-hole, light-loss, heavy-loss, no-upstreams or silent-resolver
+    /// Break only one part of the host's network: no-carrier, dead-uplink, no-default-route,
+    /// gateway-drops, public-black-hole, peer-black-hole, light-loss, heavy-loss, no-upstreams or
+    /// silent-resolver
     #[arg(long, value_name = "KIND", conflicts_with = "heal")]
     pub fault: Option<NetworkFault>,
     /// Reconnect the host, and remove its faults

@@ -36,7 +36,8 @@ pub(crate) fn run(arguments: &DemoArguments) -> Result<Exit, CliError> {
     block_on(run_cluster(arguments, lab, console))
 }
 
-/// Creates the lab, if requested, and enters its client namespace. Must run before the runtime starts threads.
+/// Creates the lab, if requested, and enters its client namespace. Must run before the runtime
+/// starts threads.
 fn enter_lab(arguments: &DemoArguments) -> Result<Option<Arc<LabNetwork>>, CliError> {
     if !arguments.lab {
         return Ok(None);
@@ -77,8 +78,10 @@ async fn run_cluster(
         .as_ref()
         .map(|lab| format!("{} ", lab.as_client()))
         .unwrap_or_default();
+
     let launcher = Launcher::new(std::env::current_exe().map_err(CliError::Output)?);
-    let (redis, embedded) = (arguments.redis.as_deref(), arguments.embedded);
+    let redis = arguments.redis.as_deref();
+    let embedded = arguments.embedded;
     let store = local_cluster::store(redis, embedded, scenario.as_ref(), &launcher)?;
     if let Some(scenario) = &scenario {
         // Reject an unsuitable scenario before any process starts.
@@ -89,6 +92,7 @@ async fn run_cluster(
         };
         engine::suits(scenario, ground, &store)?;
     }
+
     let mut options = ClusterOptions {
         store,
         launcher,
@@ -101,8 +105,10 @@ async fn run_cluster(
         anstream::eprintln!("this machine is busy, {SLOWER}");
         options.profile = Profile::Wan;
     }
+
     let progress = ProgressLine::new();
     let mut interrupts = Interrupts::new();
+
     let start = async {
         // A second start needs a new folder, and new hosts.
         let may_repeat =
@@ -118,6 +124,7 @@ async fn run_cluster(
         {
             return started;
         }
+
         progress.end();
         anstream::eprintln!("this machine has stalled, {SLOWER}");
         LocalCluster::start(
@@ -129,19 +136,20 @@ async fn run_cluster(
         )
         .await
     };
+
     let mut local = tokio::select! {
         started = start => started?,
-        () = interrupts.next() => return Ok(Exit::Refused), // dropping the future stops all started processes
+        // dropping the future stops all started processes
+        () = interrupts.next() => return Ok(Exit::Refused),
     };
-    let (welcome, file) = (
-        introduction(&local.cluster, &as_client, &console.url()),
-        local.file.clone(),
-    );
+    let welcome = introduction(&local.cluster, &as_client, &console.url());
+    let file = local.file.clone();
     let outcome = tokio::select! {
         outcome = run_or_follow(arguments, scenario.as_ref(), &mut local, &progress, &welcome) => outcome,
         error = console::serve(console, &file) => Err(error),
         () = interrupts.next() => Ok(Exit::Done),
     };
+
     progress.show("ending all processes");
     local.stop().await;
     progress.end();
@@ -163,6 +171,7 @@ async fn run_or_follow(
             Err(error) = slow_down_after_stall(api), if watches => Err(error),
         };
     };
+
     let options = engine::DrillOptions {
         runs: arguments.runs,
         ..engine::DrillOptions::default()
@@ -178,6 +187,7 @@ async fn run_or_follow(
     };
     let report = engine::run(scenario, cluster, api, &options, &mut on_progress).await?;
     progress.end();
+
     if arguments.json {
         let text = report
             .to_json()
@@ -188,6 +198,7 @@ async fn run_or_follow(
             .write_text(&mut anstream::stdout())
             .map_err(CliError::Output)?;
     }
+
     Ok(report.verdict.into())
 }
 
@@ -205,6 +216,7 @@ async fn slow_down_after_stall(api: &DrillApi) -> Result<(), CliError> {
         })
         .await
     };
+
     // The stall may have cost the leader.
     while change().await.is_err() {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -212,7 +224,8 @@ async fn slow_down_after_stall(api: &DrillApi) -> Result<(), CliError> {
     output::line(&format!("this machine has stalled, {SLOWER}"))
 }
 
-/// Prints suggested commands, then every change. Restarts the processes that end, as a service manager would.
+/// Prints suggested commands, then every change. Restarts the processes that end, as a service
+/// manager would.
 async fn follow(
     cluster: &mut Cluster,
     api: &DrillApi,
@@ -223,6 +236,7 @@ async fn follow(
     let names = api.names().await;
     progress.end();
     output::line(welcome)?;
+
     let mut restarts = tokio::time::interval(RESTART_INTERVAL);
     loop {
         tokio::select! {
@@ -239,7 +253,8 @@ async fn follow(
     }
 }
 
-/// Returns the welcome text. `as_client` is the prefix that runs a command where the cluster is reachable.
+/// Returns the welcome text. `as_client` is the prefix that runs a command where the cluster is
+/// reachable.
 fn introduction(cluster: &Cluster, as_client: &str, console: &str) -> String {
     let layout = cluster.layout();
     format!(
@@ -252,12 +267,13 @@ fn introduction(cluster: &Cluster, as_client: &str, console: &str) -> String {
          \x20 twinsite switchover --plan\n\
          \x20 twinsite switchover --to {elsewhere}\n\
          \x20 twinsite explain\n\
-         or kill a process, which the demo then restarts: the processes' folders and logs are in {directory}\n\n\
+         or kill a process, which the demo then restarts: the processes' folders and logs are in \
+         {directory}\n\n\
          (`twinsite` is {program}.) Events appear below; Ctrl-C ends everything.\n",
         cluster = local_cluster::describe(layout),
         floating = layout.floating,
         elsewhere = local_cluster::other_site(layout),
         directory = cluster.directory().display(),
-        program = local_cluster::this_program(),
+        program = local_cluster::this_program()
     )
 }

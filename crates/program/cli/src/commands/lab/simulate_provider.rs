@@ -27,6 +27,7 @@ pub(crate) async fn run(arguments: &SimulateProviderArguments) -> Result<Exit, C
         })?,
         None => usual_directory()?,
     };
+
     match &arguments.command {
         SimulateProviderCommand::Ovh(arguments) => {
             simulate(SimulatedProvider::Ovh, arguments, &directory).await
@@ -59,6 +60,7 @@ fn usual_directory() -> Result<PathBuf, CliError> {
     if rustix::process::geteuid().is_root() {
         return Ok(Path::new("/run").join(FOLDER));
     }
+
     let folder = |name: &str| {
         std::env::var_os(name)
             .map(PathBuf::from)
@@ -66,7 +68,11 @@ fn usual_directory() -> Result<PathBuf, CliError> {
     };
     let found = folder("XDG_RUNTIME_DIR").or_else(|| Some(folder("HOME")?.join(".local/state")));
     found.map(|found| found.join(FOLDER)).ok_or_else(|| {
-        CliError::Usage("the simulator has no default folder, because neither XDG_RUNTIME_DIR nor HOME gives one: name one with --directory".to_owned())
+        CliError::Usage(
+            "the simulator has no default folder, because neither XDG_RUNTIME_DIR nor HOME \
+             gives one: name one with --directory"
+                .to_owned(),
+        )
     })
 }
 
@@ -78,6 +84,7 @@ async fn simulate(
     if arguments.print_config {
         return output::line(EXAMPLE.trim_end()).map(|()| Exit::Done);
     }
+
     telemetry::start(arguments.log);
     // Install the signal handlers before announcing that the simulator runs.
     let mut interrupts = Interrupts::new();
@@ -91,12 +98,14 @@ async fn simulate(
     config.listen = arguments.listen.unwrap_or(config.listen);
     config.time_scale = arguments.time_scale.unwrap_or(config.time_scale);
     config.seed = arguments.seed.unwrap_or(config.seed);
+
     let simulator = Simulator::start(provider, config, Some(directory))
         .await
         .map_err(|error| match error {
             SimulatorStartError::Config(error) => CliError::Usage(error.to_string()),
             other => CliError::Refused(other.to_string()),
         })?;
+
     if arguments.json {
         output::json(&serde_json::json!({
             "provider": provider,
@@ -108,6 +117,7 @@ async fn simulate(
         output::line(&simulator.introduction(directory))?;
         output::line("Ctrl-C stops the simulator.")?;
     }
+
     interrupts.next().await;
     simulator.stop().await;
     Ok(Exit::Done)
@@ -159,6 +169,7 @@ fn format_view(view: &View) -> String {
             moving.to_owned(),
         ]);
     }
+
     let mut tasks = output::table(&["TASK", "ADDRESS", "TO", "STATUS", "AGE", ""]);
     for task in &view.tasks {
         let status = serde_json::json!(task.status);
@@ -171,6 +182,7 @@ fn format_view(view: &View) -> String {
             task.comment.clone().unwrap_or_default(),
         ]);
     }
+
     let mut faults = output::table(&["FAULT", "WHAT", "WHEN"]);
     for fault in &view.faults {
         let begins = fault.begins_in.map(|begins| format!("begins in {begins}"));
@@ -182,7 +194,10 @@ fn format_view(view: &View) -> String {
             when.join(", "),
         ]);
     }
-    let (calls, refused, scale) = (view.calls, view.refused, view.time_scale);
+
+    let calls = view.calls;
+    let refused = view.refused;
+    let scale = view.time_scale;
     let head = format!(
         "{}: {calls} calls, {refused} of them refused; time scale {scale}",
         view.provider.title()
@@ -193,6 +208,7 @@ fn format_view(view: &View) -> String {
     } else {
         tasks.to_string()
     });
+
     parts.push(if view.faults.is_empty() {
         "No faults.".to_owned()
     } else {

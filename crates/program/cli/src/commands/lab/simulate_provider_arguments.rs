@@ -15,8 +15,8 @@ use twinsite_provider_simulator::{Status, TimeScale};
   twinsite simulate-provider status                        in another terminal: routes, tasks, faults
   twinsite simulate-provider fault add down for=10m")]
 pub struct SimulateProviderArguments {
-    /// Folder with the simulator's client files, through which the other subcommands reach it [default: one
-    /// in /run for root, else in the `XDG_RUNTIME_DIR` or ~/.local/state]
+    /// Folder with the simulator's client files, through which the other subcommands reach it
+    /// [default: one in /run for root, else in the `XDG_RUNTIME_DIR` or ~/.local/state]
     #[arg(long, global = true, env = "TWINSITE_SIMULATOR", value_name = "DIR")]
     pub directory: Option<PathBuf>,
     /// Subcommand to run
@@ -134,7 +134,8 @@ Examples:
 /// `simulate-provider ovh` and `hetzner-robot`.
 #[derive(Debug, Args)]
 pub struct SimulatorArguments {
-    /// File with the servers, addresses, provider behaviour and faults [default: an example that changes no routes]
+    /// File with the servers, addresses, provider behaviour and faults [default: an example that
+    /// changes no routes]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Print the example configuration and exit

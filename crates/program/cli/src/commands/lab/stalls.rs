@@ -7,6 +7,7 @@ use twinsite_model::{Profile, Timing};
 /// Completes when a sleeping thread wakes half a lease late.
 pub(super) async fn next_stall() {
     const SLEEP: Duration = Duration::from_millis(20);
+
     let (sender, stalled) = oneshot::channel();
     // The runtime's own thread may be busy with the demo's work.
     let watch = move || {
@@ -27,8 +28,10 @@ pub(super) async fn next_stall() {
 pub(super) fn is_machine_busy() -> bool {
     const SAMPLE: Duration = Duration::from_millis(200);
     const GAP_MIN: Duration = Duration::from_millis(1);
+
     let began = Instant::now();
-    let (mut last, mut waited) = (began, Duration::ZERO);
+    let mut last = began;
+    let mut waited = Duration::ZERO;
     while last - began < SAMPLE {
         let now = Instant::now();
         if now - last >= GAP_MIN {
@@ -36,5 +39,6 @@ pub(super) fn is_machine_busy() -> bool {
         }
         last = now;
     }
+
     waited * 4 > (last - began) * 3
 }

@@ -18,10 +18,12 @@ pub(super) fn run(arguments: &LabQueryArguments) -> Result<Exit, CliError> {
     if !found.is_supervised() {
         return print_leftovers(&found, arguments.json);
     }
+
     let answer = match ask_supervisor(&found, LabRequest::Status) {
         Err(_) if !found.is_supervised() => return print_leftovers(&found, arguments.json),
         answer => answer?,
     };
+
     match answer {
         LabResponse::Status(status) if arguments.json => {
             let mut value =
@@ -37,6 +39,7 @@ pub(super) fn run(arguments: &LabQueryArguments) -> Result<Exit, CliError> {
             ));
         }
     }
+
     Ok(Exit::Done)
 }
 
@@ -44,6 +47,7 @@ pub(super) fn run(arguments: &LabQueryArguments) -> Result<Exit, CliError> {
 fn print_leftovers(found: &RegisteredLab, json: bool) -> Result<Exit, CliError> {
     let namespaces = found.namespaces();
     let processes = leftovers::processes_in(&namespaces);
+
     if json {
         output::json(&json!({
             "name": found.name,
@@ -58,6 +62,7 @@ fn print_leftovers(found: &RegisteredLab, json: bool) -> Result<Exit, CliError> 
             "lab {}: NO SUPERVISOR; its supervisor is gone, so its links carry no traffic",
             found.name
         ))?;
+
         let numbers = processes
             .iter()
             .map(ToString::to_string)
@@ -90,6 +95,7 @@ fn text(status: &LabStatus) -> String {
         "PID",
         "STATE",
     ]);
+
     for host in &status.hosts {
         let place = &host.place;
         let site = place.site.as_ref().map_or("-", |site| site.as_str());
@@ -98,6 +104,7 @@ fn text(status: &LabStatus) -> String {
             .then_some("CUT OFF")
             .into_iter()
             .chain(host.faults.iter().map(|fault| fault.as_str()));
+
         let address = faults.fold(place.address.to_string(), |text, fault| {
             format!("{text} {fault}")
         });
@@ -117,6 +124,7 @@ fn text(status: &LabStatus) -> String {
                     .to_owned(),
             ]
         };
+
         let rows = host.processes.iter().map(|process| row(Some(process)));
         let rows: Vec<_> = if host.processes.is_empty() {
             vec![row(None)]
@@ -125,6 +133,7 @@ fn text(status: &LabStatus) -> String {
         };
         hosts.add_rows(rows);
     }
+
     let mut links = output::table(&["FROM", "TO", "LINK"]);
     for link in &status.links {
         links.add_row([
@@ -133,6 +142,7 @@ fn text(status: &LabStatus) -> String {
             &link.shape().to_string(),
         ]);
     }
+
     let holders = status
         .hosts
         .iter()
@@ -141,6 +151,7 @@ fn text(status: &LabStatus) -> String {
     let holders: Vec<_> = holders
         .map(|(name, holding)| format!("{name} ({})", format_holding(holding)))
         .collect();
+
     let ended = status.links_ended.as_ref().map_or_else(String::new, |why| {
         format!("\nTHE LINKS CARRY NO TRAFFIC: {why}")
     });

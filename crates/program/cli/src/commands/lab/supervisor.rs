@@ -1,4 +1,5 @@
-//! The lab's supervisor process. It reports start-up progress to the terminal, or to `twinsite lab up` as lines of JSON.
+//! The lab's supervisor process. It reports start-up progress to the terminal, or to
+//! `twinsite lab up` as lines of JSON.
 
 use super::arguments::UpArguments;
 use crate::commands::inspect::console;
@@ -84,6 +85,7 @@ impl LabDetails {
         } else {
             format!(" --name {}", self.name)
         };
+
         let [one, other] = [0, 1].map(|at| self.sites.get(at).map_or("SITE", SiteName::as_str));
         format!(
             "The lab `{lab}` is up and healthy: {what}.\n\n\
@@ -94,7 +96,8 @@ impl LabDetails {
              \x20 twinsite status\n\
              \x20 twinsite switchover --to {elsewhere}\n\
              \x20 twinsite lab status{name}\n\
-             \x20 twinsite lab shell{name} clients -- curl -s -H 'x-twinsite-trace: 1' -i http://{floating}/health\n\
+             \x20 twinsite lab shell{name} clients -- curl -s -H 'x-twinsite-trace: 1' -i \
+             http://{floating}/health\n\
              \x20 twinsite lab shell{name} {node}\n\
              \x20 twinsite lab link{name} {one} {other} --delay 20ms\n\
              \x20 twinsite lab freeze{name} {node}\n\
@@ -113,7 +116,7 @@ impl LabDetails {
             elsewhere = self.elsewhere,
             node = self.a_node.as_ref().map_or("NODE", NodeName::as_str),
             directory = self.directory.display(),
-            program = local_cluster::this_program(),
+            program = local_cluster::this_program()
         )
     }
 }
@@ -134,6 +137,7 @@ impl StartupObserver {
                 json: arguments.json,
             };
         }
+
         let (leaves, left) = oneshot::channel();
         std::thread::spawn(move || {
             drop(io::copy(&mut io::stdin().lock(), &mut io::sink()));
@@ -202,6 +206,7 @@ pub(super) fn print(ready: &LabDetails, json: bool) -> Result<(), CliError> {
     if !json {
         return output::line(&ready.introduction());
     }
+
     let LabDetails {
         name,
         pid,
@@ -212,6 +217,7 @@ pub(super) fn print(ready: &LabDetails, json: bool) -> Result<(), CliError> {
         console,
         ..
     } = ready;
+
     output::json(&serde_json::json!({
         "name": name,
         "pid": pid,
@@ -237,10 +243,12 @@ pub(super) fn store(arguments: &UpArguments, launcher: &Launcher) -> Result<Stor
     }
 }
 
-/// Creates a lab and supervises it until it is stopped. The process must not have started threads yet.
+/// Creates a lab and supervises it until it is stopped. The process must not have started threads
+/// yet.
 pub(super) fn supervise(arguments: &UpArguments) -> Result<Exit, CliError> {
     telemetry::start(telemetry::LogFormat::Text);
     let mut listener = StartupObserver::new(arguments);
+
     // The user's paths are relative to the current directory, so record it before changing it.
     let meeting = match &arguments.meeting_program {
         None => MeetingProgram::Sample,
@@ -256,6 +264,7 @@ pub(super) fn supervise(arguments: &UpArguments) -> Result<Exit, CliError> {
             }
         }
     };
+
     if arguments.detached {
         let detached = rustix::process::setsid().map_err(io::Error::from).map(drop);
         let detached = detached.and_then(|()| std::env::set_current_dir("/"));
@@ -264,6 +273,7 @@ pub(super) fn supervise(arguments: &UpArguments) -> Result<Exit, CliError> {
             source,
         })?;
     }
+
     let kept = run_lab(arguments, meeting, &mut listener);
     if let (Err(error), StartupObserver::Parent { .. }) = (&kept, &listener) {
         send_to_parent(&StartupMessage::Failed {
@@ -271,6 +281,7 @@ pub(super) fn supervise(arguments: &UpArguments) -> Result<Exit, CliError> {
             code: error.code(),
         });
     }
+
     kept
 }
 
@@ -290,6 +301,7 @@ fn run_lab(
             local_cluster::INSTALL_REDIS
         )));
     }
+
     let shape = ClusterShape {
         nodes_per_site: arguments.nodes_per_site,
         instances_per_site: arguments.instances_per_site,
@@ -303,6 +315,7 @@ fn run_lab(
         managed_redis: arguments.managed_redis,
         ..ClusterShape::default()
     };
+
     let options = ClusterOptions {
         store: store(arguments, &launcher)?,
         launcher,
@@ -311,6 +324,7 @@ fn run_lab(
         shape,
         lab: None,
     };
+
     // Addresses in a lab do not depend on the loopback block.
     let mut layout = Layout::on(
         NetworkMode::Lab,
@@ -320,9 +334,11 @@ fn run_lab(
         options.store.clone(),
     );
     layout.cluster = arguments.name.clone();
+
     let claim = LabRegistry::default().claim(&arguments.name, &layout)?;
     let console = console::bind(0)?;
     let lab = LabNetwork::up(&layout)?;
+
     // Applies to this thread and to all threads that the runtime starts.
     lab.enter()?;
     let namespaces: Vec<_> = lab
@@ -338,6 +354,7 @@ fn run_lab(
     let runtime = runtime()?;
     let ended = runtime.block_on(run_until_stopped(options, &claim, &lab, listener, console));
     runtime.shutdown_timeout(std::time::Duration::from_millis(200));
+
     // Stop any shells opened in the lab, and the processes that they started.
     let left = leftovers::kill_processes_in(&namespaces);
     if !left.is_empty() {
@@ -370,6 +387,7 @@ async fn run_until_stopped(
         .await?;
         Ok::<_, CliError>((cluster, file))
     };
+
     let mut interrupts = Interrupts::new();
     let (cluster, file) = tokio::select! {
         started = start => started?,
@@ -383,6 +401,7 @@ async fn run_until_stopped(
         what: "listen for `twinsite lab`",
         source,
     })?;
+
     let layout = supervisor.layout();
     listener.ready(LabDetails {
         name: found.name.clone(),
@@ -401,6 +420,7 @@ async fn run_until_stopped(
         sites: layout.sites.clone(),
         elsewhere: local_cluster::other_site(layout).to_owned(),
     })?;
+
     tokio::select! {
         () = supervisor.serve(&mut control) => {}
         error = console::serve(console, &file) => tracing::error!(%error, "console failed"),

@@ -29,6 +29,7 @@ pub(super) fn run(arguments: &UpArguments) -> Result<Exit, CliError> {
     if store == StoreChoice::Embedded && !arguments.embedded {
         anstream::eprintln!("{}", local_cluster::NO_REDIS);
     }
+
     let log = LabRegistry::default().open_log(&arguments.name)?;
     let mut command = Command::new(program);
     command.args(std::env::args_os().skip(1)).arg("--detached");
@@ -49,13 +50,17 @@ pub(super) fn run(arguments: &UpArguments) -> Result<Exit, CliError> {
 async fn wait(arguments: &UpArguments, mut supervisor: Child) -> Result<Exit, CliError> {
     let progress = ProgressLine::new();
     progress.hint("creating the network");
-    // The supervisor aborts if this pipe closes before the lab is ready, however this process exits.
+
+    // The supervisor aborts if this pipe closes before the lab is ready, however this process
+    // exits.
     let wanted = supervisor.stdin.take();
     let Some(out) = supervisor.stdout.take() else {
         unreachable!("its output is a pipe")
     };
+
     let mut words = BufReader::new(out.take(WORDS_MAX)).lines();
     let mut interrupts = Interrupts::new();
+
     loop {
         let line = tokio::select! {
             line = words.next_line() => line,
@@ -71,6 +76,7 @@ async fn wait(arguments: &UpArguments, mut supervisor: Child) -> Result<Exit, Cl
             .ok()
             .flatten()
             .and_then(|line| serde_json::from_str(&line).ok());
+
         match word {
             Some(StartupMessage::Waiting { stage, done, of }) => {
                 progress.starting(&stage, done, of)
@@ -92,7 +98,8 @@ async fn wait(arguments: &UpArguments, mut supervisor: Child) -> Result<Exit, Cl
     }
 }
 
-/// Handles a supervisor that exited or sent an invalid message: removes the lab and returns the error.
+/// Handles a supervisor that exited or sent an invalid message: removes the lab and returns the
+/// error.
 async fn handle_unexpected_exit(
     arguments: &UpArguments,
     mut supervisor: Child,
@@ -102,6 +109,7 @@ async fn handle_unexpected_exit(
         source,
     };
     supervisor.start_kill().map_err(failed)?;
+
     let status = supervisor.wait().await.map_err(failed)?;
     let tail = match LabRegistry::default().find(&arguments.name) {
         // Another supervisor owns the lab of this name.
@@ -115,6 +123,7 @@ async fn handle_unexpected_exit(
         }
         Err(_) => String::new(),
     };
+
     let tail = if tail.is_empty() {
         tail
     } else {

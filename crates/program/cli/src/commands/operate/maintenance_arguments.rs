@@ -130,8 +130,14 @@ pub struct AddArguments {
     /// Routing provider's name for the new host
     #[arg(long, value_name = "NAME", requires = "site")]
     pub server: Option<ServerName>,
-    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current directory [default: meet]
-    #[arg(long, value_name = "FOLDER", default_value_os_t = crate::bootstrap::default_folder(), hide_default_value = true)]
+    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current
+    /// directory [default: meet]
+    #[arg(
+        long,
+        value_name = "FOLDER",
+        default_value_os_t = crate::bootstrap::default_folder(),
+        hide_default_value = true
+    )]
     pub folder: PathBuf,
     /// Wait on this local address for the new host to join and fetch its files [default port: 7109]
     #[arg(long, value_name = "IP[:PORT]", value_parser = invitation_address, requires = "site")]
@@ -169,8 +175,14 @@ pub struct ReplaceArguments {
     /// Node whose host is lost
     #[arg(value_name = "NODE")]
     pub node: NodeName,
-    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current directory [default: meet]
-    #[arg(long, value_name = "FOLDER", default_value_os_t = crate::bootstrap::default_folder(), hide_default_value = true)]
+    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current
+    /// directory [default: meet]
+    #[arg(
+        long,
+        value_name = "FOLDER",
+        default_value_os_t = crate::bootstrap::default_folder(),
+        hide_default_value = true
+    )]
     pub folder: PathBuf,
     /// Address of the new host [default: the old host's address]
     #[arg(long, value_name = "IP")]

@@ -36,9 +36,12 @@ pub(crate) async fn run(
             .is_some_and(|state| state.format < Format::EXCLUSIONS.0)
     {
         return Err(CliError::Usage(
-            "--close needs version 0.17.0 on every node; upgrade them, or use `twinsite failover`, which closes too".to_owned(),
+            "--close needs version 0.17.0 on every node; upgrade them, or use `twinsite \
+             failover`, which closes too"
+                .to_owned(),
         ));
     }
+
     let wanted = v1::Move {
         floating_ip: arguments
             .ip
@@ -54,6 +57,7 @@ pub(crate) async fn run(
     if let Some(plan) = &begun.plan {
         return show_plan(plan, arguments.client.json, close);
     }
+
     let MoveReceipt {
         operation: Some(operation),
         ..
@@ -66,6 +70,7 @@ pub(crate) async fn run(
         }
         return Ok(Exit::Done);
     };
+
     if arguments.no_wait {
         if arguments.client.json {
             output::json(&json!({ "operation": operation.0 }))?;
@@ -76,6 +81,7 @@ pub(crate) async fn run(
         }
         return Ok(Exit::Done);
     }
+
     follow(&client, operation, arguments.client.json).await
 }
 
@@ -105,6 +111,7 @@ async fn destination(client: &Client, to: Option<&str>) -> Result<Option<To>, Cl
     if state.nodes.iter().any(|node| node.site == to) {
         return Ok(Some(To::Site(to.to_string())));
     }
+
     let mut known: Vec<_> = state
         .nodes
         .iter()
@@ -140,6 +147,7 @@ pub(super) async fn ended(
 ) -> Result<v1::Operation, CliError> {
     let deadline = Instant::now() + FOLLOW_MAX;
     let mut printed_steps = 0;
+
     loop {
         match client.operation(id).await {
             Ok(operation) if operation.outcome() != v1::Outcome::Unspecified => {
@@ -159,6 +167,7 @@ pub(super) async fn ended(
             Err(error) if error.retryable() => {}
             Err(error) => return Err(error.into()),
         }
+
         if Instant::now() >= deadline {
             let problem =
                 format!("operation {id} is still running; `twinsite events` shows its progress");
@@ -212,7 +221,8 @@ fn show_plan(plan: &v1::Plan, json: bool, close: bool) -> Result<Exit, CliError>
 /// The cost of a reconnect for the participants of a meeting.
 const CALL_EFFECTS: [&str; 3] = [
     "  calls     sound and picture stop for about 2 s, and screen sharing ends",
-    "            edumeet 3 also mutes people in larger rooms, and forgets granted roles and raised hands",
+    "            edumeet 3 also mutes people in larger rooms, and forgets granted roles and \
+     raised hands",
     "            after an hour in a call, it does not let them back into a locked room",
 ];
 
@@ -234,10 +244,14 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> String {
         or_nobody(&plan.from_name),
         or_nobody(&plan.target_name)
     )];
+
     for step in &plan.steps {
-        let (step_word, what, at_most) = (format::step(step.step()), &step.what, step.at_most_ms);
+        let step_word = format::step(step.step());
+        let what = &step.what;
+        let at_most = step.at_most_ms;
         lines.push(format!("  {step_word:<10}{what} (at most {at_most} ms)"));
     }
+
     for rule in &plan.rules {
         let mark = match (rule.satisfied, rule.overridden) {
             (true, _) => "holds",
@@ -249,6 +263,7 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> String {
             rule.rule, rule.detail
         ));
     }
+
     lines.push(format!(
         "  outage    about {} ms for new connections ({})",
         plan.predicted_outage_ms,
@@ -261,6 +276,7 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> String {
             tunnels.saturating_add(plan.streams),
         ));
     }
+
     for (node, count) in plan
         .carried_connections
         .iter()
@@ -271,6 +287,7 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> String {
             twinsite_api::view::carrying(*count)
         ));
     }
+
     if !plan.refusal.is_empty() {
         lines.push(format!("  REFUSED   {}", plan.refusal));
     }
@@ -283,15 +300,21 @@ fn effects_on_people(plan: &v1::Plan, rooms: u32, connections: u32) -> Vec<Strin
     } else {
         String::new()
     };
-    let (mut lines, stranded) = (Vec::new(), plan.stranded_tunnels);
+
+    let mut lines = Vec::new();
+    let stranded = plan.stranded_tunnels;
+
     if plan.keeps_connections {
-        let (kept, owner) = (connections.saturating_sub(stranded), &plan.from_name);
+        let kept = connections.saturating_sub(stranded);
+        let owner = &plan.from_name;
         lines.push(format!(
-            "  people    {kept} connections{places} would stay open; {owner} carries them until they end"
+            "  people    {kept} connections{places} would stay open; {owner} carries them until \
+             they end"
         ));
         if stranded > 0 {
             lines.push(format!(
-                "  people    {stranded} connections would reconnect, because their media may not follow, as with Firefox"
+                "  people    {stranded} connections would reconnect, because their media may \
+                 not follow, as with Firefox"
             ));
         } else if rooms > 0 && plan.moves_media {
             lines.push(FORWARDED_CALL_EFFECT.to_owned());
@@ -302,11 +325,15 @@ fn effects_on_people(plan: &v1::Plan, rooms: u32, connections: u32) -> Vec<Strin
         ));
     } else {
         let failed = plan.failed_relays.join(" and ");
-        lines.push(format!("  people    {connections} connections{places} would reconnect, unless the relay of {failed} works again"));
+        lines.push(format!(
+            "  people    {connections} connections{places} would reconnect, unless the relay of \
+             {failed} works again"
+        ));
         lines.push(
             "            they would first stall for about 5 s; `--close` avoids that".to_owned(),
         );
     }
+
     let reconnects_calls = rooms > 0 && (stranded > 0 || !plan.keeps_connections);
     lines.extend(
         CALL_EFFECTS

@@ -66,6 +66,7 @@ async fn test_all_hosts(arguments: &ClientArguments) -> Result<Exit, CliError> {
         .check_hosts(request, TIMEOUT)
         .await?
         .hosts;
+
     let mut exit = Exit::Done;
     for v1::HostCheck {
         node_name,
@@ -77,6 +78,7 @@ async fn test_all_hosts(arguments: &ClientArguments) -> Result<Exit, CliError> {
         if deliveries.is_empty() || deliveries.iter().any(|delivery| !delivery.error.is_empty()) {
             exit = Exit::Refused;
         }
+
         if deliveries.is_empty() {
             let why = if error.is_empty() {
                 "[notify] has no recipient; docs/guides/monitoring.md shows how to add one"
@@ -85,6 +87,7 @@ async fn test_all_hosts(arguments: &ClientArguments) -> Result<Exit, CliError> {
             };
             output::line(&format!("{node_name}: NOT sent: {}", one_line(why)))?;
         }
+
         for v1::TestDelivery { target, error } in deliveries {
             let line = if error.is_empty() {
                 format!("sent: {target}")
@@ -107,6 +110,7 @@ async fn test_this_host(arguments: &NotifyArguments) -> Result<Exit, CliError> {
             arguments.config.display()
         )));
     }
+
     let message =
         twinsite_node::tasks::test_message(loaded.spec.cluster.clone(), loaded.me.name.clone());
     let mut exit = Exit::Done;
@@ -119,6 +123,7 @@ async fn test_this_host(arguments: &NotifyArguments) -> Result<Exit, CliError> {
             Err(error) => format!("NOT sent: {whom}: {error}"),
         })
     };
+
     for target in targets {
         print_result(
             &target.name(),
@@ -128,6 +133,7 @@ async fn test_this_host(arguments: &NotifyArguments) -> Result<Exit, CliError> {
                 .map_err(|error| error.to_string()),
         )?;
     }
+
     if let Some(heartbeat) = heartbeat {
         let name = format!("the heartbeat monitor in {}", heartbeat.url_file.display());
         print_result(
@@ -137,5 +143,6 @@ async fn test_this_host(arguments: &NotifyArguments) -> Result<Exit, CliError> {
                 .map_err(|error| error.to_string()),
         )?;
     }
+
     Ok(exit)
 }

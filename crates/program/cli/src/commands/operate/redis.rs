@@ -44,9 +44,12 @@ async fn show(arguments: &QueryArguments) -> Result<Exit, CliError> {
     } = answer.health.unwrap_or_default();
     let Some(redis) = &state.redis else {
         return Err(CliError::Usage(
-            "this cluster manages no Redis: there is no [[redis.server]]; add it to cluster.toml, and run `twinsite apply`".to_owned(),
+            "this cluster manages no Redis: there is no [[redis.server]]; add it to \
+             cluster.toml, and run `twinsite apply`"
+                .to_owned(),
         ));
     };
+
     if arguments.client.json {
         let mut shown = redis_json(redis);
         shown["servers"] = servers.iter().map(server_json).collect();
@@ -70,6 +73,7 @@ pub(crate) fn text(redis: &v1::Redis, servers: &[v1::RedisServer], problems: &[S
     if !servers.is_empty() {
         lines.push(servers_text(servers));
     }
+
     if !redis.moves.is_empty() {
         let mut table = output::table(&["WHEN", "FROM", "TO", "TOOK", "MAY LACK", "WHY"]);
         for change in &redis.moves {
@@ -89,6 +93,7 @@ pub(crate) fn text(redis: &v1::Redis, servers: &[v1::RedisServer], problems: &[S
         }
         lines.push(table.to_string());
     }
+
     lines.join("\n")
 }
 
@@ -116,6 +121,7 @@ fn servers_text(servers: &[v1::RedisServer]) -> String {
             (false, true) => "replica",
             (false, false) => "replica, NOT CONNECTED",
         };
+
         // Whole seconds, rounded up. The primary contacts a replica once per second.
         let silence = server
             .silence_ms
@@ -126,6 +132,7 @@ fn servers_text(servers: &[v1::RedisServer]) -> String {
             (Some(bytes), None) => format!("{bytes} bytes"),
             (Some(bytes), Some(seconds)) => format!("{bytes} bytes, {seconds} s"),
         };
+
         table.add_row([
             server.node_name.clone(),
             is.to_owned(),
@@ -167,16 +174,15 @@ fn line(redis: &v1::Redis) -> String {
             } else {
                 "ALONE"
             };
-            let (token, since) = (
-                format::token(primary.token.as_ref()),
-                format::ago(primary.since_ms),
-            );
+            let token = format::token(primary.token.as_ref());
+            let since = format::ago(primary.since_ms);
             format!(
                 "primary on {} at {}, {pair} (token {token}, for {since})",
                 primary.node_name, primary.site
             )
         },
     );
+
     match &redis.changing {
         Some(why) => format!("CHANGING, commands wait: {why}; last {primary}"),
         None => primary,
@@ -194,6 +200,7 @@ pub(crate) fn redis_json(redis: &v1::Redis) -> Value {
             "paired": primary.paired,
         })
     });
+
     let moves = redis.moves.iter().map(|change| {
         let may_lack = change.loss.as_ref().map(|loss| {
             let last_ms = loss.last_ns.map(|nanos| nanos / 1_000_000);

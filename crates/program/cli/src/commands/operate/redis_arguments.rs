@@ -11,7 +11,8 @@ pub enum RedisSubcommand {
   twinsite redis show
   twinsite redis show --json | jq -r .primary.node")]
     Show(QueryArguments),
-    /// Make the Redis on another node primary; commands pause briefly, and no data is lost while the primary responds
+    /// Make the Redis on another node primary; commands pause briefly, and no data is lost while
+    /// the primary responds
     #[command(after_help = "Examples:
   twinsite redis switch sbg-1
   twinsite redis switch sbg-1 --reason 'kernel update at gra'")]

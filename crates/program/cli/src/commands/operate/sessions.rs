@@ -22,7 +22,8 @@ pub(crate) async fn run(arguments: &SessionsArguments) -> Result<Exit, CliError>
     }
 }
 
-/// Drains the upstreams with the given deadline, or undrains them for `None`. Returns the revision of the last change.
+/// Drains the upstreams with the given deadline, or undrains them for `None`. Returns the revision
+/// of the last change.
 pub(crate) async fn set_drains(
     client: &Client,
     upstreams: &[&v1::UpstreamState],
@@ -49,6 +50,7 @@ async fn stay(arguments: &ClientArguments) -> Result<Exit, CliError> {
     let revision = set_drains(&client, &draining, None)
         .await?
         .unwrap_or(Revision(answer.revision));
+
     let names: Vec<_> = draining
         .iter()
         .map(|upstream| upstream.name.as_str())
@@ -65,11 +67,14 @@ async fn stay(arguments: &ClientArguments) -> Result<Exit, CliError> {
 
 async fn list(arguments: &ClientArguments) -> Result<Exit, CliError> {
     let client = connect(arguments)?;
-    let (pins, nodes) = (client.pins().await?, client.connections().await?);
+    let pins = client.pins().await?;
+    let nodes = client.connections().await?;
+
     let key = |room: &[u8]| {
         room.iter()
             .fold(String::new(), |text, byte| format!("{text}{byte:02x}"))
     };
+
     if arguments.json {
         let rooms = pins.iter().map(|pin| {
             let token = format::token(pin.token.as_ref());
@@ -80,6 +85,7 @@ async fn list(arguments: &ClientArguments) -> Result<Exit, CliError> {
                 "token": token,
             })
         });
+
         let nodes = nodes.iter().map(|node| {
             let upstreams: BTreeMap<_, _> = node
                 .upstreams
@@ -88,24 +94,29 @@ async fn list(arguments: &ClientArguments) -> Result<Exit, CliError> {
                 .collect();
             json!({ "node": node.node_name, "rooms": node.rooms, "connections": upstreams })
         });
-        let (rooms, nodes): (Vec<_>, Vec<_>) = (rooms.collect(), nodes.collect());
+        let rooms: Vec<_> = rooms.collect();
+        let nodes: Vec<_> = nodes.collect();
         output::json(&json!({ "rooms": rooms, "nodes": nodes }))?;
         return Ok(Exit::Done);
     }
+
     let mut rooms_at = BTreeMap::<&str, u32>::new();
     for pin in &pins {
         *rooms_at.entry(&pin.upstream).or_default() += 1;
     }
+
     let mut connections_to = BTreeMap::<&str, u32>::new();
     for upstream in nodes.iter().flat_map(|node| &node.upstreams) {
         *connections_to.entry(&upstream.upstream).or_default() += upstream.connections;
     }
+
     let mut table = output::table(&["UPSTREAM", "ROOMS", "CONNECTIONS"]);
     let names: BTreeSet<_> = rooms_at
         .keys()
         .chain(connections_to.keys())
         .copied()
         .collect();
+
     for name in names {
         let count =
             |counts: &BTreeMap<&str, u32>| counts.get(name).copied().unwrap_or(0).to_string();

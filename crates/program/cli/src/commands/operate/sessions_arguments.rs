@@ -32,7 +32,8 @@ impl SessionsArguments {
 /// `sessions move` and `stay`.
 #[derive(Debug, Subcommand)]
 pub enum SessionsCommand {
-    /// Evacuate all other sites: drain their instances, then move the rooms that remain at the deadline
+    /// Evacuate all other sites: drain their instances, then move the rooms that remain at the
+    /// deadline
     #[command(after_help = "Examples:
   twinsite sessions move --to sbg --within 2h
   twinsite sessions move --to sbg --within 2h && twinsite switchover --to sbg

@@ -1,4 +1,5 @@
-//! `twinsite sessions move`: sends new meetings to the target site, waits for running ones to end, then moves the rest.
+//! `twinsite sessions move`: sends new meetings to the target site, waits for running ones to end,
+//! then moves the rest.
 
 use super::sessions::set_drains;
 use super::sessions_arguments::SessionsMoveArguments;
@@ -47,6 +48,7 @@ pub(super) async fn run(arguments: &SessionsMoveArguments) -> Result<Exit, CliEr
             "{text}\nno other site takes new rooms until `twinsite sessions stay`"
         ))?;
     }
+
     Ok(if outcome.left == 0 {
         Exit::Done
     } else {
@@ -65,12 +67,14 @@ pub(super) async fn evacuate(
         .iter()
         .filter(|upstream| !upstream.tcp)
         .partition(|upstream| upstream.site == arguments.to.as_str());
+
     let is_well = |upstream: &&&v1::UpstreamState| upstream.verdict() == v1::Verdict::Healthy;
     let spec: Option<ClusterSpec> = spec::stored_from_json(state.spec_json.as_bytes()).ok();
     let healthy = there
         .iter()
         .filter(is_well)
         .map(|upstream| upstream.name.clone());
+
     let targets: Vec<_> = healthy
         .filter(|name| share_rooms(spec.as_ref(), [name, name]))
         .collect();
@@ -81,12 +85,14 @@ pub(super) async fn evacuate(
         );
         return Err(CliError::Usage(why));
     }
+
     let taking: Vec<_> = leaving
         .iter()
         .copied()
         .filter(|upstream| upstream.drain.is_none())
         .collect();
     set_drains(&client, &taking, Some(arguments.within.0)).await?;
+
     let leaving = leaving
         .into_iter()
         .map(|upstream| upstream.name.clone())
@@ -123,6 +129,7 @@ impl EvacuationSummary {
             left,
             people,
         } = self;
+
         let mut text = format!(
             "{ended} rooms ended normally; {moved} were moved to {to}, with {people} participants"
         );
@@ -132,6 +139,7 @@ impl EvacuationSummary {
                 BACK_TIMEOUT.as_secs()
             );
         }
+
         if *left > 0 {
             text += &format!("; {left} COULD NOT BE MOVED: run the command again");
         }
@@ -139,11 +147,13 @@ impl EvacuationSummary {
     }
 }
 
-/// Whether one route places rooms on both upstreams. Other upstreams may run another component of the service.
+/// Whether one route places rooms on both upstreams. Other upstreams may run another component of
+/// the service.
 fn share_rooms(spec: Option<&ClusterSpec>, upstreams: [&str; 2]) -> bool {
     let Some(spec) = spec.filter(|spec| spec.routes.iter().any(RouteSpec::has_rooms)) else {
         return true;
     };
+
     let is_member =
         |member: &UpstreamName, name| spec.upstream(member).is_some_and(|it| it.stands_for(name));
     spec.routes
@@ -181,7 +191,8 @@ impl Evacuation {
         Ok(outcome)
     }
 
-    /// Returns the occupied rooms on the draining instances, with their instance and participant count.
+    /// Returns the occupied rooms on the draining instances, with their instance and participant
+    /// count.
     async fn occupied(&self) -> Result<BTreeMap<RoomKeyBytes, (String, u32)>, ApiError> {
         let pins = self.client.pins().await?.into_iter();
         let concerned =
@@ -197,7 +208,9 @@ impl Evacuation {
         timeout: Duration,
     ) -> Result<BTreeSet<RoomKeyBytes>, CliError> {
         let deadline = Instant::now() + timeout;
-        let (mut seen, mut room_count) = (BTreeSet::new(), usize::MAX);
+        let mut seen = BTreeSet::new();
+
+        let mut room_count = usize::MAX;
         loop {
             match self.occupied().await {
                 Ok(rooms) => {
@@ -211,6 +224,7 @@ impl Evacuation {
                         );
                         self.progress.show(&text);
                     }
+
                     room_count = rooms.len();
                     seen.extend(rooms.into_keys());
                     if room_count == 0 || left.is_zero() {
@@ -239,6 +253,7 @@ impl Evacuation {
                 *people += pin.participants;
             }
         }
+
         let mut moved = BTreeSet::new();
         for (number, (room, (from, people))) in rest.iter().enumerate() {
             let fitting = load
@@ -251,6 +266,7 @@ impl Evacuation {
                 outcome.left += 1;
                 continue;
             };
+
             self.progress
                 .hint(&format!("moving room {} of {}", number + 1, rest.len()));
             match self.client.move_room(room, from, to).await {
@@ -264,10 +280,12 @@ impl Evacuation {
                     outcome.left += 1;
                 }
             }
+
             if number + 1 < rest.len() {
                 sleep(arguments.pause(rest.len())).await;
             }
         }
+
         Ok(moved)
     }
 
@@ -308,6 +326,7 @@ mod tests {
         .unwrap();
         let [fixed, dynamic, other] = [0, 1, 2].map(|index| spec.upstreams[index].name.clone());
         assert!(share_rooms(Some(&spec), [fixed.as_str(), other.as_str()]));
+
         spec.upstreams[1].dynamic = true;
         for route in &mut spec.routes {
             route.upstreams = vec![fixed.clone(), dynamic.clone()];

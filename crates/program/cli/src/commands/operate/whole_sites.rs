@@ -1,4 +1,5 @@
-//! `switchover --empty` and `--return`. Each step compares the state with the goal, so both can be run again.
+//! `switchover --empty` and `--return`. Each step compares the state with the goal, so both can be
+//! run again.
 
 use super::sessions::set_drains;
 use super::sessions_arguments::SessionsMoveArguments;
@@ -37,6 +38,7 @@ pub(crate) async fn run(arguments: &SwitchoverArguments) -> Result<Exit, CliErro
         arguments,
         done: Vec::new(),
     };
+
     let last_line = if let Some(to) = &arguments.common.to {
         steps.empty(serving_site(&spec, to)?).await?;
         format!("only {to} serves; `twinsite switchover --return` undoes that")
@@ -89,13 +91,15 @@ impl Steps<'_> {
             .partition(|ip| spec.owner_sites(ip).contains(&to));
         if let Some(ip) = closing.iter().find(|ip| !spec.may_close(ip)) {
             return Err(CliError::Refused(format!(
-                "{to} may not own {}, and that address cannot close; nothing was changed. Add {to} to its `sites`",
+                "{to} may not own {}, and that address cannot close; nothing was changed. Add \
+                 {to} to its `sites`",
                 ip.name
             )));
         }
+
         let leaving = self.leaving_upstreams(to).await?;
-        // The participants of a moved room should return through the site that stays. But a call whose media goes to
-        // the address would not outlast its move.
+        // The participants of a moved room should return through the site that stays. But a call
+        // whose media goes to the address would not outlast its move.
         let moves_media = spec
             .sites
             .iter()
@@ -103,15 +107,18 @@ impl Steps<'_> {
         if moves_media {
             self.empty_upstreams(to, &leaving).await?;
         }
+
         for ip in moving {
             self.move_to(ip, to).await?;
             if ip.joins.is_some() {
                 self.open(ip).await?;
             }
         }
+
         if !moves_media {
             self.empty_upstreams(to, &leaving).await?;
         }
+
         for ip in closing {
             self.client
                 .set_entrance(
@@ -125,6 +132,7 @@ impl Steps<'_> {
                 json!({ "closed": ip.name }),
             )?;
         }
+
         self.move_redis(to).await?;
         let leaves = |member: &&v1::Member| {
             spec.node(NodeId(member.id))
@@ -140,11 +148,14 @@ impl Steps<'_> {
                 self.note(&line, json!({ "node": member.name, "connections": count }))?;
             }
         }
+
         Ok(())
     }
 
     async fn restore(&mut self) -> Result<(), CliError> {
-        let (spec, upstreams) = (self.spec, state(&self.client).await?.upstreams);
+        let spec = self.spec;
+        let upstreams = state(&self.client).await?.upstreams;
+
         let members = self.client.judged_members().await?;
         for ip in &spec.floating_ips {
             let is_silent = |member: &&v1::Member| {
@@ -159,6 +170,7 @@ impl Steps<'_> {
                 .await?
                 .closure
                 .filter(|closure| !closure.manual);
+
             let silent = members
                 .iter()
                 .find(is_silent)
@@ -170,6 +182,7 @@ impl Steps<'_> {
                 )));
             }
         }
+
         let draining: Vec<_> = upstreams
             .iter()
             .filter(|upstream| upstream.drain.is_some())
@@ -184,14 +197,17 @@ impl Steps<'_> {
                 json!({ "undrained": names }),
             )?;
         }
+
         for ip in &spec.floating_ips {
             self.open(ip).await?;
         }
+
         for ip in &spec.floating_ips {
             if let Some(preferred) = spec.owner_sites(ip).first() {
                 self.move_to(ip, preferred).await?;
             }
         }
+
         Ok(())
     }
 
@@ -209,7 +225,8 @@ impl Steps<'_> {
                 .all(|upstream| upstream.verdict() != v1::Verdict::Healthy)
         {
             return Err(CliError::Refused(format!(
-                "{to} has no healthy upstream that takes new clients; nothing was changed. See `twinsite upstream list`"
+                "{to} has no healthy upstream that takes new clients; nothing was changed. See \
+                 `twinsite upstream list`"
             )));
         }
         Ok(leaving)
@@ -223,6 +240,7 @@ impl Steps<'_> {
         if leaving.is_empty() {
             return Ok(());
         }
+
         let within = self.arguments.within;
         if !self.spec.routes.iter().any(RouteSpec::has_rooms) {
             set_drains(
@@ -231,6 +249,7 @@ impl Steps<'_> {
                 Some(within.0),
             )
             .await?;
+
             let names: Vec<_> = leaving
                 .iter()
                 .map(|upstream| upstream.name.as_str())
@@ -240,6 +259,7 @@ impl Steps<'_> {
                 json!({ "drained": names }),
             );
         }
+
         let client = self.arguments.common.client.clone();
         let arguments = SessionsMoveArguments {
             client,
@@ -284,6 +304,7 @@ impl Steps<'_> {
             )
             .await?;
         }
+
         if ip.is_fixed()
             || self
                 .address(ip)
@@ -293,6 +314,7 @@ impl Steps<'_> {
         {
             return Ok(());
         }
+
         let wanted = v1::Move {
             floating_ip: ip.name.to_string(),
             to: Some(To::Site(to.to_string())),
@@ -308,6 +330,7 @@ impl Steps<'_> {
         else {
             return Ok(());
         };
+
         let operation = moves::ended(&self.client, id, shows_steps).await?;
         self.note(
             &operation_text(&operation),
@@ -316,6 +339,7 @@ impl Steps<'_> {
         if operation.outcome() == v1::Outcome::Verified {
             return Ok(());
         }
+
         Err(CliError::Refused(format!(
             "the move of {} is not verified; see `twinsite status`, then run this again",
             ip.name
@@ -329,6 +353,7 @@ impl Steps<'_> {
         else {
             return Ok(());
         };
+
         let deadline = Instant::now() + REDIS_TIMEOUT;
         loop {
             let primary = state(&self.client)
@@ -339,6 +364,7 @@ impl Steps<'_> {
                 let line = format!("the primary Redis is beside {}", primary.node_name);
                 return self.note(&line, json!({ "redis_primary": primary.node_name }));
             }
+
             // The cluster refuses while a change runs, and it begins one itself after a move.
             let refusal = self
                 .client

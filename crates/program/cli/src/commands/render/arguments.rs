@@ -6,13 +6,14 @@ use std::path::PathBuf;
 /// `render`.
 #[derive(Debug, Subcommand)]
 pub enum RenderCommand {
-    /// Generate the meeting server's config.js for one instance, with its own ports and an announcedIp that
-    /// changes without a restart
+    /// Generate the meeting server's config.js for one instance, with its own ports and an
+    /// announcedIp that changes without a restart
     #[command(after_help = "Examples:
   twinsite render config-js gra-meet-1 --config /etc/twinsite/node.toml > config.js
   twinsite render config-js gra-meet-1 --cluster cluster.toml")]
     ConfigJs(RenderHostArguments),
-    /// Generate nftables rules for a node's or instance's host that close the cluster's internal ports to outsiders
+    /// Generate nftables rules for a node's or instance's host that close the cluster's internal
+    /// ports to outsiders
     #[command(after_help = "Examples:
   twinsite render firewall | nft -f -      (on a host; the unit twinsite-firewall does this at boot)
   twinsite render firewall gra-meet-1 --output /etc/nftables.d")]
@@ -51,9 +52,11 @@ pub struct FirewallArguments {
 /// Input files and output folder.
 #[derive(Debug, Args)]
 pub struct RenderArguments {
-    /// Cluster specification [default: the one that --config names, ./cluster.toml, /etc/twinsite/cluster.toml]
+    /// Cluster specification [default: the one that --config names, ./cluster.toml,
+    /// /etc/twinsite/cluster.toml]
     ///
-    /// On a host whose node has run, the default is the specification that the cluster has agreed on.
+    /// On a host whose node has run, the default is the specification that the cluster has agreed
+    /// on.
     #[arg(long, value_name = "FILE")]
     pub cluster: Option<PathBuf>,
     /// Node configuration file to take the host's paths and ports from

@@ -1,4 +1,5 @@
-//! Renders the meeting server's `config.js` by filling the adjacent template with the instance's settings.
+//! Renders the meeting server's `config.js` by filling the adjacent template with the instance's
+//! settings.
 
 use super::CliError;
 use super::input::{Fragment, RenderInput};
@@ -23,6 +24,7 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
             upstream.name
         ))
     })?;
+
     let address: Option<SocketAddr> = upstream.address.parse().ok();
     let port = upstream
         .address
@@ -35,11 +37,13 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
     } else {
         "The nodes terminate TLS, and use plain HTTP to this instance."
     };
+
     let site = known.spec.site(&upstream.site);
     let floating = known
         .spec
         .first_entrances()
         .filter(|ip| ip.provider != ProviderKind::Loopback);
+
     let values = [
         ("%UPSTREAM%", json!(upstream.name)),
         ("%ANNOUNCED_FILE%", json!(known.announced_file(upstream))),
@@ -78,6 +82,7 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
         ("%RTC_MIN%", json!(ports.media().first())),
         ("%RTC_MAX%", json!(ports.media().last())),
     ];
+
     let text = TEMPLATE
         .replace("%HTTP_ONLY_WHY%", http_only_why)
         .replace("%NAME%", upstream.name.as_str());
@@ -116,6 +121,7 @@ fn proxies(known: &RenderInput) -> String {
     let addresses: BTreeSet<_> = serving
         .flat_map(|node| node.http.iter().chain([&node.peer]).map(SocketAddr::ip))
         .collect();
+
     // The kernel picks the source address of a loopback connection.
     let loopback = addresses
         .iter()
@@ -129,7 +135,8 @@ fn proxies(known: &RenderInput) -> String {
         .join(", ")
 }
 
-/// Returns the host's Redis endpoint. A cluster without endpoints uses its session store, which the service may share.
+/// Returns the host's Redis endpoint. A cluster without endpoints uses its session store, which the
+/// service may share.
 fn redis(known: &RenderInput) -> Value {
     if let Some(endpoint) = known.node.as_ref().and_then(|node| node.redis.as_ref()) {
         return json!({ "host": endpoint.listen.ip(), "port": endpoint.listen.port() });
@@ -137,6 +144,7 @@ fn redis(known: &RenderInput) -> Value {
     if EndpointSettings::of(&known.spec).is_some() {
         return json!({ "host": "127.0.0.1", "port": REDIS_PORT });
     }
+
     let url: Option<http::Uri> = known
         .spec
         .sessions
@@ -147,6 +155,7 @@ fn redis(known: &RenderInput) -> Value {
         .as_ref()
         .and_then(http::Uri::host)
         .unwrap_or("127.0.0.1");
+
     let port = url
         .as_ref()
         .and_then(http::Uri::port_u16)

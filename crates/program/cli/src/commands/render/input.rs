@@ -47,6 +47,7 @@ impl RenderInput {
                 PathBuf::from("/etc/twinsite/cluster.toml")
             }
         });
+
         // On a host, the last known specification replaces the file, unless that was named.
         let of_host = || {
             cluster_file
@@ -62,6 +63,7 @@ impl RenderInput {
             Some(known) => known.spec,
             None => read_cluster(&cluster_file)?,
         };
+
         let config_file = source
             .config
             .as_deref()
@@ -71,6 +73,7 @@ impl RenderInput {
             what: "find the current folder",
             source,
         })?;
+
         let local_node = node.clone().or(host);
         Ok(Self {
             cluster_file,
@@ -102,6 +105,7 @@ impl RenderInput {
             .upstreams
             .iter()
             .find(|upstream| upstream.name.as_str() == name);
+
         let nodes = self.spec.nodes.iter().map(|node| node.name.to_string());
         node.or(upstream.map(Host::Upstream)).ok_or_else(|| {
             self.unknown(
@@ -130,7 +134,8 @@ impl RenderInput {
     }
 
     fn unknown(&self, name: &str, what: &str, known: Vec<String>) -> CliError {
-        let (file, known) = (self.cluster_file.display(), known.join(", "));
+        let file = self.cluster_file.display();
+        let known = known.join(", ");
         CliError::Usage(format!(
             "{file}: there is no {what} `{name}`; name one of: {known}"
         ))

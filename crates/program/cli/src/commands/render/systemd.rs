@@ -1,5 +1,5 @@
-//! systemd units. A node and its guardian get the packaged units with this host's paths. An instance gets a
-//! unit that starts it with its announced address.
+//! systemd units. A node and its guardian get the packaged units with this host's paths. An
+//! instance gets a unit that starts it with its announced address.
 
 use super::input::{Fragment, Host, RenderInput};
 use std::net::IpAddr;
@@ -37,6 +37,7 @@ fn word(text: &str) -> String {
     {
         return text.to_owned();
     }
+
     format!(
         "\"{}\"",
         text.replace('\\', "\\\\")
@@ -57,6 +58,7 @@ fn of_node(known: &RenderInput) -> Vec<Fragment> {
         .as_deref()
         .unwrap_or(Path::new(CONFIG))
         .to_string_lossy();
+
     let data = known
         .node
         .as_ref()
@@ -76,6 +78,7 @@ fn of_node(known: &RenderInput) -> Vec<Fragment> {
         }
         text.replace(STATE, &format!("{STATE}\nReadWritePaths={}", word(&data)))
     };
+
     let mut files = vec![
         unit("twinsite-guardian.service", here(GUARDIAN)),
         unit("twinsite-node.service", here(NODE)),
@@ -89,6 +92,7 @@ fn settings(known: &RenderInput) -> Option<Fragment> {
     if !known.spec.media.forward {
         return None;
     }
+
     let any = |is: fn(&IpAddr) -> bool| known.spec.floating_ips.iter().any(|ip| is(&ip.address));
     let mut text = "# Forward media from a floating IP to instances on other hosts.\n".to_owned();
     if any(IpAddr::is_ipv4) {
@@ -97,6 +101,7 @@ fn settings(known: &RenderInput) -> Option<Fragment> {
     if any(IpAddr::is_ipv6) {
         text.push_str("net.ipv6.conf.all.forwarding = 1\n");
     }
+
     Some(Fragment {
         path: "/etc/sysctl.d/90-twinsite.conf".into(),
         text,
@@ -104,11 +109,14 @@ fn settings(known: &RenderInput) -> Option<Fragment> {
 }
 
 fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
-    let (name, file) = (&upstream.name, known.announced_file(upstream));
+    let name = &upstream.name;
+    let file = known.announced_file(upstream);
     let file = argument(&file.to_string_lossy());
+
     let service = format!("meeting-{name}.service");
     let text = format!(
-        "# The meeting server `{name}`. Set its folder, program and user below. In /etc/twinsite/{name}.env, set\n\
+        "# The meeting server `{name}`. Set its folder, program and user below. In \
+         /etc/twinsite/{name}.env, set\n\
          # COOKIE_SECRET=... (the same for all instances) and, if needed, REDIS_PASSWORD=...\n\
          [Unit]\n\
          Description=meeting server {name}\n\
@@ -119,19 +127,24 @@ fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
          User=meeting\n\
          WorkingDirectory=/opt/meeting/server\n\
          EnvironmentFile=-/etc/twinsite/{name}.env\n\
-         # The config.js from `twinsite render config-js {name}` reads the address again for every client. A server that reads\n\
-         # it only at startup finds it in ANNOUNCED_IP; then node.toml needs `restart = \"systemctl restart {service}\"`.\n\
-         ExecStart=/bin/sh -c 'ANNOUNCED_IP=\"$(cat \"$$0\" 2>/dev/null)\" exec /usr/bin/node server.js' {file}\n\
+         # The config.js from `twinsite render config-js {name}` reads the address again for \
+         every client. A server that reads\n\
+         # it only at startup finds it in ANNOUNCED_IP; then node.toml needs `restart = \
+         \"systemctl restart {service}\"`.\n\
+         ExecStart=/bin/sh -c 'ANNOUNCED_IP=\"$(cat \"$$0\" 2>/dev/null)\" exec /usr/bin/node \
+         server.js' {file}\n\
          Restart=always\n\
          RestartSec=2s\n\
          LimitNOFILE=65536\n\
-         # The server has a socket in /tmp, with the same name in every instance, and it runs code from any client of that socket.\n\
+         # The server has a socket in /tmp, with the same name in every instance, and it runs \
+         code from any client of that socket.\n\
          PrivateTmp=true\n\
          NoNewPrivileges=true\n\
          ProtectSystem=full\n\n\
          [Install]\n\
          WantedBy=multi-user.target\n"
     );
+
     let mut files = vec![unit(&service, text)];
     let instances = known.node.iter().flat_map(|node| &node.instances);
     if instances
@@ -143,17 +156,21 @@ fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
     files
 }
 
-/// Returns a polkit rule for restarting the service, because the node's own user may not restart any unit.
+/// Returns a polkit rule for restarting the service, because the node's own user may not restart
+/// any unit.
 fn permission(service: &str) -> Fragment {
     let text = format!(
         "// Lets the node restart {service}, and do nothing else with it.\n\
          polkit.addRule(function(action, subject) {{\n\
-         \x20 if (action.id == \"org.freedesktop.systemd1.manage-units\" && subject.user == \"twinsite\" &&\n\
-         \x20     action.lookup(\"unit\") == \"{service}\" && action.lookup(\"verb\") == \"restart\") {{\n\
+         \x20 if (action.id == \"org.freedesktop.systemd1.manage-units\" && subject.user == \
+         \"twinsite\" &&\n\
+         \x20     action.lookup(\"unit\") == \"{service}\" && action.lookup(\"verb\") == \
+         \"restart\") {{\n\
          \x20   return polkit.Result.YES;\n\
          \x20 }}\n\
          }});\n"
     );
+
     let name = service.trim_end_matches(".service");
     Fragment {
         path: Path::new("/etc/polkit-1/rules.d").join(format!("49-{name}.rules")),

@@ -21,6 +21,7 @@ fn an_instance_gets_its_own_ports_and_node_settings() {
     for with_node in [false, true] {
         let known = known(with_node);
         let mut ports = Vec::new();
+
         for upstream in &known.spec.upstreams {
             let text = config_js::render(&known, upstream).unwrap().text;
             let is_open = |line: &&str| {
@@ -33,6 +34,7 @@ fn an_instance_gets_its_own_ports_and_node_settings() {
                 None,
                 "a placeholder was not filled in"
             );
+
             assert!(
                 text.contains(&format!("\"/run/twinsite/announced/{}\"", upstream.name)),
                 "{text}"
@@ -45,6 +47,7 @@ fn an_instance_gets_its_own_ports_and_node_settings() {
                 text.contains("{\"host\":\"10.3.0.9\",\"port\":6379}"),
                 "{text}"
             );
+
             let first = text
                 .lines()
                 .find(|line| line.contains("rtcMinPort :"))
@@ -67,6 +70,7 @@ fn an_instance_uses_the_endpoint_of_its_host_and_not_the_store() {
         socket: None,
     };
     known.node.as_mut().unwrap().redis = Some(endpoint);
+
     let text = config_js::render(&known, &known.spec.upstreams[0])
         .unwrap()
         .text;
@@ -82,10 +86,12 @@ fn units_have_the_paths_of_the_host() {
     known.node.as_mut().unwrap().data = "/srv/twinsite".into();
     known.config_file = Some("/srv/node.toml".into());
     known.spec.media.forward = true;
+
     let files = systemd::render(&known, &known.host("gra-1").unwrap());
     let [guardian, node, settings] = &files[..] else {
         panic!("{}", files.len())
     };
+
     for unit in [guardian, node] {
         assert!(
             unit.text.contains("--config /srv/node.toml"),
@@ -98,6 +104,7 @@ fn units_have_the_paths_of_the_host() {
             unit.text
         );
     }
+
     assert!(
         settings.text.ends_with("net.ipv4.ip_forward = 1\n"),
         "{}",
@@ -130,6 +137,7 @@ fn only_a_restartable_instance_gets_a_polkit_rule() {
     let mut known = known(true);
     let files = |known: &RenderInput| systemd::render(known, &known.host("gra-meet-1").unwrap());
     assert_eq!(files(&known).len(), 1);
+
     known.node.as_mut().unwrap().instances[0].restart =
         Some("systemctl restart a".to_owned().try_into().unwrap());
     let files = files(&known);
@@ -177,6 +185,7 @@ fn a_firewall_names_its_include_line_and_the_redis_port() {
         node: node.clone(),
         address,
     }];
+
     let Fragment { path, text } =
         firewall::render(&known, &known.host(node.as_str()).unwrap()).unwrap();
     assert!(
@@ -200,6 +209,7 @@ fn a_firewall_closes_every_internal_port_of_its_host() {
         address,
     }];
     known.spec.upstreams[0].address = format!("{}:3443", node.peer.ip());
+
     let text = firewall::render(&known, &known.host(node.name.as_str()).unwrap())
         .unwrap()
         .text;

@@ -28,6 +28,7 @@ fn operation(kind: OperationKind, outcome: Outcome) -> Operation {
         finished: Some((BEGAN.plus(Duration::from_millis(to)), StepResult::Done)),
         detail: detail.to_owned(),
     };
+
     Operation {
         id: ID,
         ip: ip(),
@@ -110,6 +111,7 @@ impl RecorderFixture {
             target: NodeId(2),
             evidence: Vec::new(),
         };
+
         self.change(5, began);
         self.state
             .history
@@ -155,6 +157,7 @@ fn a_failover_is_reported_with_its_timeline() {
         watched.incident_recorder.take_due(at(1_000)).is_none(),
         "it is looked on for a while"
     );
+
     let report = watched.incident_recorder.take_due(at(3_000)).unwrap();
     assert!(
         watched.incident_recorder.take_due(at(9_000)).is_none(),
@@ -170,9 +173,11 @@ fn a_failover_is_reported_with_its_timeline() {
         "public: gra-1 -> gra-2 by controller, because owner-released"
     );
     assert_eq!(report.began_ms, at(5).0, "by this node's clock");
+
     let [run] = &report.runs[..] else {
         panic!("{:?}", report.runs)
     };
+
     assert_eq!(
         (
             run.phases_ms.fence,
@@ -184,6 +189,7 @@ fn a_failover_is_reported_with_its_timeline() {
     assert_eq!(run.gap_ms.http, Some(67));
     assert_eq!(run.owner_before.as_deref(), Some("gra-1 (1.1)"));
     assert_eq!(run.owner_after.as_deref(), Some("gra-2 (1.2)"));
+
     let times: Vec<_> = run.timeline.iter().map(|entry| entry.at_ms).collect();
     assert_eq!(times, [-5, -2, 0, 60, 65]);
     assert!(
@@ -193,6 +199,7 @@ fn a_failover_is_reported_with_its_timeline() {
             .iter()
             .any(|line| line.contains("saw the holder of token 1.1 end"))
     );
+
     assert!(
         report
             .audit
@@ -210,6 +217,7 @@ fn only_unsuccessful_switchovers_are_reported() {
         watched.incident_recorder.take_due(at(10_000))
     };
     assert!(planned(Outcome::Verified).is_none());
+
     let aborted = planned(Outcome::Aborted).unwrap();
     assert_eq!(
         (aborted.verdict, &*aborted.broken),
@@ -234,6 +242,7 @@ fn moves_before_this_incarnation_are_not_reported() {
         .state
         .nodes
         .insert(ME.node, recorded(ME.incarnation));
+
     watched.change(
         90,
         Event::NodeStarted {
@@ -255,6 +264,7 @@ fn moves_before_this_incarnation_are_not_reported() {
 #[test]
 fn moves_that_ended_long_ago_are_not_reported() {
     const HOUR: u64 = 3_600_000;
+
     for (ahead, learned_after, reported) in [
         (0, 0, true),
         (HOUR, 0, true),
@@ -271,17 +281,20 @@ fn moves_that_ended_long_ago_are_not_reported() {
         };
         watched.state.wall = at(0);
         assert!(see(ahead, &watched.state, Event::TicketKeyRotated).is_none());
+
         watched.state.wall = at(60);
         watched.state.history.push_back(Arc::new(operation(
             OperationKind::Failover,
             Outcome::Verified,
         )));
+
         let ended = Event::OperationEnded {
             ip: ip(),
             operation: ID,
             outcome: Outcome::Verified,
         };
         assert!(see(ahead + 60 + learned_after, &watched.state, ended).is_none());
+
         let report = watched
             .incident_recorder
             .take_due(at(ahead + learned_after + 60_000));
@@ -310,6 +323,7 @@ fn near_and_blocked_failovers_are_reported() {
         at(10),
         IncidentObservation::Notice(Notice::AlarmRaised(Alarm::NoStandby { ip: ip() })),
     );
+
     let blocked = Notice::Blocked {
         ip: ip(),
         reason: Reason::OwnerSilent,
@@ -319,6 +333,7 @@ fn near_and_blocked_failovers_are_reported() {
     watched
         .incident_recorder
         .observe(at(20), IncidentObservation::Notice(blocked));
+
     let near_failover = watched.incident_recorder.take_due(at(5_000)).unwrap();
     assert_eq!(
         (near_failover.scenario.as_str(), near_failover.verdict),
@@ -337,6 +352,7 @@ fn near_and_blocked_failovers_are_reported() {
             .iter()
             .any(|entry| entry.what == "no-standby began")
     );
+
     let blocked = watched.incident_recorder.take_due(at(5_000)).unwrap();
     assert_eq!(
         (blocked.scenario.as_str(), blocked.verdict),
@@ -359,6 +375,7 @@ fn the_timeline_is_bounded_and_no_report_is_lost() {
         watched.outside(round, answers[usize::from(round % 2 == 0)].clone());
     }
     assert_eq!(watched.incident_recorder.lines.len(), LINES_MAX);
+
     let mut at_once = 0;
     for round in 0..40 {
         let unfit = vec!["gra-2 is not heard".to_owned()];
@@ -375,6 +392,7 @@ fn the_timeline_is_bounded_and_no_report_is_lost() {
                 .is_some(),
         );
     }
+
     let mut later = 0;
     while watched.incident_recorder.take_due(at(60_000)).is_some() {
         later += 1;
@@ -399,6 +417,7 @@ fn repeated_near_failovers_are_reported_once_a_minute() {
             at(second * 1_000),
             IncidentObservation::Notice(near_failover),
         );
+
         reported += u32::from(
             watched
                 .incident_recorder
@@ -406,6 +425,7 @@ fn repeated_near_failovers_are_reported_once_a_minute() {
                 .is_some(),
         );
     }
+
     assert_eq!(reported, 2);
     let entries = watched
         .incident_recorder
@@ -419,13 +439,14 @@ fn repeated_near_failovers_are_reported_once_a_minute() {
 fn one_lost_owner_causes_a_limited_number_of_reports() {
     let mut watched = RecorderFixture::new();
     for number in 1..=100 {
-        let (id, ip): (_, FloatingIpName) =
-            (OperationId(number), format!("ip-{number}").parse().unwrap());
+        let id = OperationId(number);
+        let ip: FloatingIpName = format!("ip-{number}").parse().unwrap();
         let moved = Operation {
             id,
             ip: ip.clone(),
             ..operation(OperationKind::Failover, Outcome::Verified)
         };
+
         watched.state.history.push_back(Arc::new(moved));
         watched.change(
             65,
@@ -436,6 +457,7 @@ fn one_lost_owner_causes_a_limited_number_of_reports() {
             },
         );
     }
+
     assert_eq!(
         std::iter::from_fn(|| watched.incident_recorder.take_due(at(60_000))).count(),
         REPORTS_PER_LOSS

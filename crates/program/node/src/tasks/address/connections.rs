@@ -1,5 +1,5 @@
-//! Connects the replication of client connections to this node. The proxy's connections go to possible
-//! successors, and received ones go to the local floating IP driver.
+//! Connects the replication of client connections to this node. The proxy's connections go to
+//! possible successors, and received ones go to the local floating IP driver.
 
 use crate::peer::PeerClient;
 use crate::tasks::Raft;
@@ -12,7 +12,8 @@ use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{FloatingIpName, NodeId, Token};
 use twinsite_proxy::{ConnectionChanges, Proxy};
 
-/// Environment variable that disables tickle ACKs when set to `off`, for drills that measure their effect.
+/// Environment variable that disables tickle ACKs when set to `off`, for drills that measure their
+/// effect.
 const SWITCH: &str = "TWINSITE_TICKLE_ACKS";
 
 /// Creates the task that replicates this node's connections to its peers.
@@ -31,8 +32,8 @@ pub(crate) fn replicator(
     }
 }
 
-/// Returns a lookup of the connections that were open at an address under tokens before a given one.
-/// It omits kept connections.
+/// Returns a lookup of the connections that were open at an address under tokens before a given
+/// one. It omits kept connections.
 pub(crate) fn inherited_connections(
     ip: &FloatingIpSpec,
     shared: &NodeShared,
@@ -43,6 +44,7 @@ pub(crate) fn inherited_connections(
     if is_off {
         tracing::warn!(%ip, "{SWITCH}=off: clients get no tickle ACK when their owner is gone");
     }
+
     move |token| {
         let mut earlier = if is_off {
             Vec::new()
@@ -107,6 +109,7 @@ impl SyncTargets for Successors {
         else {
             return Vec::new();
         };
+
         spec.candidates(ip)
             .map(|node| node.id)
             .filter(|node| *node != self.me)

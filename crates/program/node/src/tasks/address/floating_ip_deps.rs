@@ -1,4 +1,5 @@
-//! Dependencies for holding a floating IP: the provider that listens, the proxy that serves, and the guardian that watches.
+//! Dependencies for holding a floating IP: the provider that listens, the proxy that serves, and
+//! the guardian that watches.
 
 use super::connections;
 use super::guardian_handle::GuardianHandle;
@@ -30,7 +31,8 @@ pub(crate) fn leased_deps(
     guard: &GuardianHandle,
     shared: &NodeShared,
 ) -> FloatingIpDeps {
-    let (ip, acceptor) = (spec.name.clone(), host.proxy.clone());
+    let ip = spec.name.clone();
+    let acceptor = host.proxy.clone();
     let accepted = move |lease| {
         let authority: Arc<dyn LeaseCheck> = Arc::new(FloatingLeaseCheck {
             ip: ip.clone(),
@@ -41,6 +43,7 @@ pub(crate) fn leased_deps(
             authority,
         }) as Arc<dyn ConnectionAcceptor>
     };
+
     let provider: Arc<dyn AddressProvider> = match &interface {
         Some(interface) => {
             let earlier = connections::inherited_connections(spec, shared);
@@ -55,6 +58,7 @@ pub(crate) fn leased_deps(
         }
         None => Arc::new(Loopback::new(spec.address, &spec.ports, accepted)),
     };
+
     FloatingIpDeps {
         provider,
         data_plane: host.traffic().data_plane::<TokioRuntime>(spec),
@@ -63,7 +67,8 @@ pub(crate) fn leased_deps(
     }
 }
 
-/// Returns the dependencies for an address that a provider routes. The node serves all traffic that arrives.
+/// Returns the dependencies for an address that a provider routes. The node serves all traffic that
+/// arrives.
 pub(crate) fn routed_deps(
     spec: &FloatingIpSpec,
     interface: Option<InterfaceName>,
@@ -71,15 +76,19 @@ pub(crate) fn routed_deps(
     guard: &GuardianHandle,
     shared: &NodeShared,
 ) -> FloatingIpDeps {
-    let (ip, acceptor) = (spec.name.clone(), host.proxy.clone());
+    let ip = spec.name.clone();
+    let acceptor = host.proxy.clone();
     let accepted = move |serving| {
         Arc::new(ProxyAcceptor {
             proxy: acceptor,
             authority: Arc::new(RoutedLeaseCheck { ip, serving }),
         }) as Arc<dyn ConnectionAcceptor>
     };
-    let (name, raft) = (spec.name.clone(), shared.node.raft.clone());
-    let (view, closing) = (shared.node.quorum.view(), host.closing.clone());
+
+    let name = spec.name.clone();
+    let raft = shared.node.raft.clone();
+    let view = shared.node.quorum.view();
+    let closing = host.closing.clone();
     let admission = move || {
         if closing.is_cancelled() {
             return Admission::NothingNew;
@@ -91,6 +100,7 @@ pub(crate) fn routed_deps(
             .and_then(|spec| Some(spec.floating_ip(&name)?.on_quorum_unknown()));
         admission(view.borrow().quorum, policy)
     };
+
     let provider = RoutedAddress::start(
         &spec.name,
         spec.address,
@@ -99,6 +109,7 @@ pub(crate) fn routed_deps(
         accepted,
         admission,
     );
+
     FloatingIpDeps {
         provider: Arc::new(provider),
         data_plane: host.traffic().data_plane::<TokioRuntime>(spec),
@@ -107,8 +118,8 @@ pub(crate) fn routed_deps(
     }
 }
 
-/// Decides which connections a node serves at a routed address. See the rule "Quorum is three-valued" in
-/// `docs/explanation/how-it-works.md`.
+/// Decides which connections a node serves at a routed address. See the rule "Quorum is
+/// three-valued" in `docs/explanation/how-it-works.md`.
 fn admission(quorum: Quorum, policy: Option<OnQuorumUnknown>) -> Admission {
     match (quorum, policy) {
         (Quorum::Known, Some(_)) | (Quorum::Unknown, Some(OnQuorumUnknown::ServeFrozen)) => {
@@ -119,11 +130,12 @@ fn admission(quorum: Quorum, policy: Option<OnQuorumUnknown>) -> Admission {
     }
 }
 
-/// Prepares this host for the addresses that it may hold, before the node votes. Leftovers of an earlier
-/// incarnation stop responding, and missing prerequisites show up now rather than during a failover.
+/// Prepares this host for the addresses that it may hold, before the node votes. Leftovers of an
+/// earlier incarnation stop responding, and missing prerequisites show up now rather than during a
+/// failover.
 ///
-/// The file of the specification may be outdated. So an address that the node's record lacks is left alone, because a
-/// provider or another program may use it by now.
+/// The file of the specification may be outdated. So an address that the node's record lacks is
+/// left alone, because a provider or another program may use it by now.
 pub(crate) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderError> {
     let record = read_record(&loaded.node.data);
     let is_managed = |ip: &FloatingIpSpec| {
@@ -131,6 +143,7 @@ pub(crate) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderErr
             .as_ref()
             .is_none_or(|record| record.iter().any(|(_, address)| *address == ip.address))
     };
+
     for ip in loaded
         .spec
         .floating_ips
@@ -146,16 +159,24 @@ pub(crate) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderErr
 
 /// Installs the rules for an address in the background, so that a takeover need not create them.
 pub(crate) fn prepare_address(ip: &FloatingIpSpec, interface: InterfaceName, format: Format) {
-    let (name, address) = (ip.name.clone(), ip.address);
-    // Before this format, the host may return to a version that would leave shared tables in the blocked state.
+    let name = ip.name.clone();
+    let address = ip.address;
+
+    // Before this format, the host may return to a version that would leave shared tables in the
+    // blocked state.
     let sharing = if format < Format::SCALE {
         TableSharing::Forbidden
     } else {
         TableSharing::Allowed
     };
+
     tokio::task::spawn_blocking(move || {
         if let Err(error) = install_rules(&name, address, &interface, sharing) {
-            tracing::debug!(ip = %name, %error, "installing the rules failed; the first hold retries");
+            tracing::debug!(
+                ip = %name,
+                %error,
+                "installing the rules failed; the first hold retries"
+            );
         }
     });
 }
@@ -248,6 +269,7 @@ mod tests {
     #[test]
     fn without_a_quorum_admission_follows_the_policy() {
         use OnQuorumUnknown::{Drain, ServeFrozen, Stop};
+
         for policy in [ServeFrozen, Drain, Stop] {
             assert_eq!(admission(Quorum::Known, Some(policy)), Admission::Open);
         }
@@ -255,6 +277,7 @@ mod tests {
             admission(Quorum::Unknown, Some(ServeFrozen)),
             Admission::Open
         );
+
         assert_eq!(
             admission(Quorum::Unknown, Some(Drain)),
             Admission::NothingNew

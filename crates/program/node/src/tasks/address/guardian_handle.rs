@@ -1,5 +1,5 @@
-//! This node's connection to its guardian. The node holds no address without it. After a guardian restart,
-//! the node reconnects and resends its held addresses.
+//! This node's connection to its guardian. The node holds no address without it. After a guardian
+//! restart, the node reconnects and resends its held addresses.
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
@@ -24,7 +24,8 @@ pub(crate) struct GuardianHandle(Arc<Inner>);
 
 struct Inner {
     client: ArcSwap<GuardianClient>,
-    /// The addresses reported as held. Locked while sending, so that a new connection starts with the complete list.
+    /// The addresses reported as held. Locked while sending, so that a new connection starts with
+    /// the complete list.
     held: Mutex<BTreeMap<FloatingIpName, LeasedAddress>>,
 }
 
@@ -53,9 +54,9 @@ impl GuardianHandle {
         })))
     }
 
-    /// Reconnects after guardian restarts. Returns if the guardian stays away too long: the node must then
-    /// release its addresses, because no process would kill it if it hung. `missing` is called when the node
-    /// becomes unfit, and when it is fit again.
+    /// Reconnects after guardian restarts. Returns if the guardian stays away too long: the node
+    /// must then release its addresses, because no process would kill it if it hung. `missing` is
+    /// called when the node becomes unfit, and when it is fit again.
     pub(crate) async fn maintain(
         self,
         data: PathBuf,
@@ -79,13 +80,17 @@ impl GuardianHandle {
                     .reconnect(&data, incarnation, lost_at + timeouts.alive)
                     .await;
             }
+
             match found {
                 Ok(()) => {
                     tracing::info!("guardian reconnected");
                     missing(false);
                 }
                 Err(error) => {
-                    tracing::error!(%error, "guardian did not return; node releases its addresses and exits");
+                    tracing::error!(
+                        %error,
+                        "guardian did not return; node releases its addresses and exits"
+                    );
                     gone.cancel();
                     return;
                 }
@@ -170,12 +175,10 @@ mod tests {
 
     fn guardian(data: &Path) -> (CancellationToken, tokio::task::JoinHandle<()>) {
         let stop = CancellationToken::new();
-        let (config, stopped) = (
-            GuardianConfig {
-                data: data.to_owned(),
-            },
-            stop.clone(),
-        );
+        let config = GuardianConfig {
+            data: data.to_owned(),
+        };
+        let stopped = stop.clone();
         let guardian =
             tokio::spawn(
                 async move { run(&config, Arc::new(NoopReleases), stopped).await.unwrap() },
@@ -204,7 +207,8 @@ mod tests {
         let lease_end = || boot_now() + Duration::from_secs(3_600);
         guard.holding(holding(), lease_end(), slack).unwrap();
 
-        let (unfit, gone) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
+        let unfit = Arc::new(AtomicBool::new(false));
+        let gone = CancellationToken::new();
         let unfit_flag = Arc::clone(&unfit);
         let timeouts = GuardianTimeouts {
             fit: Duration::from_millis(100),
@@ -224,7 +228,8 @@ mod tests {
         first.await.unwrap();
         until("unfit", || unfit.load(Ordering::SeqCst)).await;
         assert!(guard.holding(holding(), lease_end(), slack).is_err());
-        // The held addresses survive the guardian's loss, and are sent to the next guardian automatically.
+        // The held addresses survive the guardian's loss, and are sent to the next guardian
+        // automatically.
         assert_eq!(guard.held().len(), 1);
         let (stop, second) = guardian(data.path());
         until("fit again", || !unfit.load(Ordering::SeqCst)).await;

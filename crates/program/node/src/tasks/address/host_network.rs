@@ -1,8 +1,8 @@
-//! The packet filter rules and routes that `netlink` addresses leave on this host. Keeps the routes in place, and
-//! removes everything once this node no longer manages an address.
+//! The packet filter rules and routes that `netlink` addresses leave on this host. Keeps the routes
+//! in place, and removes everything once this node no longer manages an address.
 //!
-//! The kernel does not show which node has created a rule, and several clusters may share a host. So the node records
-//! its addresses in its data directory, and removes only their rules.
+//! The kernel does not show which node has created a rule, and several clusters may share a host.
+//! So the node records its addresses in its data directory, and removes only their rules.
 
 use super::preflight::eligible_ips;
 use crate::tasks::exclusions::is_removed;
@@ -24,14 +24,15 @@ use twinsite_node_config::config::NodeConfig;
 
 /// The record's name in the data directory.
 const RECORD_FILE: &str = "floating-ips";
-/// Interval between two rounds. The kernel deletes the routes of an interface with its last address, and a standby must
-/// have them again before it counts as unfit.
+/// Interval between two rounds. The kernel deletes the routes of an interface with its last
+/// address, and a standby must have them again before it counts as unfit.
 const RECONCILE_EVERY: Duration = Duration::from_millis(250);
 
 /// Floating IPs, by name and address.
 pub(crate) type AddressSet = BTreeSet<(FloatingIpName, IpAddr)>;
 
-/// Returns the floating IPs for which this node may have rules; `None` if it has no readable record.
+/// Returns the floating IPs for which this node may have rules; `None` if it has no readable
+/// record.
 pub(crate) fn read_record(data: &Path) -> Option<AddressSet> {
     serde_json::from_str(&checksum_file::read(data, RECORD_FILE).ok()??).ok()
 }
@@ -70,7 +71,8 @@ impl NetworkReconciler {
     pub(crate) async fn run(mut self, shared: Arc<NodeShared>) {
         let mut configured = None;
         loop {
-            let (state, is_removed) = (shared.node.raft.state(), is_removed(&shared));
+            let state = shared.node.raft.state();
+            let is_removed = is_removed(&shared);
             if let Some(spec) = &state.spec {
                 let version = (state.spec_changed(), is_removed);
                 let is_new = configured.replace(version) != Some(version);
@@ -80,6 +82,7 @@ impl NetworkReconciler {
                 }
                 self.remove_excluded(spec, &shared);
                 self.managed.extend(installed_rules());
+
                 if is_new && !self.managed.is_empty() || self.has_work() {
                     let work = move || {
                         self.reconcile();
@@ -96,20 +99,25 @@ impl NetworkReconciler {
         }
     }
 
-    /// Removes a routed address once its `sites` exclude this node, and its route has left. The kernel would otherwise
-    /// refuse this host's own connections to it.
+    /// Removes a routed address once its `sites` exclude this node, and its route has left. The
+    /// kernel would otherwise refuse this host's own connections to it.
     fn remove_excluded(&mut self, spec: &ClusterSpec, shared: &NodeShared) {
         for ip in &spec.floating_ips {
             let Some(interface) = self.config.permanent_interface(ip) else {
                 continue;
             };
+
             if shared.node.ip_driver.of(&ip.name).is_some() {
                 self.served.insert(ip.name.clone());
             } else if spec.candidates(ip).all(|node| node.id != shared.node.me)
                 && self.served.remove(&ip.name)
                 && let Err(error) = remove_routed(ip.address, &interface)
             {
-                tracing::warn!(ip = %ip.name, %error, "removing the address failed; run `ip address delete`");
+                tracing::warn!(
+                    ip = %ip.name,
+                    %error,
+                    "removing the address failed; run `ip address delete`"
+                );
             }
         }
     }
@@ -117,11 +125,15 @@ impl NetworkReconciler {
     fn configure<'a>(&mut self, eligible: impl Iterator<Item = &'a FloatingIpSpec>) {
         (self.wanted, self.routes) = Default::default();
         for ip in eligible {
-            let (address, interface) = (ip.address, self.config.interface(ip));
-            // No rule may block a routed address. It may have some from a version that kept no record.
+            let address = ip.address;
+            let interface = self.config.interface(ip);
+
+            // No rule may block a routed address. It may have some from a version that kept no
+            // record.
             if interface.is_some() || ip.provider.is_routed() {
                 self.managed.insert((ip.name.clone(), address));
             }
+
             if let Some(interface) = interface {
                 self.wanted.insert(address);
                 self.routes.extend(ip.gateway.map(|gateway| ReplyRoute {
@@ -152,13 +164,17 @@ impl NetworkReconciler {
             .err()
             .map(|error| error.to_string());
         if let Some(error) = error.as_ref().filter(|_| error != self.error) {
-            tracing::error!(%error, "updating the rules and routes of floating IPs failed; retrying");
+            tracing::error!(
+                %error,
+                "updating the rules and routes of floating IPs failed; retrying"
+            );
         }
         self.error = error;
     }
 
     fn reconcile_kernel(&mut self) -> io::Result<()> {
-        let (mut result, mut released) = (Ok(()), AddressSet::new());
+        let mut result = Ok(());
+        let mut released = AddressSet::new();
         for (name, address) in self
             .managed
             .iter()
@@ -169,6 +185,7 @@ impl NetworkReconciler {
                 Err(error) => result = Err(error),
             }
         }
+
         // An address keeps its route until its release, so that clients receive the last packets.
         let addresses = released
             .iter()

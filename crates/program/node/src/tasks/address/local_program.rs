@@ -1,4 +1,5 @@
-//! Runs the commands of `[program]`, for another program that uses the floating IPs. See `docs/guides/tcp.md`.
+//! Runs the commands of `[program]`, for another program that uses the floating IPs. See
+//! `docs/guides/tcp.md`.
 
 use crate::tasks::command::{self, CommandError};
 use crate::tasks::shared::NodeShared;
@@ -61,7 +62,8 @@ impl Streak {
 
 /// Runs both commands, and keeps the fault `Program` up to date. Never returns.
 pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
-    let (checks, changes) = (Mutex::<Streak>::default(), Mutex::<Streak>::default());
+    let checks = Mutex::<Streak>::default();
+    let changes = Mutex::<Streak>::default();
     let checking = async {
         let Some(check) = &config.check else { return };
         loop {
@@ -70,10 +72,12 @@ pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
             sleep(PAUSE).await;
         }
     };
+
     let notifying = async {
         let Some(on_change) = &config.on_change else {
             return;
         };
+
         let began = Instant::now();
         // In a reload, the successor tells the result.
         let is_reloading = || shared.node.is_reloading.load(Ordering::Relaxed);
@@ -84,6 +88,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
         )
         .await;
     };
+
     let reporting = async {
         loop {
             record_success();
@@ -104,6 +109,7 @@ pub(crate) async fn stand_by(shared: &NodeShared, config: &ProgramConfig) {
     let Some(on_change) = &config.on_change else {
         return;
     };
+
     for (address, role) in roles(shared, false) {
         let result = call(
             on_change,
@@ -119,12 +125,15 @@ pub(crate) async fn stand_by(shared: &NodeShared, config: &ProgramConfig) {
     }
 }
 
-/// While the node `is_starting`, it omits the addresses that it is about to take again. A reload thus stops no server.
+/// While the node `is_starting`, it omits the addresses that it is about to take again. A reload
+/// thus stops no server.
 fn roles(shared: &NodeShared, is_starting: bool) -> Roles {
-    let (node, state) = (&shared.node, shared.node.raft.state());
+    let node = &shared.node;
+    let state = shared.node.raft.state();
     let Some(spec) = &state.spec else {
         return Roles::new();
     };
+
     let ips = spec
         .floating_ips
         .iter()
@@ -132,6 +141,7 @@ fn roles(shared: &NodeShared, is_starting: bool) -> Roles {
     let roles = ips.filter_map(|ip| {
         let owner = state.owner(&ip.name);
         let is_named = owner.is_some_and(|owner| owner.node == node.me);
+
         // A node that is cut off still believes in its token, but its lease has ended.
         let is_owner = is_named
             && node
@@ -170,8 +180,8 @@ async fn call(
     command::run(on_change, &variables, limit).await
 }
 
-/// Calls the command, one call at a time, until it has succeeded for the present role at each address.
-/// Returns when no roles are wanted any more.
+/// Calls the command, one call at a time, until it has succeeded for the present role at each
+/// address. Returns when no roles are wanted any more.
 async fn deliver(
     on_change: &CommandLine,
     wanted: impl Fn() -> Option<Roles>,
@@ -179,6 +189,7 @@ async fn deliver(
 ) {
     // The last call for each address, and the time of its failure.
     let mut calls: BTreeMap<(FloatingIpName, IpAddr), (Role, Option<Instant>)> = BTreeMap::new();
+
     while let Some(mut roles) = wanted() {
         for (address, (role, _)) in &calls {
             // This node may no longer own that address.
@@ -187,6 +198,7 @@ async fn deliver(
                 ..*role
             });
         }
+
         let due = roles
             .into_iter()
             .filter_map(|(address, role)| match calls.get(&address) {
@@ -199,6 +211,7 @@ async fn deliver(
             sleep(COMPARE_INTERVAL).await;
             continue;
         };
+
         let result = call(on_change, &address, role, CHANGE_TIMEOUT).await;
         calls.insert(address, (role, result.is_err().then(Instant::now)));
         if result.is_err() || calls.values().all(|(_, failed_at)| failed_at.is_none()) {
@@ -229,6 +242,7 @@ mod tests {
             ("public".parse().unwrap(), [192, 0, 2, 1].into()),
             role,
         )]));
+
         let streak = Mutex::<Streak>::default();
         let steps = async {
             until("the fault", || streak.lock().fault.is_some()).await;

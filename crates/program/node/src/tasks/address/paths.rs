@@ -1,4 +1,5 @@
-//! Reads this host's network from the kernel. `twinsite-cluster-tasks` chooses the probes, and judges the paths.
+//! Reads this host's network from the kernel. `twinsite-cluster-tasks` chooses the probes, and
+//! judges the paths.
 
 mod host_load;
 mod sender;
@@ -59,6 +60,7 @@ impl HostNetwork for KernelNetwork {
             known.set(self.shared.node.me, public_addresses());
             self.load.measure(Instant::now());
         }
+
         let addresses: BTreeSet<_> = networks.iter().map(|(address, _)| *address).collect();
         if let Some(proxy) = &self.shared.proxy {
             let of_node = |node: &NodeSpec| {
@@ -72,6 +74,7 @@ impl HostNetwork for KernelNetwork {
                 .chain(spec.floating_ips.iter().map(|ip| ip.address));
             let mut cluster: BTreeSet<_> = cluster.collect();
             let segments: Vec<_> = networks.iter().map(|(_, network)| *network).collect();
+
             // The cluster's addresses include the one with which this host reaches distant clients.
             let inner = segments
                 .iter()
@@ -86,6 +89,7 @@ impl HostNetwork for KernelNetwork {
             };
             proxy.set_networks(self.traffic.networks.clone());
         }
+
         HostSurvey {
             addresses,
             is_busy: self.load.is_busy(),

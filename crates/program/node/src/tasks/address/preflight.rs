@@ -1,6 +1,6 @@
-//! Preflight checks: whether this node could serve each floating IP that it may own. They only read files and
-//! query the kernel; they bind no port and send no packet. So they can run continuously, and the leader has
-//! the result before a failover.
+//! Preflight checks: whether this node could serve each floating IP that it may own. They only read
+//! files and query the kernel; they bind no port and send no packet. So they can run continuously,
+//! and the leader has the result before a failover.
 
 use crate::tasks::shared::NodeShared;
 use std::collections::BTreeMap;
@@ -28,8 +28,8 @@ pub(crate) struct Obstacles {
 impl Obstacles {
     /// Returns the findings of the last check, and a missing certificate.
     ///
-    /// The certificate is checked at each call. A node that has just caught up may need one that it did not
-    /// need at the last check.
+    /// The certificate is checked at each call. A node that has just caught up may need one that it
+    /// did not need at the last check.
     pub(crate) fn now(&self, state: &State) -> PreflightFailures {
         let mut found = PreflightFailures::clone(&self.found.borrow());
         let (Some(spec), Some(proxy)) = (&state.spec, &self.shared.proxy) else {
@@ -41,6 +41,7 @@ impl Obstacles {
         else {
             return found;
         };
+
         for ip in eligible_ips(spec, self.shared.node.me).filter(|ip| !ip.tls_ports.is_empty()) {
             let others = found
                 .get(&ip.name)
@@ -51,6 +52,7 @@ impl Obstacles {
                 format!("it has no certificate for clients: {why}{others}"),
             );
         }
+
         found
     }
 
@@ -91,7 +93,8 @@ impl Preflight {
     pub(crate) async fn run(mut self) {
         loop {
             let (state, mut changes) = self.shared.node.raft.subscribe();
-            // An interface query may block in the kernel for a long time. It must not delay other tasks.
+            // An interface query may block in the kernel for a long time. It must not delay other
+            // tasks.
             let looked = tokio::task::spawn_blocking(move || {
                 let found = self.check_all();
                 (self, found)
@@ -99,6 +102,7 @@ impl Preflight {
             let Ok((this, found)) = looked.await else {
                 return;
             };
+
             self = this;
             self.found.send_if_modified(|known| {
                 let changed = **known != found;
@@ -108,7 +112,9 @@ impl Preflight {
                 changed
             });
             record_success();
-            // A new node checks as soon as it has the specification. Otherwise it could be chosen unchecked.
+
+            // A new node checks as soon as it has the specification. Otherwise it could be chosen
+            // unchecked.
             tokio::select! {
                 () = tokio::time::sleep(LOOK_EVERY) => {}
                 Ok(_) = changes.next(), if state.spec.is_none() => {}
@@ -121,6 +127,7 @@ impl Preflight {
         let Some(spec) = &state.spec else {
             return PreflightFailures::new();
         };
+
         let listeners = HostListeners::read().unwrap_or_else(|error| {
             tracing::debug!(%error, "listening sockets could not be read");
             HostListeners::default()
@@ -143,6 +150,7 @@ impl Preflight {
             .of(&ip.name)
             .map(|ip_driver| ip_driver.observe())
             .unwrap_or_default();
+
         let mut reasons = Vec::new();
         if seen.attached.is_none() {
             reasons.extend(
@@ -150,10 +158,13 @@ impl Preflight {
                     .interface(ip)
                     .and_then(|on| obstacle(ip.address, &on)),
             );
+
             let taken = taken_ports(ip, listeners, |listener| self.programs.of(listener));
             let nothing_taken = taken.is_empty();
             reasons.extend(taken);
-            // A routed address must be served at all times, or the provider would route clients to a closed port.
+
+            // A routed address must be served at all times, or the provider would route clients to
+            // a closed port.
             reasons.extend(
                 seen.error
                     .filter(|_| ip.provider.is_routed() && nothing_taken),
@@ -207,16 +218,19 @@ fn taken_port(at: SocketAddr, program: Option<&Program>) -> String {
     match program {
         Some(program) if is_node(program) => {
             format!(
-                "port {port} is taken by this node itself, at {at}: write an address of this host in `http` and `https`"
+                "port {port} is taken by this node itself, at {at}: write an address of this \
+                 host in `http` and `https`"
             )
         }
         Some(Program { name, .. }) => {
             format!(
-                "port {port} is taken: `{name}` listens at {at}; stop it, or have it listen at another address"
+                "port {port} is taken: `{name}` listens at {at}; stop it, or have it listen at \
+                 another address"
             )
         }
         None => format!(
-            "port {port} is taken: another program listens at {at}; `ss -ltnp 'sport = :{port}'` names it; stop it"
+            "port {port} is taken: another program listens at {at}; `ss -ltnp 'sport = \
+             :{port}'` names it; stop it"
         ),
     }
 }
@@ -278,6 +292,7 @@ mod tests {
                 name: "nginx".to_owned(),
             })
         };
+
         for provider in [ProviderKind::Netlink, ProviderKind::Loopback] {
             let problems = taken_ports(&address(provider, at), &listeners, nginx);
             assert!(
@@ -285,8 +300,10 @@ mod tests {
                 "{problems:?}"
             );
         }
+
         let hidden = taken_ports(&address(ProviderKind::Netlink, at), &listeners, |_| None);
         assert!(hidden[0].contains("`ss -ltnp"), "{hidden:?}");
+
         // A child process of another test may briefly share the socket, so a drop would not end it.
         rustix::net::shutdown(&other, rustix::net::Shutdown::Read).unwrap();
         let closed = taken_ports(&address(ProviderKind::Netlink, at), &listeners, |_| None);

@@ -53,7 +53,8 @@ impl ProviderClients {
         })
     }
 
-    /// Returns the routing API for an address; `None` without credentials, or if no provider routes the address.
+    /// Returns the routing API for an address; `None` without credentials, or if no provider routes
+    /// the address.
     pub fn routing_api(
         &self,
         provider: ProviderKind,

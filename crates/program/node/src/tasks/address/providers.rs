@@ -1,5 +1,6 @@
-//! This host's access to the providers of routed addresses. The specification supplies the addresses and
-//! servers, and `node.toml` the credentials. The tasks run for the node's whole lifetime.
+//! This host's access to the providers of routed addresses. The specification supplies the
+//! addresses and servers, and `node.toml` the credentials. The tasks run for the node's whole
+//! lifetime.
 
 use super::provider_clients::ProviderClients;
 use crate::tasks::shared::Context;
@@ -18,7 +19,8 @@ use twinsite_providers::{NodeServer, RouteTargets, RoutedApi, RoutedError, Routi
 
 /// Interval for repeating a preflight check that has failed.
 const RECHECK_INTERVAL: Duration = Duration::from_mins(1);
-/// Interval for deciding whether a check is due. The first check waits as well, until the node knows the others' requests.
+/// Interval for deciding whether a check is due. The first check waits as well, until the node
+/// knows the others' requests.
 const TICK: Duration = Duration::from_secs(2);
 /// Timeout for one check.
 const CHECK_TIMEOUT: Duration = Duration::from_mins(3);
@@ -68,6 +70,7 @@ impl ProviderCallRunners {
                 node.provider_statuses.forget(name);
             }
         }
+
         for ip in spec
             .floating_ips
             .iter()
@@ -79,6 +82,7 @@ impl ProviderCallRunners {
                 way.retarget(goes, make);
                 continue;
             }
+
             let way = Arc::new(SwappableRoutedApi::default());
             way.retarget(goes, make);
             if way.api().is_none() {
@@ -98,6 +102,7 @@ fn spawn_tasks(ip: &FloatingIpName, way: &Arc<SwappableRoutedApi>, node: &Contex
         node.provider_statuses.clone(),
         Arc::clone(&node.report_soon),
     );
+
     let checks = node
         .stop
         .clone()
@@ -109,14 +114,17 @@ fn spawn_tasks(ip: &FloatingIpName, way: &Arc<SwappableRoutedApi>, node: &Contex
     );
 }
 
-/// Checks credentials, permissions and destinations. An expired key would otherwise go unnoticed until a failover.
+/// Checks credentials, permissions and destinations. An expired key would otherwise go unnoticed
+/// until a failover.
 async fn check_periodically(
     ip: FloatingIpName,
     way: Arc<SwappableRoutedApi>,
     statuses: ProviderStatusMap,
     report_soon: Arc<Notify>,
 ) {
-    let (mut due, mut checked_credentials) = (Instant::now(), None);
+    let mut due = Instant::now();
+    let mut checked_credentials = None;
+
     loop {
         sleep(TICK).await;
         if way.changed.notified().now_or_never().is_some() {
@@ -126,11 +134,13 @@ async fn check_periodically(
                 report_soon.notify_one();
             }
         }
+
         let Some(api) = way.api() else { continue };
         let credentials = api.credentials_modified();
         if Instant::now() < due && credentials == checked_credentials {
             continue;
         }
+
         let late = || Some(vec!["the provider does not respond to queries".to_owned()]);
         let Some(findings) = timeout(CHECK_TIMEOUT, api.preflight_check())
             .await
@@ -139,6 +149,7 @@ async fn check_periodically(
             sleep(RECHECK_INTERVAL / 4).await;
             continue;
         };
+
         for finding in &findings {
             tracing::warn!(%ip, "provider preflight failed: {finding}");
         }
@@ -148,6 +159,7 @@ async fn check_periodically(
             } else {
                 RECHECK_INTERVAL
             };
+
         checked_credentials = credentials;
         if findings.is_empty() {
             record_success();
@@ -158,8 +170,8 @@ async fn check_periodically(
     }
 }
 
-/// The current provider API of one address. The API is swapped under a single runner, because two runners
-/// would send the same call twice.
+/// The current provider API of one address. The API is swapped under a single runner, because two
+/// runners would send the same call twice.
 #[derive(Default)]
 struct SwappableRoutedApi {
     leads: Mutex<ProviderBinding>,
@@ -173,7 +185,8 @@ struct ProviderBinding {
 }
 
 impl SwappableRoutedApi {
-    /// Sets the provider and destination. If they are unchanged, the client and its pending calls are kept.
+    /// Sets the provider and destination. If they are unchanged, the client and its pending calls
+    /// are kept.
     fn retarget(
         &self,
         to: Option<(ProviderKind, RouteTargets)>,
@@ -269,6 +282,7 @@ mod tests {
         let provider_clients = ProviderClients::new(&toml::from_str(config).unwrap()).unwrap();
         let way = SwappableRoutedApi::default();
         assert!(way.api().is_none() && way.routing().await.is_err());
+
         let to = || {
             Some((
                 ProviderKind::Exec,
@@ -277,16 +291,19 @@ mod tests {
         };
         let make = |(provider, to)| provider_clients.routing_api(provider, to);
         way.retarget(to(), make);
+
         let first = way.api().unwrap();
         way.retarget(to(), make);
         assert!(
             Arc::ptr_eq(&first, &way.api().unwrap()),
             "the known state is kept"
         );
+
         let mut other = to();
         other.as_mut().unwrap().1.servers.pop();
         way.retarget(other, make);
         assert!(!Arc::ptr_eq(&first, &way.api().unwrap()));
+
         way.retarget(None, make);
         assert!(way.api().is_none());
         let without = ProviderClients::default();

@@ -1,4 +1,5 @@
-//! This process's relay of kept connections. It has its own thread, which outlives the node after a reload.
+//! This process's relay of kept connections. It has its own thread, which outlives the node after a
+//! reload.
 
 mod calls;
 mod clients;
@@ -34,7 +35,8 @@ use twinsite_proxy::Proxy;
 
 /// Interval at which the time limit of kept connections is checked.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for which idle connections stay open after their address has left. Active clients reconnect by then.
+/// Time for which idle connections stay open after their address has left. Active clients reconnect
+/// by then.
 const IDLE_GRACE: Duration = Duration::from_secs(3);
 /// Interval at which a node without media forwarding checks whether that has changed.
 const FORWARDING_POLL: Duration = Duration::from_secs(1);
@@ -79,7 +81,8 @@ pub fn relayed_addresses(loaded: &HostConfig) -> impl Iterator<Item = IpAddr> {
         .map(|ip| ip.address)
 }
 
-/// Returns the addresses that `switchover --close` has moved to another node, and the closed entrances.
+/// Returns the addresses that `switchover --close` has moved to another node, and the closed
+/// entrances.
 pub(in crate::tasks) fn closed_addresses(state: &State, me: NodeId) -> Vec<FloatingIpName> {
     let closed = state.floating_ips.iter().filter(|(ip, entry)| {
         let owner = entry
@@ -111,10 +114,12 @@ impl HostRelay {
             .flatten()
             .try_for_each(|address| kernel.prepare(address));
         kernel.release();
+
         let obstacle = tried.err().map(|error| Arc::from(error.to_string()));
         if let Some(why) = &obstacle {
             tracing::warn!(%why, "planned moves will close this host's connections");
         }
+
         let sockets = Arc::new(ProxySockets {
             proxy: proxy.clone(),
             kernel: Arc::clone(&kernel),
@@ -124,6 +129,7 @@ impl HostRelay {
             Arc::clone(&kernel) as Arc<dyn RelayKernel>,
             sockets,
         );
+
         let spec = Arc::new(ArcSwap::from_pointee(loaded.spec.clone()));
         let dialer = PeerDialer {
             spec: Arc::clone(&spec),
@@ -131,7 +137,9 @@ impl HostRelay {
             dial: loaded.node.dial.clone(),
         };
         relay.configure(&loaded.spec);
-        let (renewing, mut renewals) = (relay.clone(), credentials.subscribe());
+
+        let renewing = relay.clone();
+        let mut renewals = credentials.subscribe();
         runtime.spawn(
             supervisor.optional("the relay's renewal of links", async move {
                 while renewals.changed().await.is_ok() {
@@ -140,6 +148,7 @@ impl HostRelay {
                 }
             }),
         );
+
         // Without its timers, kept connections would hang. The node's exit resets them.
         runtime.spawn(supervisor.permanent(
             "the relay's timers",
@@ -149,6 +158,7 @@ impl HostRelay {
             "the relay's reader of packets",
             kernel.read_packets(relay.clone()),
         ));
+
         let limit = loaded.node.keep_connections.0;
         Self {
             relay,
@@ -191,7 +201,8 @@ impl HostRelay {
         self.relay.configure(spec);
     }
 
-    /// Returns the number of connections that a reboot of this host would close, apart from those that it serves as an owner.
+    /// Returns the number of connections that a reboot of this host would close, apart from those
+    /// that it serves as an owner.
     pub(crate) fn carried(&self) -> u32 {
         let own = u32::try_from(self.relay.carried()).unwrap_or(u32::MAX);
         self.predecessors
@@ -203,14 +214,14 @@ impl HostRelay {
     /// Forwards for the keeper at the other end of a connection, until it is excluded.
     pub(crate) fn accept(&self, mut stream: TlsStream<AdmittedConnection>, keeper: NodeId) {
         let (connection, session) = stream.get_ref();
-        let (began, peer) = (
-            connection.accepted_at,
-            credential(session.peer_certificates().unwrap_or_default()),
-        );
+        let began = connection.accepted_at;
+        let peer = credential(session.peer_certificates().unwrap_or_default());
         let Some(peer) = peer.filter(|_| self.is_enabled()) else {
             return;
         };
-        let (relay, check) = (self.relay.clone(), self.credentials.membership().clone());
+
+        let relay = self.relay.clone();
+        let check = self.credentials.membership().clone();
         self.runtime.spawn(async move {
             if stream
                 .get_mut()
@@ -227,7 +238,8 @@ impl HostRelay {
         });
     }
 
-    /// Waits briefly until no link of this host has the former certificate, because a withdrawal may follow a renewal.
+    /// Waits briefly until no link of this host has the former certificate, because a withdrawal
+    /// may follow a renewal.
     pub(crate) async fn wait_for_renewed_links(&self) {
         // The links of former processes are unknown here, so these get the whole time.
         let has_predecessors = !self.predecessors.lock().is_empty();
@@ -240,7 +252,8 @@ impl HostRelay {
         let _late = tokio::time::timeout(RENEWAL_TIMEOUT, renewed).await;
     }
 
-    /// Makes new clients of the routed addresses wait, until [`Self::end_hold`] has found a successor's listeners.
+    /// Makes new clients of the routed addresses wait, until [`Self::end_hold`] has found a
+    /// successor's listeners.
     fn hold_handshakes(&self) {
         let spec = self.spec.load();
         let routed = spec
@@ -255,13 +268,20 @@ impl HostRelay {
                     .map(|port| SocketAddr::new(ip.address, *port))
             })
             .collect();
+
         if !ports.is_empty() {
-            let warn = |error: &std::io::Error| tracing::warn!(%error, "new clients are refused until the reload ends");
+            let warn = |error: &std::io::Error| {
+                tracing::warn!(
+                    %error,
+                    "new clients are refused until the reload ends"
+                )
+            };
             *self.hold.lock() = HandshakeHold::begin(ports).inspect_err(warn).ok();
         }
     }
 
-    /// Lets new clients in as soon as the successor listens. This process's listeners must have closed.
+    /// Lets new clients in as soon as the successor listens. This process's listeners must have
+    /// closed.
     pub(in crate::tasks) async fn end_hold(&self) {
         let Some(hold) = self.hold.lock().take() else {
             return;
@@ -274,8 +294,8 @@ impl HostRelay {
         let _late = tokio::time::timeout(HOLD_MAX, listens).await;
     }
 
-    /// Reports the relay's fault, and closes the kept connections that must end: by an operator's order, or at the time
-    /// limit while their address is elsewhere. Never returns.
+    /// Reports the relay's fault, and closes the kept connections that must end: by an operator's
+    /// order, or at the time limit while their address is elsewhere. Never returns.
     pub(in crate::tasks) async fn review(self, shared: Arc<NodeShared>) {
         loop {
             tokio::time::sleep(LIMIT_INTERVAL).await;
@@ -286,6 +306,7 @@ impl HostRelay {
                     .owner(ip)
                     .is_some_and(|owner| owner.node == shared.node.me)
             };
+
             let closed = closed_addresses(&state, self.me);
             let is_closed = |ip: &_| closed.contains(ip);
             self.proxy
@@ -301,19 +322,26 @@ impl HostRelay {
         }
     }
 
-    /// Records the connectivity checks of forwarded calls. It ends with the node, because a host has only one reader.
+    /// Records the connectivity checks of forwarded calls. It ends with the node, because a host
+    /// has only one reader.
     pub(in crate::tasks) async fn read_ice_checks(self) {
         let forwards =
             |spec: &ClusterSpec| spec.media.forward && spec.floating_ips.iter().any(can_keep);
         while !(self.is_enabled() && forwards(&self.spec.load())) {
             tokio::time::sleep(FORWARDING_POLL).await;
         }
+
         let reader = match IceCheckReader::open() {
             Ok(reader) => reader,
             Err(error) => {
-                return tracing::warn!(%error, "planned moves will interrupt forwarded calls; load the module nfnetlink_log, and reload the node");
+                return tracing::warn!(
+                    %error,
+                    "planned moves will interrupt forwarded calls; load the module \
+                     nfnetlink_log, and reload the node"
+                );
             }
         };
+
         loop {
             for check in reader.read() {
                 self.relay.record_ice_check(check, boot_now());

@@ -1,5 +1,6 @@
-//! Rejects valid certificates that have lost their permissions: withdrawn ones, and on the public API those
-//! of removed nodes. A removed node may still report a release to its peers; `peer` decides that.
+//! Rejects valid certificates that have lost their permissions: withdrawn ones, and on the public
+//! API those of removed nodes. A removed node may still report a release to its peers; `peer`
+//! decides that.
 
 use crate::tasks::Raft;
 use rustls_pki_types::CertificateDer;
@@ -39,7 +40,8 @@ impl CallerAuthoriser {
             .check_chain(certificates)
             .map_err(|it| self.denied(it, certificates))?;
         match caller(&self.cluster, certificates)? {
-            // It is excluded only when it has left the Raft membership, but its rights end before that.
+            // It is excluded only when it has left the Raft membership, but its rights end before
+            // that.
             Principal::Node(node) if self.raft.is_retired(node) => {
                 Err(self.denied(Exclusion::Removed(node), certificates))
             }
@@ -47,12 +49,15 @@ impl CallerAuthoriser {
         }
     }
 
-    /// Checks every call to one port. Both ports use this one type, so that the server is compiled once.
+    /// Checks every call to one port. Both ports use this one type, so that the server is compiled
+    /// once.
     pub(crate) fn interceptor(self, port: Port) -> impl Interceptor + Clone {
         move |request: Request<()>| -> Result<Request<()>, Status> {
             if matches!(port, Port::Api) && !twinsite_api::is_grpc(request.metadata().as_ref()) {
-                return Ok(request); // the routes check HTTP/JSON calls before their bodies, and answer in that form
+                // the routes check HTTP/JSON calls before their bodies, and answer in that form
+                return Ok(request);
             }
+
             let certificates = request.peer_certs().unwrap_or_default();
             match (
                 port,
@@ -75,7 +80,8 @@ impl CallerAuthoriser {
                 "its node is cut off; call another node, with a person's client file"
             }
             (Exclusion::Withdrawn { .. }, _) => {
-                "run `twinsite credentials issue` on the host that has the cluster's folder to issue a new one"
+                "run `twinsite credentials issue` on the host that has the cluster's folder to \
+                 issue a new one"
             }
         };
         ApiError::new(

@@ -1,4 +1,5 @@
-//! Certificate calls of the public API: lists those in use or withdrawn, and installs a new one on this node.
+//! Certificate calls of the public API: lists those in use or withdrawn, and installs a new one on
+//! this node.
 
 use super::NodeBackend;
 use twinsite_api::{ApiError, ErrorReason, v1};
@@ -20,6 +21,7 @@ impl NodeBackend {
                 authority_ends_ms: certificate.authority_ends.0,
             })
         });
+
         let v1::ListExclusionsResponse { withdrawn, removed } = self.list_exclusions();
         Ok(v1::ListCertificatesResponse {
             nodes: nodes.collect(),
@@ -50,6 +52,7 @@ impl NodeBackend {
         } = files;
         let new = TlsCredentials::from_pem(authority.into(), certificate.into(), key.into())
             .map_err(|error| ApiError::new(ErrorReason::InvalidArgument, error.to_string()))?;
+
         let credentials = self.shared.credentials.clone();
         let installed = tokio::task::spawn_blocking(move || {
             if dry_run {
@@ -59,6 +62,7 @@ impl NodeBackend {
             }
         })
         .await;
+
         let status = installed
             .map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?
             .map_err(|error| ApiError::new(ErrorReason::Refused, error.to_string()))?;
@@ -69,6 +73,7 @@ impl NodeBackend {
                 host.wait_for_renewed_links().await;
             }
         }
+
         Ok(v1::InstallCertificateResponse {
             serial: status.serial.to_string(),
             ends_ms: status.ends.0,

@@ -50,7 +50,8 @@ pub fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
     }
 }
 
-/// Adapts an explanation for a lost quorum: no decisions are made, and the nodes' reports are stale.
+/// Adapts an explanation for a lost quorum: no decisions are made, and the nodes' reports are
+/// stale.
 pub(crate) fn without_quorum(explanation: v1::Explanation, why: String) -> v1::Explanation {
     let quiet = v1::QuietReason {
         code: "no-quorum".to_owned(),
@@ -91,40 +92,54 @@ fn owner_explanation(owner: &OwnerExplanation, wire: v1::Owner) -> v1::OwnerExpl
 
 fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
     let (code, text, rules): (_, _, &[RuleResult]) = match reason {
-        NoMoveReason::NotLeader => {
-            ("not-leader", "this node is not the leader and makes no decisions".to_owned(), &[])
-        }
-        NoMoveReason::OwnerWell => {
-            ("owner-well", "the owner renews its lease, and its site has healthy upstreams".to_owned(), &[])
-        }
+        NoMoveReason::NotLeader => (
+            "not-leader",
+            "this node is not the leader and makes no decisions".to_owned(),
+            &[],
+        ),
+        NoMoveReason::OwnerWell => (
+            "owner-well",
+            "the owner renews its lease, and its site has healthy upstreams".to_owned(),
+            &[],
+        ),
         NoMoveReason::OwnerBroken { why, has_better } => {
             let next = if *has_better {
                 "the address moves if that lasts"
             } else {
                 "no other node is known to be better"
             };
-            ("owner-broken", format!("the owner has a fault, and {next}: {why}"), &[])
+            (
+                "owner-broken",
+                format!("the owner has a fault, and {next}: {why}"),
+                &[],
+            )
         }
         NoMoveReason::RedisOutage => (
             "redis-outage",
-            "the upstreams fail their probes during or just after a Redis outage; a move would not help"
+            "the upstreams fail their probes during or just after a Redis outage; a move would \
+             not help"
                 .to_owned(),
             &[],
         ),
         NoMoveReason::OpenTunnels => (
             "open-tunnels",
-            "the site's upstreams are unhealthy but reachable; a move would close WebSockets".to_owned(),
+            "the site's upstreams are unhealthy but reachable; a move would close WebSockets"
+                .to_owned(),
             &[],
         ),
         NoMoveReason::LeaseMayHold { remaining } => (
             "lease-may-hold",
-            format!("the owner is silent, and its lease may still hold for {} ms", remaining.as_millis()),
+            format!(
+                "the owner is silent, and its lease may still hold for {} ms",
+                remaining.as_millis()
+            ),
             &[],
         ),
         NoMoveReason::LeaderYoung { remaining } => (
             "leader-young",
             format!(
-                "the leader waits up to {} ms for reports of nodes, after an election or an owner's crash",
+                "the leader waits up to {} ms for reports of nodes, after an election or an \
+                 owner's crash",
                 remaining.as_millis()
             ),
             &[],
@@ -136,28 +151,42 @@ fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
         ),
         NoMoveReason::NoSiteBetter => (
             "no-site-better",
-            "the owner's site has no healthy upstream, and no other site is demonstrably better".to_owned(),
+            "the owner's site has no healthy upstream, and no other site is demonstrably better"
+                .to_owned(),
             &[],
         ),
-        NoMoveReason::RulesForbid { reason, rules } => {
-            ("rules-forbid", format!("a move is needed ({}), but a rule forbids it", reason.as_str()), rules)
-        }
+        NoMoveReason::RulesForbid { reason, rules } => (
+            "rules-forbid",
+            format!(
+                "a move is needed ({}), but a rule forbids it",
+                reason.as_str()
+            ),
+            rules,
+        ),
         NoMoveReason::NoCandidate { reason, unfit } => (
             "no-candidate",
             unfit.iter().fold(
-                format!("a move is needed ({}), but no target is available", reason.as_str()),
+                format!(
+                    "a move is needed ({}), but no target is available",
+                    reason.as_str()
+                ),
                 |text, why| text + "; " + why,
             ),
             &[],
         ),
-        NoMoveReason::ObserveOnly => {
-            ("observe-only", "observe_only is set: moves are only logged".to_owned(), &[])
-        }
-        NoMoveReason::AbortedByHand => {
-            ("aborted-by-hand", "a person aborted the last move recently".to_owned(), &[])
-        }
+        NoMoveReason::ObserveOnly => (
+            "observe-only",
+            "observe_only is set: moves are only logged".to_owned(),
+            &[],
+        ),
+        NoMoveReason::AbortedByHand => (
+            "aborted-by-hand",
+            "a person aborted the last move recently".to_owned(),
+            &[],
+        ),
         NoMoveReason::Proposing => ("proposing", "a decision is being committed".to_owned(), &[]),
     };
+
     v1::QuietReason {
         code: code.to_owned(),
         text,
@@ -208,6 +237,7 @@ pub fn plan(state: &State, plan: &Plan) -> v1::Plan {
             .iter()
             .any(|site| address.is_some() && state.expected_announcement(&site.name) == address)
     });
+
     v1::Plan {
         moves_media,
         floating_ip: plan.ip.to_string(),

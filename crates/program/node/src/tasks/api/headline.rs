@@ -1,4 +1,5 @@
-//! The headline of the cluster as this node knows it, for the API, the metrics and the notifications.
+//! The headline of the cluster as this node knows it, for the API, the metrics and the
+//! notifications.
 
 use crate::tasks::shared::NodeShared;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ pub(crate) async fn of_leader(shared: &NodeShared) -> Option<v1::Headline> {
     if !shared.node.raft.status().borrow().is_leader {
         return None;
     }
+
     let state = shared.node.raft.state();
     let summary = summary(&shared.node.controller_task, Arc::clone(&state)).await?;
     let has_quorum = shared
@@ -45,12 +47,14 @@ pub(crate) async fn of_leader(shared: &NodeShared) -> Option<v1::Headline> {
 
 /// Returns what follows from a lost quorum, by this node's own observations.
 pub(crate) fn quorum_loss(shared: &NodeShared, state: &State) -> QuorumLossText {
-    let (node, results) = (&shared.node, Arc::clone(&shared.outside.answers().borrow()));
+    let node = &shared.node;
+    let results = Arc::clone(&shared.outside.answers().borrow());
     let probes = state.cluster().into_iter().flat_map(|cluster| {
         results
             .iter()
             .map(|(ip, it)| (ip.clone(), it.view(cluster)))
     });
+
     let voters = node.raft.status().borrow().voters().collect();
     let loss = QuorumLoss {
         me: node.me,

@@ -121,7 +121,8 @@ impl NodeBackend {
     }
 }
 
-/// Returns the parts of the health that follow from the controller's findings. Only the leader has any.
+/// Returns the parts of the health that follow from the controller's findings. Only the leader has
+/// any.
 pub fn reported_health(
     state: &State,
     contacts: &Contacts,
@@ -137,6 +138,7 @@ pub fn reported_health(
         severity: v1::Severity::Unknown.into(),
         text: "Only the leader knows whether clients are served".to_owned(),
     };
+
     v1::ClusterHealth {
         headline: Some(summary.map_or_else(unknown, |summary| headline_to_pb(state, summary))),
         problems: summary
@@ -155,7 +157,8 @@ pub fn reported_health(
 
 fn alarm_to_pb(alarm: &Alarm, name: NodeNameLookup<'_>) -> v1::Alarm {
     let (title, remedy) = describe_alarm(alarm, name);
-    let (consequence, remedy) = (consequence(alarm).to_owned(), remedy.to_owned());
+    let consequence = consequence(alarm).to_owned();
+    let remedy = remedy.to_owned();
     let severity = if alarm.is_critical() {
         v1::Severity::Critical
     } else {
@@ -172,7 +175,8 @@ fn alarm_to_pb(alarm: &Alarm, name: NodeNameLookup<'_>) -> v1::Alarm {
 
 /// Reports the server and each service as serving while this node has a quorum. Never returns.
 pub(crate) async fn report_serving_status(backend: Arc<NodeBackend>, reporter: HealthReporter) {
-    let (names, mut reported) = (service_names(), None);
+    let names = service_names();
+    let mut reported = None;
     loop {
         let status = if backend.quorum().0 {
             ServingStatus::Serving

@@ -35,16 +35,20 @@ impl NodeBackend {
         let Some(spec) = self.shared.node.raft.state().spec_as_written().cloned() else {
             return Vec::new();
         };
+
         let limit = if request.test_notifications {
             NOTIFY_TIMEOUT
         } else {
             REPORT_TIMEOUT
         };
-        let (reachable, wanted) = (self.shared.node.reachable_nodes(), wanted.map(Arc::new));
+
+        let reachable = self.shared.node.reachable_nodes();
+        let wanted = wanted.map(Arc::new);
         let nodes = spec
             .nodes
             .iter()
             .filter(|node| !request.local || node.id == self.shared.node.me);
+
         let checks = nodes.map(async |node| {
             let check = async {
                 if node.id == self.shared.node.me {
@@ -60,6 +64,7 @@ impl NodeBackend {
                     Err("it does not respond".to_owned())
                 }
             };
+
             let check = timeout(limit, check)
                 .await
                 .unwrap_or_else(|_| Err("it did not report in time".to_owned()));
@@ -67,6 +72,7 @@ impl NodeBackend {
                 error,
                 ..v1::HostCheck::default()
             });
+
             v1::HostCheck {
                 node: node.id.0,
                 node_name: node.name.to_string(),
@@ -93,6 +99,7 @@ impl NodeBackend {
                 limit,
             )
             .await;
+
         response
             .map_err(|error| error.message)?
             .hosts
@@ -108,16 +115,15 @@ impl NodeBackend {
     ) -> Result<v1::HostCheck, String> {
         // A hung file system keeps at most one thread.
         let turn = Arc::clone(&self.host_check).lock_owned().await;
-        let (shared, config, known) = (
-            Arc::clone(&self.shared),
-            Arc::clone(&self.config),
-            Arc::clone(&spec),
-        );
+        let shared = Arc::clone(&self.shared);
+        let config = Arc::clone(&self.config);
+        let known = Arc::clone(&spec);
         let checked = wanted.clone();
         let inspected = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             inspect(&shared, &config, &known, checked.as_deref())
         });
+
         let probed = match &wanted {
             Some(wanted) => {
                 super::new_addresses::probe(&self.shared, &self.config.dial, &spec, wanted)
@@ -152,6 +158,7 @@ impl NodeBackend {
                         .map(|error| error.to_string()),
                 )
             });
+
         let beats = self.config.notify.heartbeat.iter().map(async |heartbeat| {
             let error = send_heartbeat(heartbeat)
                 .await
@@ -175,6 +182,7 @@ fn inspect(
     let mut later = wanted
         .map(|wanted| obstacles(config, wanted, shared.node.me))
         .unwrap_or_default();
+
     // A fault that exists already must not block a repair, or an unrelated change.
     later.retain(|ip, why| now.get(ip) != Some(why));
     let routes = spec
@@ -188,6 +196,7 @@ fn inspect(
         .heartbeat
         .iter()
         .map(|_| "heartbeat".to_owned());
+
     let unable = now
         .iter()
         .map(|(ip, why)| format!("floating IP `{ip}`: {why}"));
@@ -195,6 +204,7 @@ fn inspect(
         .relay
         .as_ref()
         .and_then(|host| host.obstacle.as_ref());
+
     let no_relay = no_relay.map(|why| format!("closes its connections in a planned move: {why}"));
     v1::HostCheck {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -229,6 +239,7 @@ fn margins(shared: &NodeShared, spec: &ClusterSpec) -> v1::TimingMargins {
         .renewal_delays
         .into_iter()
         .map(|(max_ms, count)| v1::DelayBucket { max_ms, count });
+
     v1::TimingMargins {
         period_ms: measured.period.as_millis() as u64,
         renewal_delays: buckets.collect(),
@@ -239,7 +250,8 @@ fn margins(shared: &NodeShared, spec: &ClusterSpec) -> v1::TimingMargins {
 }
 
 fn credentials(shared: &NodeShared, config: &NodeConfig) -> Vec<String> {
-    let (clients, sessions) = (&shared.provider_clients, &config.sessions);
+    let clients = &shared.provider_clients;
+    let sessions = &config.sessions;
     let has_password = sessions.password_file.is_some() || sessions.default_password_file.is_some();
     let all = [
         ("provider.ovh", clients.ovh.is_some()),
@@ -273,22 +285,24 @@ fn unusable_targets(
 
 /// Returns why a new node has no vote, if it does not reach the voters.
 fn missing_vote(shared: &NodeShared, spec: &ClusterSpec) -> Option<String> {
-    let (voters, reachable): (Vec<_>, _) = (
-        shared.node.raft.status().borrow().voters().collect(),
-        shared.node.reachable_nodes(),
-    );
+    let voters: Vec<_> = shared.node.raft.status().borrow().voters().collect();
+    let reachable = shared.node.reachable_nodes();
     let missing = voters
         .iter()
         .filter(|voter| !reachable.contains(voter))
         .filter_map(|voter| spec.node(*voter));
+
     let missing: Vec<_> = missing.map(|node| node.name.as_str()).collect();
-    (spec.node(shared.node.me)?.kind.votes() && !voters.contains(&shared.node.me) && !missing.is_empty())
-        .then(|| {
-            format!(
-                "has no vote yet, and does not reach {}; run `systemctl reload twinsite-firewall` there, or open the `peer` port",
-                missing.join(", ")
-            )
-        })
+    (spec.node(shared.node.me)?.kind.votes()
+        && !voters.contains(&shared.node.me)
+        && !missing.is_empty())
+    .then(|| {
+        format!(
+            "has no vote yet, and does not reach {}; run `systemctl reload \
+             twinsite-firewall` there, or open the `peer` port",
+            missing.join(", ")
+        )
+    })
 }
 
 /// Returns what would keep this host from serving each address that its node may own.
@@ -300,6 +314,7 @@ fn obstacles(config: &NodeConfig, spec: &ClusterSpec, me: NodeId) -> BTreeMap<St
             CertificateFinding::Unusable(why) => Some(why),
             CertificateFinding::EndsSoon(_) => None,
         });
+
     let unusable: Vec<_> = unusable.collect();
     let no_certificate = unusable
         .first()
@@ -322,7 +337,8 @@ fn obstacles(config: &NodeConfig, spec: &ClusterSpec, me: NodeId) -> BTreeMap<St
     found.collect()
 }
 
-/// Returns the digest of each route's folder. Many routes may share a folder, and the report has a deadline.
+/// Returns the digest of each route's folder. Many routes may share a folder, and the report has a
+/// deadline.
 fn route_digests<'r>(
     roots: impl Iterator<Item = (&'r str, &'r Path)>,
     mut digest: impl FnMut(&Path) -> Option<String>,
@@ -336,9 +352,12 @@ fn route_digests<'r>(
     })
 }
 
-/// Returns a digest of the names and sizes of the files below a directory; `None` if it is unreadable or too large.
+/// Returns a digest of the names and sizes of the files below a directory; `None` if it is
+/// unreadable or too large.
 fn digest(root: &Path) -> Option<String> {
-    let (mut folders, mut files, mut entries) = (vec![root.to_owned()], BTreeMap::new(), 0);
+    let mut folders = vec![root.to_owned()];
+    let mut files = BTreeMap::new();
+    let mut entries = 0;
     while let Some(folder) = folders.pop() {
         for entry in folder.read_dir().ok()?.flatten() {
             entries += 1;
@@ -353,6 +372,7 @@ fn digest(root: &Path) -> Option<String> {
             }
         }
     }
+
     Some(format!(
         "{:08x}",
         crc32c::crc32c(&serde_json::to_vec(&files).ok()?)
@@ -372,6 +392,7 @@ mod tests {
             ("c", "/www"),
             ("d", "/large"),
         ];
+
         let mut reads = 0;
         let digests = route_digests(
             roots

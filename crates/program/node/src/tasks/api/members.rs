@@ -1,5 +1,5 @@
-//! Removes a member or withdraws its certificate. The controller checks that the rest keeps a quorum.
-//! A removal is done when the node has left the Raft membership.
+//! Removes a member or withdraws its certificate. The controller checks that the rest keeps a
+//! quorum. A removal is done when the node has left the Raft membership.
 
 use super::NodeBackend;
 use std::time::Duration;
@@ -14,8 +14,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_200);
 const EARLIER_CHANGE_TIMEOUT: Duration = Duration::from_millis(700);
 
 impl NodeBackend {
-    /// Removes a member. Returns whether it has already left the Raft membership; the caller may repeat the
-    /// call to find out later.
+    /// Removes a member. Returns whether it has already left the Raft membership; the caller may
+    /// repeat the call to find out later.
     pub(super) async fn remove_member(
         &self,
         caller: &str,
@@ -23,7 +23,8 @@ impl NodeBackend {
         node: NodeId,
     ) -> Result<(Revision, bool), ApiError> {
         self.require_leader()?;
-        let (began, dry_run) = (Instant::now(), mutation.dry_run);
+        let began = Instant::now();
+        let dry_run = mutation.dry_run;
         let state = self.shared.node.raft.state();
         let revision = if state.retired_nodes.contains(&node) {
             state.revision
@@ -34,13 +35,15 @@ impl NodeBackend {
             self.exclude(caller, mutation, OperatorAction::RemoveNode(node), is_own)
                 .await?
         };
+
         Ok((
             revision,
             !dry_run && self.is_gone(node, began + ANSWER_TIMEOUT).await,
         ))
     }
 
-    /// Withdraws a certificate. A voter that uses it still counts for the size of the quorum, but has no vote.
+    /// Withdraws a certificate. A voter that uses it still counts for the size of the quorum, but
+    /// has no vote.
     pub(super) async fn withdraw(
         &self,
         caller: &str,
@@ -62,7 +65,8 @@ impl NodeBackend {
         self.exclude(caller, mutation, action, is_own).await
     }
 
-    /// Passes a removal or a withdrawal to the controller. A leader that may exclude itself first hands over.
+    /// Passes a removal or a withdrawal to the controller. A leader that may exclude itself first
+    /// hands over.
     async fn exclude(
         &self,
         caller: &str,
@@ -81,7 +85,8 @@ impl NodeBackend {
         self.change(caller, mutation, action).await
     }
 
-    /// Fails once another node leads. That node then excludes this one, so that no election is needed.
+    /// Fails once another node leads. That node then excludes this one, so that no election is
+    /// needed.
     async fn leave_to_next_leader(&self) -> Result<(), ApiError> {
         twinsite_cluster_tasks::transfer_leadership(
             self.shared.node.me,
@@ -133,6 +138,7 @@ impl NodeBackend {
             .iter()
             .flat_map(|spec| &spec.nodes)
             .map(|node| node.id);
+
         let exclusions = self.shared.node.raft.membership_check().exclusions();
         let used = state
             .retired_nodes

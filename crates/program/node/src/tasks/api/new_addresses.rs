@@ -1,4 +1,5 @@
-//! Probes the upstreams and the peer addresses that a specification would bring, before it is applied.
+//! Probes the upstreams and the peer addresses that a specification would bring, before it is
+//! applied.
 
 use crate::tasks::shared::NodeShared;
 use futures_util::future::{join, join_all};
@@ -34,6 +35,7 @@ pub(super) async fn probe(
         .iter()
         .filter(|_| shared.proxy.is_some())
         .map(UpstreamTarget::of);
+
     let new = targets.filter(|target| {
         known.health != wanted.health || present.get(&target.name) != Some(target)
     });
@@ -49,6 +51,7 @@ pub(super) async fn probe(
                 .unwrap_or_default(),
         )
     });
+
     let connector = Connector::new(dial.clone());
     let others = wanted.nodes.iter().filter(|node| node.id != shared.node.me);
     let moved = others.filter(|node| {
@@ -56,6 +59,7 @@ pub(super) async fn probe(
             .node(node.id)
             .is_some_and(|former| former.peer != node.peer)
     });
+
     let peers = moved.map(async |node| {
         (
             node.name.to_string(),

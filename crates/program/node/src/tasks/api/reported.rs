@@ -21,6 +21,7 @@ pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::Re
         .iter()
         .find(|(_, server)| leads(server.part))
         .map(|(_, server)| server.offset);
+
     let reports: Vec<_> = reports.iter().collect();
     let version = |node| {
         Some(
@@ -32,6 +33,7 @@ pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::Re
                 .clone(),
         )
     };
+
     let server = |(node, server): &(NodeId, RedisServerView)| v1::RedisServer {
         node: node.0,
         node_name: state.node_name(*node),
@@ -51,11 +53,13 @@ pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::Re
     seen.iter().map(server).collect()
 }
 
-/// Returns one line for each managed Redis server that cannot become primary. Empty on a follower, which has no reports.
+/// Returns one line for each managed Redis server that cannot become primary. Empty on a follower,
+/// which has no reports.
 pub(super) fn redis_problems(state: &State, contacts: &Contacts) -> Vec<String> {
     let Some(spec) = &state.spec else {
         return Vec::new();
     };
+
     let problems = spec.redis.servers.iter().filter_map(|server| {
         let node = spec.node_named(&server.node)?.id;
         let why = match contacts.get(&node)? {
@@ -87,13 +91,16 @@ pub(super) fn refresh_upstreams(
         .flat_map(|report| &report.announced)
         .map(|seen| &seen.upstream)
         .collect();
+
     for upstream in upstreams {
         let Ok(name) = UpstreamName::new(upstream.name.as_str()) else {
             continue;
         };
+
         if let Some(ProbeEvidence { lines, age }) = evidence.remove(&name) {
             (upstream.evidence, upstream.evidence_age_ms) = (lines, Some(convert::millis(age)));
         }
+
         // An instance without `/announced` reports only to the node of its own host.
         let text = reports
             .iter()
@@ -151,18 +158,18 @@ pub(super) fn truths(
                 token: Some(pb(view.held?)),
             })
         });
+
         let outside = views().filter_map(|(report, view)| {
             let asked_by = state.node_name(report.node);
-            let (beyond_router, lossy) = (
-                view.observer.beyond_router,
-                view.observer.quality.is_lossy(),
-            );
+            let beyond_router = view.observer.beyond_router;
+            let lossy = view.observer.quality.is_lossy();
             let probe = v1::OutsideProbe {
                 asked_by,
                 beyond_router,
                 lossy,
                 ..v1::OutsideProbe::default()
             };
+
             Some(match view.outside.as_ref()? {
                 OutsideView::Answered { node, token } => v1::OutsideProbe {
                     node: Some(node.0),
@@ -176,11 +183,13 @@ pub(super) fn truths(
                 },
             })
         });
+
         let provider = views().filter_map(|(report, view)| {
             let failure = match view.provider.as_ref()? {
                 ProviderView::Able => String::new(),
                 ProviderView::Unable { why } => why.clone(),
             };
+
             let node = view.routing.as_ref().and_then(|seen| seen.to);
             Some(v1::ProviderSight {
                 asked_by: state.node_name(report.node),
@@ -200,6 +209,7 @@ pub(super) fn truths(
                 trouble: failure,
             })
         });
+
         let unable = summary
             .iter()
             .flat_map(|summary| &summary.unable)
@@ -209,6 +219,7 @@ pub(super) fn truths(
             node_name: state.node_name(*node),
             why: why.clone(),
         });
+
         v1::FloatingIpTruth {
             floating_ip: ip.to_string(),
             provider: provider.collect(),

@@ -23,7 +23,8 @@ impl Voters {
         }
     }
 
-    /// Whether the reachable voters form a quorum. If not, there is no leader that this node could follow.
+    /// Whether the reachable voters form a quorum. If not, there is no leader that this node could
+    /// follow.
     pub(crate) fn are_quorum(&self) -> bool {
         !self.all.is_empty() && self.all.intersection(&self.heard).count() >= self.needed()
     }
@@ -53,8 +54,10 @@ impl Voters {
         if missing.is_empty() {
             return "no quorum responded in time".to_owned();
         }
+
         format!(
-            "no quorum: {me} does not hear {}, and {} of {} voters are needed; restart them, or repair their network",
+            "no quorum: {me} does not hear {}, and {} of {} voters are needed; restart them, or \
+             repair their network",
             missing.join(", "),
             self.needed(),
             self.all.len()

@@ -71,6 +71,7 @@ impl DrillCoordinator {
             incarnation,
             timeout,
         };
+
         // The id is the revision at which the drill began, also for a late retry.
         match self.operate(runner, request, action).await? {
             OperatorAnswer::Done { revision } | OperatorAnswer::Repeated { revision } => {
@@ -99,6 +100,7 @@ impl DrillCoordinator {
                 "another node runs this drill",
             ));
         }
+
         self.operate(
             runner,
             request,
@@ -126,6 +128,7 @@ impl DrillCoordinator {
             preconditions: Vec::new(),
             action,
         };
+
         let timeout = 2 * timing(&self.raft).lease + Duration::from_secs(1);
         match tokio::time::timeout(timeout, self.controller_task.operator(request)).await {
             Err(_) => Err(refused(
@@ -167,6 +170,7 @@ impl DrillLeaderClient {
                         .await
                         .ok();
                 }
+
                 Some(if dry_run {
                     self.request_handler.may_begin(start).await.map(|()| 0)
                 } else {
@@ -210,6 +214,7 @@ impl DrillLeaderClient {
                 Some(answer) => return answer,
                 None => {}
             }
+
             if Instant::now() >= deadline {
                 return Err(last);
             }

@@ -1,4 +1,5 @@
-//! Streams a drill to a caller that did not start it. The progress comes from the drill's runner, and the end from the state.
+//! Streams a drill to a caller that did not start it. The progress comes from the drill's runner,
+//! and the end from the state.
 
 use super::runner::DrillRunner;
 use futures_util::FutureExt;
@@ -59,6 +60,7 @@ async fn wait_for_end(runner: &DrillRunner, drill: DrillId) -> Result<v1::Drill,
                 format!("drill {drill} is not remembered"),
             ));
         }
+
         if !shared
             .node
             .quorum
@@ -69,6 +71,7 @@ async fn wait_for_end(runner: &DrillRunner, drill: DrillId) -> Result<v1::Drill,
                 "this node lost the quorum: follow at another node",
             ));
         }
+
         if let Ok(Err(_)) = tokio::time::timeout(RETRY_INTERVAL, changes.next()).await {
             tokio::time::sleep(RETRY_INTERVAL).await; // the node is stopping
         }
@@ -86,12 +89,14 @@ async fn send_progress(runner: &DrillRunner, drill: DrillId, sender: &Sender) {
                 .await,
         );
     };
+
     loop {
         let state = runner.shared.node.raft.state();
         let node = state
             .drill
             .as_ref()
             .and_then(|running| state.spec.as_ref()?.node(running.runner));
+
         if node.is_some_and(|node| node.id == runner.shared.node.me) {
             let mut newest = runner.progress.subscribe();
             newest.mark_changed();

@@ -1,5 +1,6 @@
-//! Runs a drill on this node: parses the scenario, checks the guards and registers the drill with the leader.
-//! The drill then continues even if the caller disconnects, but not if the caller loses its access.
+//! Runs a drill on this node: parses the scenario, checks the guards and registers the drill with
+//! the leader. The drill then continues even if the caller disconnects, but not if the caller loses
+//! its access.
 
 use super::coordinator::{DrillCoordinator, DrillLeaderClient};
 use crate::peer::{DrillStartRequest, EndedDrill};
@@ -37,7 +38,8 @@ use twinsite_node_config::live_credentials::LiveCredentials;
 const QUEUE: usize = 64;
 /// Time allowed for the leader to accept a drill.
 const BEGIN_MAX: Duration = Duration::from_secs(10);
-/// Time spent retrying to report a drill's end to the leader. An unreported drill is abandoned at its deadline.
+/// Time spent retrying to report a drill's end to the leader. An unreported drill is abandoned at
+/// its deadline.
 const END_MAX: Duration = Duration::from_mins(2);
 /// Time allowed for this node to apply the leader's commit.
 const APPLY_MAX: Duration = Duration::from_secs(2);
@@ -110,9 +112,11 @@ impl DrillRunner {
         call: DrillCall,
     ) -> Result<DrillMessages, ApiError> {
         if call.mutation.expected_revision.is_some() || !call.mutation.preconditions.is_empty() {
-            let problem = "mutation: expected revisions are not supported, because a drill starts at any revision at which its guards hold";
+            let problem = "mutation: expected revisions are not supported, because a drill starts at any \
+                 revision at which its guards hold";
             return Err(ApiError::new(ErrorReason::InvalidArgument, problem));
         }
+
         let mut prepared = self.prepare(&call).await?;
         let to_leader = self.to_leader();
         let start = DrillStartRequest {
@@ -127,6 +131,7 @@ impl DrillRunner {
                 .clone()
                 .map_or_else(random_request, Ok)?,
         };
+
         let allowed = to_leader.begin(&start, true, BEGIN_MAX).await;
         let (messages, receiver) = mpsc::channel(QUEUE);
         if call.mutation.dry_run {
@@ -134,10 +139,12 @@ impl DrillRunner {
             try_send(&messages, Message::Preview(self.preview(&prepared)));
             return Ok(receiver);
         }
+
         allowed?;
         if let Some(why) = failed_guards(&prepared.preview) {
             return Err(ApiError::new(ErrorReason::RuleForbids, why));
         }
+
         prepared.preview.guards.push(cluster_allows(&Ok(None)));
         let begun = to_leader.begin(&start, false, BEGIN_MAX).await?;
         let drill = begun.ok_or_else(|| {
@@ -147,6 +154,7 @@ impl DrillRunner {
         if before == Some(drill) {
             return Err(already_started(ErrorReason::DrillRunning, drill));
         }
+
         let until = TokioRuntime::wall_now().plus(start.timeout);
         try_send(&messages, Message::Preview(self.preview(&prepared)));
         try_send(
@@ -156,6 +164,7 @@ impl DrillRunner {
                 until_ms: until.0,
             }),
         );
+
         let dial = self.access.dial.clone();
         let aborting = abort_without_access(access, prepared.client.clone()).boxed();
         let running = execute_drill(
@@ -168,7 +177,9 @@ impl DrillRunner {
             self.progress.clone(),
         )
         .boxed();
-        // A separate task, so that a failing drill cannot stop the node. An unreported drill ends at its deadline.
+
+        // A separate task, so that a failing drill cannot stop the node. An unreported drill ends
+        // at its deadline.
         drop(tokio::spawn(select(running, aborting).map(drop)));
         Ok(receiver)
     }
@@ -180,6 +191,7 @@ impl DrillRunner {
                 twinsite_diagnostics::first_lines(errors),
             )
         };
+
         let (file, text) = match &call.source {
             DrillSource::File { name, text } => (name.as_str(), text.as_str()),
             DrillSource::Builtin(name) => (
@@ -192,6 +204,7 @@ impl DrillRunner {
         if !findings.is_empty() {
             return Err(invalid(findings));
         }
+
         let no_spec = || ApiError::new(ErrorReason::NoSpec, "the cluster has no specification yet");
         let known = self
             .shared
@@ -205,6 +218,7 @@ impl DrillRunner {
             self.access
                 .options(known.nodes.iter().map(|node| node.api).collect()),
         )?;
+
         // Use the currently committed specification, because this node's copy may be stale.
         let named = call.ip.clone();
         let first = named
@@ -217,6 +231,7 @@ impl DrillRunner {
             .map_err(from_engine_error)?;
         let ip = floating_ip(&spec, named.as_ref())?.clone();
         let api = DrillApi::of(client.clone(), &spec, ip.name.clone());
+
         // A guard of the preview would take a node for lost that a new leader has not heard yet.
         client.judged_members().await?;
         let preview = prepare(&scenario, &spec, &ip, &api)
@@ -230,6 +245,7 @@ impl DrillRunner {
                     ApiError::new(ErrorReason::InvalidArgument, format!("{file}: {error}"))
                 }
             })?;
+
         Ok(PreparedDrill {
             scenario,
             spec,
@@ -296,10 +312,12 @@ pub(crate) fn reject_repetition(state: &State, id: &RequestId) -> Result<(), Api
     let earlier = state
         .earlier_call(id)
         .map_err(|reused| refusal(state, &reused.into()))?;
+
     // A drill's id is the revision at which it began.
     let Some(drill) = earlier.map(|revision| DrillId(revision.0)) else {
         return Ok(());
     };
+
     let is_running = state
         .drill
         .as_ref()
@@ -327,7 +345,8 @@ pub(crate) fn live_scenarios() -> Vec<v1::Scenario> {
             .scenario()
             .ok()
             .filter(|it| admissible(builtin.name, builtin.text, it).is_empty())?;
-        let (name, scenario_toml) = (builtin.name.to_owned(), builtin.text.to_owned());
+        let name = builtin.name.to_owned();
+        let scenario_toml = builtin.text.to_owned();
         Some(v1::Scenario {
             name,
             description: scenario.description,
@@ -349,7 +368,8 @@ fn unknown_scenario(name: &str) -> ApiError {
     ApiError::new(ErrorReason::UnknownScenario, problem)
 }
 
-/// Aborts the running drill once its caller has lost its access. It never completes, because the drill must still end.
+/// Aborts the running drill once its caller has lost its access. It never completes, because the
+/// drill must still end.
 async fn abort_without_access(access: CallerAccess, client: Client) {
     let reason = "the certificate that started the drill is no longer accepted";
     while access.verify().is_ok() || client.abort_drill(reason).await.is_err() {
@@ -375,6 +395,7 @@ async fn execute_drill(
         api,
         ..
     } = prepared;
+
     let port = ip.probe_port().unwrap_or(80);
     let probes = HttpProbes::start(dial.resolve(SocketAddr::new(ip.address, port)));
     let drill_context = DrillContext {
@@ -385,6 +406,7 @@ async fn execute_drill(
         spec,
         ip,
     };
+
     let listener = messages.clone();
     let mut listen = move |progress: LiveDrillProgress| {
         let progress = progress_to_pb(progress);
@@ -393,8 +415,15 @@ async fn execute_drill(
     };
     let finished = live::run(&scenario, &drill_context, &api, &probes, &mut listen).await;
     drop(probes);
+
     let LiveDrillResult { outcome, report } = finished;
-    tracing::info!(%drill, outcome = outcome.as_str(), broken = %report.broken.join("; "), "drill has ended");
+    tracing::info!(
+        %drill,
+        outcome = outcome.as_str(),
+        broken = %report.broken.join("; "),
+        "drill has ended"
+    );
+
     let ended = match random_request() {
         Ok(request) => EndedDrill {
             drill,
@@ -409,6 +438,7 @@ async fn execute_drill(
         tracing::warn!(%drill, %error, "drill outcome could not be recorded");
         return drop(messages.send_timeout(Err(error), END_MAX).await);
     }
+
     let record = wait_for_record(&shared, &ended).await;
     let message = v1::RunDrillResponse {
         message: Some(Message::Finished(v1::DrillFinished { drill: record })),
@@ -427,6 +457,7 @@ async fn wait_for_record(shared: &NodeShared, ended: &EndedDrill) -> Option<v1::
             .find(|record| record.id == ended.drill)?;
         Some(drill_record_to_pb(&state, record, true))
     };
+
     let wait = async {
         loop {
             if let Some(record) = known() {

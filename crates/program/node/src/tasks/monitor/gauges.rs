@@ -1,4 +1,5 @@
-//! Metrics of this node's view of the cluster. They are read at scrape time, so that they are never stale.
+//! Metrics of this node's view of the cluster. They are read at scrape time, so that they are never
+//! stale.
 
 use crate::tasks::address::relay::HostRelay;
 use crate::tasks::shared::NodeShared;
@@ -162,6 +163,7 @@ fn redis(shared: &NodeShared, state: &State, page: &mut MetricsPage) {
             1,
         );
     }
+
     if let Some(server) = shared.redis.beside.latest::<TokioRuntime>() {
         let (leads, replicas) = match server.part {
             RedisRole::Primary { replicas } => (true, replicas),
@@ -175,6 +177,7 @@ fn redis(shared: &NodeShared, state: &State, page: &mut MetricsPage) {
             page.gauge("twinsite_redis_server_silence_seconds", silence.as_secs());
         }
     }
+
     if let Some(counts) = shared.redis.endpoint() {
         page.gauge("twinsite_redis_endpoint_clients", counts.clients);
         page.gauge("twinsite_redis_endpoint_waiting", counts.waiting);
@@ -186,6 +189,7 @@ fn redis(shared: &NodeShared, state: &State, page: &mut MetricsPage) {
             "twinsite_redis_endpoint_away_seconds",
             counts.away_ms / 1_000,
         );
+
         page.counter("twinsite_redis_endpoint_answered_total", counts.answered);
         page.counter(
             "twinsite_redis_endpoint_unanswered_total",

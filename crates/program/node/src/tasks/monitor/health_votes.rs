@@ -47,6 +47,7 @@ impl VoteSource {
                 .as_ref()
                 .is_none_or(|known| !Arc::ptr_eq(known, spec))
         };
+
         if let Some(spec) = state.spec.as_ref().filter(is_new) {
             let site = spec.node(self.me).map(|node| &node.site);
             let local = spec
@@ -61,6 +62,7 @@ impl VoteSource {
                 .collect();
             self.spec = Some(Arc::clone(spec));
         }
+
         let mut changed = Vec::new();
         for name in changed_keys(&before, &self.taken) {
             if is_gone(name) && self.local.contains(name) {
@@ -72,6 +74,7 @@ impl VoteSource {
                 changed.push(name.clone());
             }
         }
+
         changed
     }
 
@@ -117,21 +120,25 @@ mod tests {
             "../../../../../../deploy/example/cluster.toml"
         ))
         .unwrap();
-        let (me, site) = (spec.nodes[0].id, spec.nodes[0].site.clone());
+        let me = spec.nodes[0].id;
+        let site = spec.nodes[0].site.clone();
         let local: Vec<_> = spec
             .upstreams
             .iter()
             .filter(|it| it.site == site)
             .map(|it| it.name.clone())
             .collect();
+
         let state = State {
             spec: Some(Arc::new(spec)),
             ..State::default()
         };
+
         let probes = watch::Sender::new(HealthStatuses::new());
         let mut votes = VoteSource::new(me, probes.subscribe());
         let probe = |name: &UpstreamName, gone: bool| {
-            let (probed_at, responded_at) = (Instant::now(), Instant::now());
+            let probed_at = Instant::now();
+            let responded_at = Instant::now();
             let status = HealthStatus {
                 healthy: !gone,
                 gone,
@@ -142,6 +149,7 @@ mod tests {
             };
             probes.send_modify(|all| drop(all.insert(name.clone(), status)));
         };
+
         for name in &local {
             probe(name, true);
         }
@@ -149,6 +157,7 @@ mod tests {
             (votes.take_changes(&state), votes.is_site_reachable()),
             (local.clone(), false)
         );
+
         probe(&local[0], true);
         assert_eq!(votes.take_changes(&state), []);
         probe(&local[0], false);
@@ -156,6 +165,7 @@ mod tests {
             (votes.take_changes(&state), votes.is_site_reachable()),
             (vec![local[0].clone()], true)
         );
+
         probes.send_modify(|all| drop(all.remove(&local[0])));
         assert_eq!(
             (votes.take_changes(&state), votes.vote(&local[0])),

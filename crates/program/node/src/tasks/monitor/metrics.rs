@@ -1,4 +1,5 @@
-//! A node's HTTP endpoints: `/metrics` for Prometheus, and `/live` and `/ready` for process monitors.
+//! A node's HTTP endpoints: `/metrics` for Prometheus, and `/live` and `/ready` for process
+//! monitors.
 
 use super::gauges;
 use super::metric_help::with_help;
@@ -56,9 +57,12 @@ pub(crate) async fn serve(
             record_success();
         }
     };
+
     let limits = Limits::new(CONNECTIONS_MAX, IDLE_MAX);
     let server = twinsite_http_server::serve(listener, limits, move |request| {
-        let (handle, shared, readiness) = (handle.clone(), Arc::clone(&shared), readiness.clone());
+        let handle = handle.clone();
+        let shared = Arc::clone(&shared);
+        let readiness = readiness.clone();
         let path = request.uri().path().to_owned();
         async move { respond(&path, &handle, &shared, &readiness).await }
     });
@@ -97,8 +101,10 @@ async fn respond(
             "try /metrics, /live or /ready\n".to_owned(),
         ),
     };
+
     let mut response = Response::new(Full::new(Bytes::from(body)));
     *response.status_mut() = status;
+
     // Prometheus 3 rejects a scrape without the type of its text format.
     let content_type = match path {
         "/metrics" => "text/plain; version=0.0.4; charset=utf-8",

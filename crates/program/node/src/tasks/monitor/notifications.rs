@@ -1,4 +1,5 @@
-//! The leader sends notifications to the targets of all voters (`[notify]` in `node.toml`), and heartbeats to an external monitor.
+//! The leader sends notifications to the targets of all voters (`[notify]` in `node.toml`), and
+//! heartbeats to an external monitor.
 
 mod alarm_tracker;
 mod begun_moves;
@@ -34,18 +35,21 @@ use twinsite_notify::{
     NotificationUrgency, NotifyConfig, send_heartbeat,
 };
 
-/// Interval at which the leader compares alarms with messages, and at which followers copy the open alarms.
+/// Interval at which the leader compares alarms with messages, and at which followers copy the open
+/// alarms.
 const ALARM_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for copying the open alarms.
 const COPY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Starts the notifier, and the heartbeat if it is configured.
 pub(crate) fn start(config: &NotifyConfig, shared: &Arc<NodeShared>, tasks: &mut TaskSet) {
-    let (local, notices) = (local_targets(config), shared.node.controller_task.notices());
+    let local = local_targets(config);
+    let notices = shared.node.controller_task.notices();
     let notifier = Notifier {
         shared: Arc::clone(shared),
         dispatcher: NotificationDispatcher::default(),
     };
+
     let running = async move {
         let targets = voter_targets::follow(&notifier.shared, &local, &notifier.dispatcher);
         join4(
@@ -57,6 +61,7 @@ pub(crate) fn start(config: &NotifyConfig, shared: &Arc<NodeShared>, tasks: &mut
         .await;
     };
     tasks.optional("the notifier", running);
+
     if let Some(heartbeat) = config.heartbeat.clone() {
         tasks.optional(
             "the heartbeat",
@@ -98,10 +103,13 @@ impl Notifier {
         let (_, mut changes) = raft.subscribe();
         let mut ticks = interval(ALARM_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         // Alarms since the last comparison, which may already have cleared.
         let mut raised = Vec::new();
-        let (mut moves, mut held) = (BegunMoves::default(), HeldMoves::default());
+        let mut moves = BegunMoves::default();
+        let mut held = HeldMoves::default();
         let mut quiet_until = BootTime::default();
+
         let mut quorum_alarm = QuorumAlarm::new(TokioRuntime::boot_now());
         loop {
             record_success();
@@ -143,36 +151,42 @@ impl Notifier {
         if self.dispatcher.is_idle() {
             return;
         }
-        let (
-            Context {
-                raft,
-                controller_task,
-                ..
-            },
-            alarm_tracker,
-        ) = (&*self.shared.node, &self.shared.alarm_tracker);
+
+        let Context {
+            raft,
+            controller_task,
+            ..
+        } = &*self.shared.node;
+        let alarm_tracker = &self.shared.alarm_tracker;
         let read = |controller: &Controller| (controller.term(), controller.alarms());
         let Ok((term, active)) = controller_task.inspect(read).await else {
             return;
         };
-        let (state, timing, now) = (raft.state(), timing(raft), TokioRuntime::boot_now());
+
+        let state = raft.state();
+        let timing = timing(raft);
+        let now = TokioRuntime::boot_now();
         let summary = headline::summary(controller_task, Arc::clone(&state)).await;
         let headline = summary
             .as_ref()
             .map(|summary| summary.headline_text(&state));
         alarms.extend(active);
+
         let mut tracker = alarm_tracker.lock();
         if tracker.set_term(term, now) {
             self.dispatcher.withdraw_alarms();
         }
+
         // The findings of a leader without a quorum may be wrong, and a successor may know better.
         if !self.has_quorum() {
-            // Its alarms also outlast the return of the others, until their reports and new probes have arrived.
+            // Its alarms also outlast the return of the others, until their reports and new probes
+            // have arrived.
             *quiet_until = now + (2 * timing.lease).max(Duration::from_secs(2));
         }
         if now < *quiet_until {
             return;
         }
+
         let mut active = problem_messages::of_alarms(&state, summary.as_ref(), &alarms);
         let hosts = Hosts {
             state: &state,
@@ -187,6 +201,7 @@ impl Notifier {
         {
             self.dispatcher.send(&message);
         }
+
         for (subject, notification) in tracker.compare(&active, timing.lease, now) {
             if let Some(message) = self.message(&state, notification, headline.as_deref()) {
                 self.dispatcher.send_alarm(&subject, &message);
@@ -205,7 +220,8 @@ impl Notifier {
 
     /// Sends the message about a lost quorum, or about its return.
     fn report_quorum(&self, alarm: &mut QuorumAlarm) {
-        let (node, state) = (&self.shared.node, self.shared.node.raft.state());
+        let node = &self.shared.node;
+        let state = self.shared.node.raft.state();
         let is_lost = !node.quorum.is_known::<TokioRuntime>(&timing(&node.raft));
         if !node
             .raft
@@ -216,6 +232,7 @@ impl Notifier {
         {
             return;
         }
+
         let loss = is_lost.then(|| headline::quorum_loss(&self.shared, &state));
         let had_quorum = node.quorum.age::<TokioRuntime>().is_some();
         match alarm.next(loss.as_ref(), had_quorum, TokioRuntime::boot_now()) {
@@ -237,12 +254,11 @@ impl Notifier {
 
     /// Exchanges the open alarms with the leader while this node follows. Never returns.
     async fn copy_open_alarms(&self) {
-        let (
-            Context {
-                me, raft, peers, ..
-            },
-            alarm_tracker,
-        ) = (&*self.shared.node, &self.shared.alarm_tracker);
+        let Context {
+            me, raft, peers, ..
+        } = &*self.shared.node;
+        let alarm_tracker = &self.shared.alarm_tracker;
+
         let status = raft.status();
         loop {
             sleep(ALARM_INTERVAL).await;
@@ -254,10 +270,13 @@ impl Notifier {
             else {
                 continue;
             };
+
             let Some(handover) = alarm_tracker.lock().handover(term) else {
                 continue;
             };
-            // A leader that knows no target, or of an older version, refuses. The copy then waits for a later leader.
+
+            // A leader that knows no target, or of an older version, refuses. The copy then waits
+            // for a later leader.
             if let Ok(open) = peers
                 .exchange_alarms(leader, term, handover, COPY_TIMEOUT)
                 .await
@@ -284,10 +303,12 @@ impl Notifier {
         if let Event::OperationEnded { ip, .. } = event {
             moves.end(ip);
         }
+
         // Every node sees the same changes, so only the leader notifies.
         if !self.shared.node.raft.status().borrow().is_leader || self.dispatcher.is_idle() {
             return;
         }
+
         match event {
             Event::TrialChanged(trial) => {
                 // The headline is still that of the undone change.
@@ -306,6 +327,7 @@ impl Notifier {
                 else {
                     return;
                 };
+
                 match ended
                     .from
                     .as_ref()
@@ -358,7 +380,8 @@ impl Notifier {
     }
 }
 
-/// Sends heartbeats while this node leads a quorum. Without such a leader they stop, which alerts the monitor.
+/// Sends heartbeats while this node leads a quorum. Without such a leader they stop, which alerts
+/// the monitor.
 async fn send_heartbeats(config: HeartbeatConfig, raft: Raft, quorum: QuorumWatch) {
     let mut beats = interval(config.every.0.max(Duration::from_secs(1)));
     let mut was_heard = true;
@@ -368,10 +391,15 @@ async fn send_heartbeats(config: HeartbeatConfig, raft: Raft, quorum: QuorumWatc
         if !leads || !quorum.is_known::<TokioRuntime>(&timing(&raft)) {
             continue;
         }
+
         let heard = send_heartbeat(&config).await;
         if let Some(error) = heard.as_ref().err().filter(|_| was_heard) {
-            tracing::warn!(%error, "heartbeat failed; the external monitor does not learn that all is well");
+            tracing::warn!(
+                %error,
+                "heartbeat failed; the external monitor does not learn that all is well"
+            );
         }
+
         was_heard = heard.is_ok();
         if was_heard {
             record_success();

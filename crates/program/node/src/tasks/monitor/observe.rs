@@ -1,4 +1,5 @@
-//! The measurements of this host that its reports contain. `twinsite-cluster-tasks` builds the reports.
+//! The measurements of this host that its reports contain. `twinsite-cluster-tasks` builds the
+//! reports.
 
 use super::health_votes::VoteSource;
 use crate::tasks::address::paths::LastTraffic;
@@ -55,6 +56,7 @@ impl HostObservations for ObservationSources {
                     .set(u8::from(*seen == Ok(record.address)));
             }
         }
+
         HostFacts {
             version: env!("CARGO_PKG_VERSION"),
             format_max: Format::NEWEST,

@@ -41,16 +41,18 @@ pub(crate) enum PeerProbeResult {
     NoConnection(TlsProbeError),
 }
 
-/// Returns why this node cannot take part, or why no peer accepts it. `None` means that at least one peer
-/// accepts it and none rejects it.
+/// Returns why this node cannot take part, or why no peer accepts it. `None` means that at least
+/// one peer accepts it and none rejects it.
 ///
-/// Reloads the certificate on each call, because it may have been the cause and may have been replaced since.
+/// Reloads the certificate on each call, because it may have been the cause and may have been
+/// replaced since.
 pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<String> {
     let credentials = match CredentialFiles::of(&loaded.node).newest(TokioRuntime::wall_now()) {
         Ok(credentials) => credentials,
         Err(error) => return Some(error.to_string()),
     };
-    let (cluster, dial) = (&loaded.spec.cluster, &loaded.node.dial);
+    let cluster = &loaded.spec.cluster;
+    let dial = &loaded.node.dial;
     let tls = credentials
         .peer_tls()
         .ok()
@@ -60,6 +62,7 @@ pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
         transport: GrpcTransport::new(cluster.clone(), dial.clone(), tls),
         dial,
     };
+
     let state = shared.node.raft.state();
     let spec = state.spec.as_deref().unwrap_or(&loaded.spec);
     let leader = shared.node.raft.status().borrow().leader;
@@ -68,12 +71,14 @@ pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
         .iter()
         .filter(|node| node.id != shared.node.me)
         .collect();
+
     // Probe the leader first, because it knows every member.
     others.sort_by_key(|node| Some(node.id) != leader);
     let probes = others
         .into_iter()
         .take(ASKED_MAX)
         .map(async |node| (node, ways.probe(shared, node).await));
+
     let answers = join_all(probes).await;
     let now = TokioRuntime::wall_now();
     let own = CertificateStatus::of(&credentials)
@@ -106,6 +111,7 @@ impl PeerProber<'_> {
         {
             return PeerProbeResult::Refused(why);
         }
+
         let greeting = ExchangeRequest {
             header: Some(shared.node.raft.header(node.id)),
             body: Some(Body::Greeting(Blank {})),
@@ -114,6 +120,7 @@ impl PeerProber<'_> {
             node: node.id,
             address: node.peer.to_string(),
         };
+
         match self
             .transport
             .exchange(&to, RaftTrafficClass::Urgent, greeting, TIMEOUT)
@@ -131,8 +138,8 @@ impl PeerProber<'_> {
     }
 }
 
-/// Returns the common or the most serious reason, as one line with the remedy. `own` is the problem with this
-/// node's certificate.
+/// Returns the common or the most serious reason, as one line with the remedy. `own` is the problem
+/// with this node's certificate.
 fn reason(
     me: &str,
     answers: &[(&NodeSpec, PeerProbeResult)],
@@ -153,28 +160,35 @@ fn reason(
     {
         return None;
     }
+
     if let Some((node, _)) = answers
         .iter()
         .find(|(_, answer)| *answer == PeerProbeResult::OtherHistory)
     {
         return Some(format!(
-            "{} has another history than this node, because the cluster was founded twice: either may have the only real history, so delete no data; choose one, and give the other a new node id with `twinsite members replace`",
+            "{} has another history than this node, because the cluster was founded twice: \
+             either may have the only real history, so delete no data; choose one, and give the \
+             other a new node id with `twinsite members replace`",
             node.name
         ));
     }
+
     if own.is_some() {
         return own;
     }
+
     let mismatches = answers.iter().filter_map(|(node, answer)| match answer {
         PeerProbeResult::NoConnection(mismatch) => Some((node, mismatch)),
         _ => None,
     });
+
     // A refusal is more informative than an unreachable node.
     let (node, mismatch) =
         mismatches.min_by_key(|(_, mismatch)| matches!(mismatch, TlsProbeError::Unreachable(_)))?;
     if !matches!(mismatch, TlsProbeError::Unreachable(_)) {
         return Some(mismatch.describe(node.name.as_str(), now));
     }
+
     let each = answers.iter().filter_map(|(node, answer)| match answer {
         PeerProbeResult::NoConnection(TlsProbeError::Unreachable(why)) => {
             Some(format!("{} at {} ({why})", node.name, node.peer))
@@ -187,21 +201,26 @@ fn reason(
     ))
 }
 
-/// Returns the remedy for a peer's refusal. The text may come from any version, so this matches the known wordings.
+/// Returns the remedy for a peer's refusal. The text may come from any version, so this matches the
+/// known wordings.
 pub fn refused(me: &str, other: &str, why: &str) -> String {
     if why.contains("another disk") {
         another_disk(me, other)
     } else if why.contains("was withdrawn") {
         format!(
-            "this node's certificate was withdrawn, according to {other}: stop its services; if the host is sound, `twinsite credentials renew {me}` prints how to give it a new one"
+            "this node's certificate was withdrawn, according to {other}: stop its services; if \
+             the host is sound, `twinsite credentials renew {me}` prints how to give it a new \
+             one"
         )
     } else if why.contains("removed") {
         format!(
-            "this node was removed from the cluster, according to {other}: stop its services, or move its data directory away and add this host under a new node id"
+            "this node was removed from the cluster, according to {other}: stop its services, \
+             or move its data directory away and add this host under a new node id"
         )
     } else if why.contains("not in the specification") {
         format!(
-            "the cluster does not know this node, according to {other}: add it with `twinsite members add`"
+            "the cluster does not know this node, according to {other}: add it with `twinsite \
+             members add`"
         )
     } else {
         format!("{other} refuses this node: {why}")
@@ -211,7 +230,9 @@ pub fn refused(me: &str, other: &str, why: &str) -> String {
 /// Returns the remedy for a node whose data directory was emptied or replaced.
 pub fn another_disk(me: &str, other: &str) -> String {
     format!(
-        "{other} knows this node with another disk, so this node has lost its Raft state: stop it, move the data directory away, and give it a new node id with `twinsite members replace {me}`"
+        "{other} knows this node with another disk, so this node has lost its Raft state: stop \
+         it, move the data directory away, and give it a new node id with `twinsite members \
+         replace {me}`"
     )
 }
 
@@ -248,6 +269,7 @@ mod tests {
             found(&[unreachable(), PeerProbeResult::Accepted], Some("ended")),
             None
         );
+
         let disk = MessageRejection::OtherDisk(NodeId(1)).to_string();
         let diagnosis = found(
             &[PeerProbeResult::Accepted, PeerProbeResult::Refused(disk)],
@@ -286,6 +308,7 @@ mod tests {
                 "{diagnosis}"
             );
         }
+
         let diagnosis = found(
             &[PeerProbeResult::Refused(
                 "node 9 is not in the specification".to_owned(),
@@ -294,6 +317,7 @@ mod tests {
         )
         .unwrap();
         assert!(diagnosis.contains("`twinsite members add`"), "{diagnosis}");
+
         let diagnosis = found(
             &[PeerProbeResult::Refused("something new".to_owned())],
             None,
@@ -310,6 +334,7 @@ mod tests {
                 && diagnosis.contains("connection refused"),
             "{diagnosis}"
         );
+
         let clock = PeerProbeResult::NoConnection(TlsProbeError::TheirsBeginsLater);
         let diagnosis = found(&[unreachable(), clock.clone()], None).unwrap();
         assert!(

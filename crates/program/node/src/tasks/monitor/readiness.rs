@@ -1,5 +1,6 @@
-//! Readiness of a node: whether it runs, takes part and could serve, and if not, why. `/ready`, systemd and the journal
-//! report the same status. Lesser faults, which `self_check` finds, leave a node ready.
+//! Readiness of a node: whether it runs, takes part and could serve, and if not, why. `/ready`,
+//! systemd and the journal report the same status. Lesser faults, which `self_check` finds, leave a
+//! node ready.
 
 mod self_check;
 
@@ -23,15 +24,17 @@ use twinsite_node_config::service_manager;
 
 /// Interval between readiness checks.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Time out of contact after which a node diagnoses the cause. An election or a restart of the others takes less.
+/// Time out of contact after which a node diagnoses the cause. An election or a restart of the
+/// others takes less.
 const ALONE_MAX: Duration = Duration::from_secs(5);
 /// Interval between diagnoses while this node is out of contact.
 const ASK_EVERY: Duration = Duration::from_secs(5);
 /// Minimum interval between two warnings in the journal.
 const LOG_EVERY: Duration = Duration::from_mins(1);
 /// Reason for a node whose incarnation is older than the one that the cluster has recorded.
-const RESTORED: &str = "the data directory is an old copy, such as a backup, so the cluster ignores this node: stop it, \
-                        move the directory away, and give the host a new id with `twinsite members replace`";
+const RESTORED: &str = "the data directory is an old copy, such as a backup, so the cluster ignores this node: \
+     stop it, move the directory away, and give the host a new id with `twinsite members \
+     replace`";
 
 /// Whether this node should be given work. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -97,6 +100,7 @@ impl ReadinessMonitor {
     async fn check_readiness(&self) {
         let mut report = ReadinessLog::default();
         let mut doubt = DiagnosisSchedule::new(Instant::now());
+
         let mut isolated = None;
         loop {
             let now = Instant::now();
@@ -104,6 +108,7 @@ impl ReadinessMonitor {
                 isolated = peer_diagnosis::problem(&self.shared, &self.loaded).await;
                 doubt.record_result(isolated.is_none(), Instant::now());
             }
+
             let state = self.shared.node.raft.state();
             let unable = || {
                 let mut obstacles = self.obstacles.now(&state);
@@ -115,6 +120,7 @@ impl ReadinessMonitor {
                 .nodes
                 .get(&self.shared.node.me)
                 .map(|known| known.incarnation);
+
             let restored =
                 (recorded > Some(self.shared.node.incarnation)).then(|| RESTORED.to_owned());
             let problem = removed
@@ -141,9 +147,9 @@ impl ReadinessMonitor {
     }
 }
 
-/// Schedule for checking that the other nodes accept this one: after start-up, and whenever it is out of
-/// contact. The start-up check detects an emptied disk: such a node receives all messages, but its own are
-/// refused.
+/// Schedule for checking that the other nodes accept this one: after start-up, and whenever it is
+/// out of contact. The start-up check detects an emptied disk: such a node receives all messages,
+/// but its own are refused.
 #[derive(Debug)]
 struct DiagnosisSchedule {
     since: Option<Instant>,
@@ -197,6 +203,7 @@ impl ReadinessLog {
             }
             _ => {}
         }
+
         if problem != self.last_problem {
             let status = problem.as_ref().map_or_else(
                 || about.to_owned(),
@@ -234,6 +241,7 @@ mod tests {
             !doubt.is_due(true, start),
             "the others may be starting, too"
         );
+
         let soon = start + ALONE_MAX;
         assert!(doubt.is_due(true, soon));
         doubt.record_result(false, soon);
@@ -242,6 +250,7 @@ mod tests {
             doubt.is_due(true, soon + ASK_EVERY),
             "until they accept this node"
         );
+
         doubt.record_result(true, soon + ASK_EVERY);
         let later = start + Duration::from_hours(1);
         assert!(!doubt.is_due(true, later));
@@ -251,15 +260,18 @@ mod tests {
 
     #[test]
     fn the_warning_is_logged_at_most_once_a_minute() {
-        let (mut report, begin) = (ReadinessLog::default(), Instant::now());
+        let mut report = ReadinessLog::default();
+        let begin = Instant::now();
         let problem = || Some("its clock is wrong".to_owned());
         report.publish("gra-1", problem(), begin);
         report.publish("gra-1", problem(), begin + LOG_EVERY / 2);
         assert_eq!(report.logged_at, Some(begin));
+
         report.publish("gra-1", problem(), begin + LOG_EVERY);
         assert_eq!(report.logged_at, Some(begin + LOG_EVERY));
         report.publish("gra-1", None, begin + LOG_EVERY);
         assert_eq!((&report.last_problem, report.is_open), (&None, false));
+
         report.publish("gra-1", problem(), begin + LOG_EVERY * 3 / 2);
         assert!(
             !report.is_open,

@@ -18,17 +18,19 @@ use twinsite_consensus::grpc::{CertificateClock, connect_with_segment_size};
 use twinsite_model::{ClusterName, WallTime};
 use twinsite_node_config::identity::{TlsCredentials, server_name};
 
-/// First bytes from an HTTP/2 client: the preface and empty settings (RFC 9113 section 3.4). A server that has refused the
-/// client's certificate answers with an alert, any other one with its own settings.
+/// First bytes from an HTTP/2 client: the preface and empty settings (RFC 9113 section 3.4). A
+/// server that has refused the client's certificate answers with an alert, any other one with its
+/// own settings.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// Segment size of the handshake with small messages, in bytes. Its packets fit into the 576 bytes that IPv4 guarantees.
+/// Segment size of the handshake with small messages, in bytes. Its packets fit into the 576 bytes
+/// that IPv4 guarantees.
 const SMALL_SEGMENT_BYTES: u32 = 536;
 
 /// Cause and remedy for a path that silently drops large packets.
 pub const LARGE_PACKETS_LOST: &str = "small messages pass, large ones do not: a part of the path (a tunnel?) has a smaller MTU \
-    than this host, and a firewall drops its ICMP errors; set the interface's MTU to a size that passes \
-    (`ping -M do -s 1400`), or allow ICMP";
+     than this host, and a firewall drops its ICMP errors; set the interface's MTU to a size \
+     that passes (`ping -M do -s 1400`), or allow ICMP";
 
 /// Why the TLS handshake between two nodes fails.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,20 +52,26 @@ pub enum TlsProbeError {
 }
 
 impl TlsProbeError {
-    /// Returns one line with the cause and the remedy. `other` is the peer's name, and `now` is this host's clock.
+    /// Returns one line with the cause and the remedy. `other` is the peer's name, and `now` is
+    /// this host's clock.
     pub fn describe(&self, other: &str, now: WallTime) -> String {
         match self {
             Self::TheirsBeginsLater => format!(
-                "the certificate of {other} is not valid yet at {now}, according to this host's clock: set the clock (`timedatectl set-ntp true`)"
+                "the certificate of {other} is not valid yet at {now}, according to this host's \
+                 clock: set the clock (`timedatectl set-ntp true`)"
             ),
             Self::TheirsHasEnded => format!(
-                "the certificate of {other} had ended by {now}, according to this host's clock: set the clock (`timedatectl set-ntp true`); if the clock is correct, renew the certificates of all nodes"
+                "the certificate of {other} had ended by {now}, according to this host's clock: \
+                 set the clock (`timedatectl set-ntp true`); if the clock is correct, renew the \
+                 certificates of all nodes"
             ),
             Self::OursOutOfTime => format!(
-                "{other} refuses this node's certificate, which is not valid according to its clock: compare the clocks of both hosts (`timedatectl`)"
+                "{other} refuses this node's certificate, which is not valid according to its \
+                 clock: compare the clocks of both hosts (`timedatectl`)"
             ),
             Self::OtherAuthority => format!(
-                "{other} has a certificate from a different authority than this node: copy this host's files again from the cluster's folder"
+                "{other} has a certificate from a different authority than this node: copy this \
+                 host's files again from the cluster's folder"
             ),
             Self::LargePacketsLost => {
                 format!("{other} cannot be reached by TLS: {LARGE_PACKETS_LOST}")
@@ -95,6 +103,7 @@ impl TlsProbe {
                 .add(authority.map_err(io::Error::other)?)
                 .map_err(io::Error::other)?;
         }
+
         let chain: Vec<_> = CertificateDer::pem_slice_iter(credentials.cert())
             .collect::<Result<_, _>>()
             .map_err(io::Error::other)?;
@@ -108,6 +117,7 @@ impl TlsProbe {
             config.time_provider = Arc::new(CertificateClock);
             Ok(TlsConnector::from(Arc::new(config)))
         };
+
         let mut classical = crypto_provider();
         classical
             .kx_groups
@@ -119,14 +129,15 @@ impl TlsProbe {
         })
     }
 
-    /// Attempts a handshake with the server at the address. A concurrent handshake with small messages
-    /// distinguishes a silent server from lost large packets.
+    /// Attempts a handshake with the server at the address. A concurrent handshake with small
+    /// messages distinguishes a silent server from lost large packets.
     pub async fn probe(&self, address: SocketAddr, timeout: Duration) -> Result<(), TlsProbeError> {
         let large = self.attempt_handshake(&self.connector, TcpStream::connect(address));
         let small = self.attempt_handshake(
             &self.small_connector,
             connect_with_segment_size(address, SMALL_SEGMENT_BYTES),
         );
+
         match tokio::join!(
             tokio::time::timeout(timeout, large),
             tokio::time::timeout(timeout, small)
@@ -165,8 +176,9 @@ impl TlsProbe {
         tls.write_all(PREFACE)
             .await
             .map_err(|error| classify_error(&error))?;
-        // The server verifies the client's certificate after the client considers the handshake complete (RFC
-        // 8446 section 2).
+
+        // The server verifies the client's certificate after the client considers the handshake
+        // complete (RFC 8446 section 2).
         match tls.read_u8().await {
             Ok(_) => Ok(()),
             Err(error) => Err(classify_error(&error)),
@@ -178,6 +190,7 @@ fn classify_error(error: &io::Error) -> TlsProbeError {
     let cause = error
         .get_ref()
         .and_then(|cause| cause.downcast_ref::<rustls::Error>());
+
     match cause {
         Some(rustls::Error::InvalidCertificate(problem)) => match problem {
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
@@ -251,6 +264,7 @@ mod tests {
         let stop = CancellationToken::new();
         let (health, service) = tonic_health::server::health_reporter();
         drop(health);
+
         let tls = ServerTlsConfig::new()
             .identity(Identity::from_pem(theirs.cert(), theirs.key()))
             .client_ca_root(Certificate::from_pem(theirs.ca()));
@@ -264,6 +278,7 @@ mod tests {
                 .serve_with_incoming_shutdown(TcpIncoming::from(listener), stopped)
                 .await
         });
+
         let handshake = TlsProbe::new(ours, &ClusterName::new("demo").unwrap()).unwrap();
         let result = handshake.probe(address, TIMEOUT).await;
         stop.cancel();
@@ -272,8 +287,11 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_failed_handshake_names_the_side_and_the_reason() {
-        let (one, other) = (authority(), authority());
-        let (good, ended, later) = ([2020, 2999], [2020, 2021], [2998, 2999]);
+        let one = authority();
+        let other = authority();
+        let good = [2020, 2999];
+        let ended = [2020, 2021];
+        let later = [2998, 2999];
         let node = |years| credentials(&one, years);
         assert_eq!(attempt_handshake(&node(good), &node(good)).await, Ok(()));
         assert_eq!(
@@ -284,6 +302,7 @@ mod tests {
             attempt_handshake(&node(good), &node(later)).await,
             Err(TlsProbeError::TheirsBeginsLater)
         );
+
         for years in [ended, later] {
             assert_eq!(
                 attempt_handshake(&node(years), &node(good)).await,
@@ -291,16 +310,17 @@ mod tests {
                 "{years:?}"
             );
         }
+
         let foreign_host = credentials(&other, good);
         assert_eq!(
             attempt_handshake(&foreign_host, &node(good)).await,
             Err(TlsProbeError::OtherAuthority)
         );
-        // The certificate is from the other CA, but `ca` is correct, so only the server detects the mismatch.
-        let (cert, key) = (
-            foreign_host.cert().to_owned(),
-            foreign_host.key().to_owned(),
-        );
+
+        // The certificate is from the other CA, but `ca` is correct, so only the server detects the
+        // mismatch.
+        let cert = foreign_host.cert().to_owned();
+        let key = foreign_host.key().to_owned();
         let half = TlsCredentials::from_pem(one.pem().into_bytes(), cert, key).unwrap();
         assert_eq!(
             attempt_handshake(&half, &node(good)).await,
@@ -311,8 +331,10 @@ mod tests {
     #[tokio::test]
     async fn a_closed_port_is_unreachable() {
         // Bound but not listening, so that no other test can take the port.
-        let (socket, one) = (tokio::net::TcpSocket::new_v4().unwrap(), authority());
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        let one = authority();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+
         let address = socket.local_addr().unwrap();
         let handshake = TlsProbe::new(
             &credentials(&one, [2020, 2999]),

@@ -1,6 +1,8 @@
-//! Reports what real traffic shows on this node: failing requests, used-up ports, and ejected upstreams.
+//! Reports what real traffic shows on this node: failing requests, used-up ports, and ejected
+//! upstreams.
 //!
-//! Any client can cause these, so they go into faults and into the text of votes, and never into a vote itself.
+//! Any client can cause these, so they go into faults and into the text of votes, and never into a
+//! vote itself.
 
 use crate::tasks::shared::NodeShared;
 use std::sync::Arc;
@@ -12,16 +14,19 @@ use twinsite_proxy::Proxy;
 
 /// The proxy takes the time between two reviews for one second.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for which a lack of ports stays reported. Ports become free and are used again all the time.
+/// Time for which a lack of ports stays reported. Ports become free and are used again all the
+/// time.
 const SHORTAGE_HOLD: Duration = Duration::from_secs(10);
-const NO_PORTS: &str = "connections to upstreams find no free port; \
-                        find the ports' users with `ss -tanp`, or widen net.ipv4.ip_local_port_range";
+const NO_PORTS: &str = "connections to upstreams find no free port; find the ports' users with `ss -tanp`, or \
+     widen net.ipv4.ip_local_port_range";
 
 /// Keeps the faults `Requests` and `Ports` up to date. Never returns.
 pub(crate) async fn run(shared: Arc<NodeShared>, proxy: Proxy) {
     let mut reviews = interval(REVIEW_INTERVAL);
     reviews.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut shortages, mut short_until) = (0, Instant::now());
+
+    let mut shortages = 0;
+    let mut short_until = Instant::now();
     loop {
         record_success();
         reviews.tick().await;
@@ -34,6 +39,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>, proxy: Proxy) {
             .faults
             .set(FaultKind::Overload, proxy.overload());
         shared.probes.show_ejected(proxy.ejected());
+
         // Probes find the shortage on a standby too.
         let count = proxy.port_shortages() + shared.probes.port_shortages();
         if std::mem::replace(&mut shortages, count) != count {

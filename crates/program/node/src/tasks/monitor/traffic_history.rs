@@ -27,7 +27,8 @@ impl TrafficHistory {
         loop {
             record_success();
             tokio::time::sleep(SAMPLE_INTERVAL).await;
-            let (totals, now_ms) = (proxy.request_totals(), TokioRuntime::wall_now().0);
+            let totals = proxy.request_totals();
+            let now_ms = TokioRuntime::wall_now().0;
             for (history, totals) in self.0.lock().iter_mut().zip(totals) {
                 history.add(totals, now_ms);
             }
@@ -65,6 +66,7 @@ impl History {
             if total.requests == last.requests {
                 continue;
             }
+
             let points = self.points.entry(name.clone()).or_default();
             let mut point = points
                 .pop_back_if(|point| point.at_ms == at_ms)
@@ -75,6 +77,7 @@ impl History {
             point.duration_us += total.microseconds.saturating_sub(last.microseconds);
             points.push_back(point);
         }
+
         self.last = totals;
         self.points.retain(|_, points| {
             points.retain(|point| point.at_ms <= at_ms && point.at_ms + KEPT_MS > at_ms);
@@ -117,6 +120,7 @@ mod tests {
                 .into(),
                 second * 1_000,
             );
+
             let points = history
                 .busiest()
                 .into_iter()
@@ -125,6 +129,7 @@ mod tests {
                 .map(|point| (point.at_ms / 1_000, point.requests, point.errors))
                 .collect::<Vec<_>>()
         };
+
         add(1, 5, 0);
         assert_eq!(add(4, 9, 1), [(0, 9, 1)]);
         assert_eq!(add(47, 12, 1), [(0, 9, 1), (45, 3, 0)]);

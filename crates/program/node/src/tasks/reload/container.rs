@@ -1,4 +1,5 @@
-//! Whether this process is the one with which its container ends. A successor would then die with it.
+//! Whether this process is the one with which its container ends. A successor would then die with
+//! it.
 
 /// Set by our image, by Podman and systemd-nspawn, and by Kubernetes.
 const CONTAINER_VARIABLES: [&str; 2] = ["container", "KUBERNETES_SERVICE_HOST"];

@@ -1,7 +1,8 @@
 //! SIGHUP reloads the node, as it does nginx and keepalived.
 //!
-//! Its sender knows a PID, and so may a supervisor. Only a service manager can be told of the successor's. Without one,
-//! the first process therefore stays as a stand-in, which passes signals on and ends with the node.
+//! Its sender knows a PID, and so may a supervisor. Only a service manager can be told of the
+//! successor's. Without one, the first process therefore stays as a stand-in, which passes signals
+//! on and ends with the node.
 
 use super::protocol::{ControlStream, Response};
 use crate::error::NodeError;
@@ -27,10 +28,12 @@ pub(in crate::tasks) async fn follow_hangups(config_file: PathBuf) {
     let Ok(mut hangups) = signal(SignalKind::hangup()) else {
         return;
     };
+
     while hangups.recv().await.is_some() {
         if IS_SIGNALLED.swap(true, Ordering::Relaxed) {
             continue;
         }
+
         let config_file = config_file.clone();
         // The command outlives this runtime.
         std::thread::spawn(move || {
@@ -71,13 +74,17 @@ fn running_stand_in() -> Option<Pid> {
         .filter(|pid| is_running(*pid))
 }
 
-/// Passes SIGHUP, and the signal behind `ended`, to the present node. Returns when no node runs any more.
+/// Passes SIGHUP, and the signal behind `ended`, to the present node. Returns when no node runs any
+/// more.
 pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(), NodeError> {
     let failed = |source| NodeError::System {
         what: "catch signals",
         source,
     };
-    let (mut hangups, mut node) = (signal(SignalKind::hangup()).map_err(failed)?, None);
+
+    let mut hangups = signal(SignalKind::hangup()).map_err(failed)?;
+    let mut node = None;
+
     loop {
         // A reloading node lives until its successor listens.
         let has_exited = node.is_none_or(|pid| !is_running(pid));
@@ -89,6 +96,7 @@ pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(
             tokio::time::sleep(SUCCESSOR_POLL).await;
             continue;
         };
+
         node = stream
             .peer_pid()
             .and_then(|pid| Pid::from_raw(pid.cast_signed()));
@@ -107,7 +115,8 @@ pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(
     }
 }
 
-/// Cancels `ended` when this process's stand-in has exited, so that one signal stops all former processes.
+/// Cancels `ended` when this process's stand-in has exited, so that one signal stops all former
+/// processes.
 pub(super) async fn end_with_stand_in(ended: CancellationToken) -> Option<()> {
     let stand_in = running_stand_in()?;
     while is_running(stand_in) {

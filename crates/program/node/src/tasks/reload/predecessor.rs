@@ -1,4 +1,5 @@
-//! The remainder of a node after a reload: the proxy and the relay, until their last connection has ended.
+//! The remainder of a node after a reload: the proxy and the relay, until their last connection has
+//! ended.
 
 use super::protocol::{ControlStream, Request, Response};
 use super::server::ReloadOrder;
@@ -21,7 +22,8 @@ use twinsite_proxy::RoomTunnels;
 /// Interval of the reports to the successor.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval of the checks for a renewed certificate. The successor waits a little longer before it confirms a renewal.
+/// Interval of the checks for a renewed certificate. The successor waits a little longer before it
+/// confirms a renewal.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause between attempts, if neither program starts.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -37,7 +39,8 @@ pub(in crate::tasks) struct Predecessor {
 }
 
 impl Predecessor {
-    /// Takes what it needs from the stopped node. Returns the task that runs on `runtime` after all others have ended.
+    /// Takes what it needs from the stopped node. Returns the task that runs on `runtime` after all
+    /// others have ended.
     pub(in crate::tasks) fn succeed(
         shared: &NodeShared,
         data: PathBuf,
@@ -52,6 +55,7 @@ impl Predecessor {
         if let Some(host) = &shared.relay {
             close_calls_without_media(host, &state, shared.node.me);
         }
+
         let caller = {
             let _entered = runtime.enter();
             caller.register_here().ok()
@@ -64,6 +68,7 @@ impl Predecessor {
             program,
             is_stand_in: hangup::needs_stand_in(),
         };
+
         async move {
             tokio::spawn(hangup::end_with_stand_in(ended.clone()));
             tokio::spawn(stay_guarded(this.data.clone(), this.guarded));
@@ -74,6 +79,7 @@ impl Predecessor {
                 ));
                 tokio::spawn(credentials.follow_files_every(CERTIFICATE_INTERVAL, ended.clone()));
             }
+
             let start = async {
                 match ended
                     .run_until_cancelled(this.start_with_pings(caller))
@@ -83,6 +89,7 @@ impl Predecessor {
                     result => result.unwrap_or(Ok(())),
                 }
             };
+
             let carry = async {
                 if let Some(host) = &this.host {
                     ended
@@ -109,13 +116,19 @@ impl Predecessor {
             match &started {
                 Ok(pid) => service_manager::pass_on(*pid),
                 Err(error) => {
-                    tracing::error!(program = %program.display(), %error, "the successor did not start");
+                    tracing::error!(
+                        program = %program.display(),
+                        %error,
+                        "the successor did not start"
+                    );
                 }
             }
             started
         };
+
         // This path still works after the program's file has been replaced.
         let former = PathBuf::from(format!("/proc/{}/exe", std::process::id()));
+
         loop {
             let (response, runs) = match start(&self.program).await {
                 Ok(pid) => (
@@ -139,12 +152,15 @@ impl Predecessor {
                     (Response::Failed(why), runs)
                 }
             };
+
             if let Some(mut caller) = caller.take() {
                 drop(caller.send(&response).await);
             }
+
             if runs {
                 return Ok(());
             }
+
             if self.connections() == 0 {
                 return Err(NodeError::Reload(
                     "no successor has started; see the errors above".to_owned(),
@@ -163,7 +179,9 @@ impl Predecessor {
 
     /// Reports to the node of this host, until no connection depends on this process.
     async fn carry(&self, host: &HostRelay) {
-        let (mut node, mut spec_time) = (None, None);
+        let mut node = None;
+        let mut spec_time = None;
+
         while self.connections() > 0 || host.relay.is_needed() {
             host.proxy.close_kept(|_, age| age > host.limit).await;
             let modified = KnownSpec::path(&self.data)
@@ -175,6 +193,7 @@ impl Predecessor {
             {
                 host.configure(&known.spec);
             }
+
             node = timeout(REPORT_TIMEOUT, self.report(host, node))
                 .await
                 .ok()
@@ -201,6 +220,7 @@ impl Predecessor {
             .into_iter()
             .map(|(place, count)| (place.into(), count))
             .collect();
+
         let silences = Some(host.proxy.upstream_silences());
         let places = match node
             .call(&Request::Carrying {
@@ -225,6 +245,7 @@ impl Predecessor {
             }
             _ => Vec::new(),
         };
+
         for place in places {
             host.proxy.close_tunnels(&place.into());
         }
@@ -232,14 +253,15 @@ impl Predecessor {
     }
 }
 
-/// Reconnects the participants whose media does not follow a released address. No process learns of its move in time.
-/// A routed address stays at this host.
+/// Reconnects the participants whose media does not follow a released address. No process learns of
+/// its move in time. A routed address stays at this host.
 fn close_calls_without_media(host: &HostRelay, state: &State, me: NodeId) {
     let Some(spec) = &state.spec else { return };
     let owned = spec
         .floating_ips
         .iter()
         .filter(|ip| state.owner(&ip.name).is_some_and(|owner| owner.node == me));
+
     for ip in owned.filter(|ip| !ip.provider.is_routed()) {
         if spec.media.forward {
             host.reconnect_stranded(ip.address, |_| {
@@ -247,6 +269,7 @@ fn close_calls_without_media(host: &HostRelay, state: &State, me: NodeId) {
             });
             continue;
         }
+
         for upstream in spec
             .http_upstreams()
             .filter(|it| state.expected_announcement(&it.site) == Some(ip.address))
@@ -268,6 +291,7 @@ async fn stay_guarded(data: PathBuf, incarnation: Option<Incarnation>) -> Option
         fit: GUARDIAN_TIMEOUT,
         alive: GUARDIAN_TIMEOUT,
     };
+
     guard
         .maintain(
             data,

@@ -1,5 +1,5 @@
-//! The node's control socket: one line of JSON for each request and response. Processes of different versions use it,
-//! so fields may only be added.
+//! The node's control socket: one line of JSON for each request and response. Processes of
+//! different versions use it, so fields may only be added.
 
 use super::Reloaded;
 use serde::de::DeserializeOwned;
@@ -22,11 +22,13 @@ pub(super) enum Request {
     Reload {
         program: PathBuf,
     },
-    /// An earlier process reports what it still carries. The node keeps those rooms in place, and closes them with its own.
+    /// An earlier process reports what it still carries. The node keeps those rooms in place, and
+    /// closes them with its own.
     Carrying {
         connections: u32,
         tunnels: Vec<(Place, u32)>,
-        /// Each upstream in use, with the time since a tunnel last got data from it. Versions before 0.17.0 omit it.
+        /// Each upstream in use, with the time since a tunnel last got data from it. Versions
+        /// before 0.17.0 omit it.
         #[serde(default)]
         silences: Option<Vec<(UpstreamName, Duration)>>,
     },

@@ -1,4 +1,5 @@
-//! The running node's side of the control socket: admits a reload, lists the tasks, and adopts the tunnels of earlier processes.
+//! The running node's side of the control socket: admits a reload, lists the tasks, and adopts the
+//! tunnels of earlier processes.
 
 use super::container;
 use super::protocol::{ControlStream, Place, Request, Response, socket_path};
@@ -30,7 +31,8 @@ pub(in crate::tasks) struct ReloadOrder {
     pub(super) state: Arc<State>,
 }
 
-/// Listens on the control socket, which tells an earlier process that this one is ready. Returns the admitted reloads.
+/// Listens on the control socket, which tells an earlier process that this one is ready. Returns
+/// the admitted reloads.
 pub(in crate::tasks) fn serve(
     data: &Path,
     shared: Arc<NodeShared>,
@@ -39,6 +41,7 @@ pub(in crate::tasks) fn serve(
     drop(std::fs::remove_file(&path)); // left by an earlier incarnation, if there was one
     let listener = UnixListener::bind(&path)?;
     std::fs::set_permissions(&path, Permissions::from_mode(0o600))?;
+
     let (orders, admitted) = mpsc::channel(1);
     let orders = Arc::new(Mutex::new(Some(orders)));
     tokio::spawn(async move {
@@ -62,7 +65,9 @@ async fn respond(
     shared: Arc<NodeShared>,
     orders: Arc<Mutex<Option<mpsc::Sender<ReloadOrder>>>>,
 ) {
-    let (pid, mut adopted) = (stream.peer_pid().unwrap_or_default(), BTreeMap::new());
+    let pid = stream.peer_pid().unwrap_or_default();
+    let mut adopted = BTreeMap::new();
+
     while let Ok(request) = stream.receive().await {
         let response = match request {
             Request::Reload { program } => {
@@ -92,6 +97,7 @@ async fn respond(
             } => {
                 let Some(host) = &shared.relay else { return };
                 host.predecessors.lock().insert(pid, connections);
+
                 // A starting node has an outdated state, in which an upstream may be missing.
                 let is_current = shared
                     .node
@@ -102,6 +108,7 @@ async fn respond(
                 } else {
                     Vec::new()
                 };
+
                 match silences.filter(|_| is_current) {
                     None => Response::Close(close),
                     Some(mut silences) => {
@@ -119,10 +126,12 @@ async fn respond(
                 }
             }
         };
+
         if stream.send(&response).await.is_err() {
             break;
         }
     }
+
     if let Some(host) = &shared.relay {
         host.predecessors.lock().remove(&pid);
     }
@@ -134,7 +143,8 @@ fn adopt(
     adopted: &mut BTreeMap<TunnelPlace, Vec<AdoptedTunnel>>,
     reported: Vec<(Place, u32)>,
 ) -> Vec<Place> {
-    let (mut known, mut closing) = (std::mem::take(adopted), Vec::new());
+    let mut known = std::mem::take(adopted);
+    let mut closing = Vec::new();
     for (place, count) in reported {
         let place = TunnelPlace::from(place);
         let mut tunnels = known.remove(&place).unwrap_or_default();
@@ -153,7 +163,8 @@ fn adopt(
 async fn admit(shared: &NodeShared) -> Result<Arc<State>, String> {
     if container::ends_with_this_process() {
         return Err(
-            "the node runs in a container without a service manager, which would end with the former process; switch over, and replace the container"
+            "the node runs in a container without a service manager, which would end with the \
+             former process; switch over, and replace the container"
                 .to_owned(),
         );
     }

@@ -13,11 +13,13 @@ use tokio::process::Command;
 /// The node reads its whole database at the start.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const READY_POLL: Duration = Duration::from_millis(20);
-/// Starts a program and prints its PID. The shell exits immediately, so that the service manager becomes the parent and
-/// notices the program's exit. A background job would otherwise lose the standard input.
+/// Starts a program and prints its PID. The shell exits immediately, so that the service manager
+/// becomes the parent and notices the program's exit. A background job would otherwise lose the
+/// standard input.
 const DETACH: &str = r#"exec 3<&0; "$@" <&3 3<&- >&2 & echo $!"#;
 
-/// Starts `program` with this process's arguments, and returns its PID once it is ready. After an error it has exited.
+/// Starts `program` with this process's arguments, and returns its PID once it is ready. After an
+/// error it has exited.
 pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io::Result<u32> {
     let mut shell = Command::new("/bin/sh");
     shell
@@ -25,6 +27,7 @@ pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io:
         .arg(program)
         .args(std::env::args_os().skip(1));
     shell.envs(is_stand_in.then(|| (STAND_IN_VARIABLE, std::process::id().to_string())));
+
     let output = shell
         .env_remove("WATCHDOG_PID")
         .stdout(Stdio::piped())
@@ -35,10 +38,13 @@ pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io:
         .trim()
         .parse()
         .map_err(io::Error::other)?;
+
     let exited = || io::Error::other("it exited");
     let process =
         Pid::from_raw(pid.cast_signed()).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
-    let (process, began) = (process.ok_or_else(exited)?, Instant::now());
+    let process = process.ok_or_else(exited)?;
+
+    let began = Instant::now();
     while !ControlStream::connect(data)
         .await
         .is_ok_and(|stream| stream.peer_pid() == Some(pid))
@@ -57,10 +63,12 @@ pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io:
             };
             return Err(if is_late { late() } else { exited() });
         }
+
         if is_late {
             pidfd_send_signal(&process, Signal::KILL).ok(); // the next poll shows the exit
         }
         tokio::time::sleep(READY_POLL).await;
     }
+
     Ok(pid)
 }

@@ -1,5 +1,5 @@
-//! Limits the connections to the peer and API servers. A client that opens connections endlessly can neither
-//! lock out others nor use up the proxy's descriptors.
+//! Limits the connections to the peer and API servers. A client that opens connections endlessly
+//! can neither lock out others nor use up the proxy's descriptors.
 
 use futures_util::Stream;
 use futures_util::stream::unfold;
@@ -18,11 +18,13 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 use twinsite_floating_ip::boot_now;
 use twinsite_model::BootTime;
 
-/// Pause after a failed accept. The likely cause is a lack of descriptors, and queued connections are not lost.
+/// Pause after a failed accept. The likely cause is a lack of descriptors, and queued connections
+/// are not lost.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Minimum interval between warnings about failed accepts.
 const WARN_EVERY: Duration = Duration::from_secs(30);
-/// Maximum concurrent connections per source address. A node needs a few to each peer, an operator one.
+/// Maximum concurrent connections per source address. A node needs a few to each peer, an operator
+/// one.
 const OF_ONE_MAX: usize = 64;
 /// Maximum concurrent connections in total.
 const OF_ALL_MAX: usize = 512;
@@ -39,8 +41,8 @@ fn record_failure(problem: String) {
     *FAILURE.lock() = Some(problem);
 }
 
-/// Returns an endless stream of admitted connections. tonic's own stream retries a failed accept immediately,
-/// which would busy-loop on the threads that renew the lease.
+/// Returns an endless stream of admitted connections. tonic's own stream retries a failed accept
+/// immediately, which would busy-loop on the threads that renew the lease.
 pub(crate) fn incoming(
     listener: TcpListener,
     at: &'static str,
@@ -56,11 +58,13 @@ pub(crate) fn incoming(
                                 .increment(1);
                             if places.is_full() {
                                 record_failure(format!(
-                                    "the {at} port has {OF_ALL_MAX} connections, and rejects more: find their sources (`ss -tn`), and block them"
+                                    "the {at} port has {OF_ALL_MAX} connections, and rejects \
+                                     more: find their sources (`ss -tn`), and block them"
                                 ));
                             }
                             continue; // dropping the stream closes it
                         };
+
                         stream.set_nodelay(true).ok(); // only an optimisation
                         return Some((
                             Ok(AdmittedConnection {
@@ -75,11 +79,16 @@ pub(crate) fn incoming(
                         metrics::counter!("twinsite_accept_failures_total", "at" => at)
                             .increment(1);
                         record_failure(format!(
-                            "the {at} port cannot accept connections ({error}): raise LimitNOFILE, or restart the node"
+                            "the {at} port cannot accept connections ({error}): raise \
+                             LimitNOFILE, or restart the node"
                         ));
                         if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
                             warned = Some(Instant::now());
-                            tracing::warn!(%error, at, "cannot accept; if too many files are open, raise LimitNOFILE");
+                            tracing::warn!(
+                                %error,
+                                at,
+                                "cannot accept; if too many files are open, raise LimitNOFILE"
+                            );
                         }
                         tokio::time::sleep(PAUSE).await;
                     }
@@ -145,7 +154,8 @@ pub(crate) struct AdmittedConnection {
 }
 
 impl AdmittedConnection {
-    /// Moves the socket to the current runtime, so that it no longer wakes the one that accepted it.
+    /// Moves the socket to the current runtime, so that it no longer wakes the one that accepted
+    /// it.
     pub(crate) fn register_here(&mut self) -> io::Result<&TcpStream> {
         self.stream = TcpStream::from_std(self.stream.as_fd().try_clone_to_owned()?.into())?;
         Ok(&self.stream)
@@ -213,6 +223,7 @@ mod tests {
             .collect();
         assert!(places.try_acquire(address(1)).is_none());
         assert!(!places.is_full(), "one address causes no fault of the node");
+
         held.push(places.try_acquire(address(2)).unwrap());
         held.remove(0);
         held.push(places.try_acquire(address(1)).unwrap());
@@ -221,6 +232,7 @@ mod tests {
         }
         assert_eq!(held.len(), OF_ALL_MAX);
         assert!(places.is_full());
+
         held.clear();
         assert!(
             places.counts().is_empty(),

@@ -18,8 +18,8 @@ use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::identity::TlsCredentials;
 use twinsite_node_config::live_credentials::LiveCredentials;
 
-/// Transport of the consensus. After a renewal it dials with the new certificate; messages in flight finish
-/// on the old connections.
+/// Transport of the consensus. After a renewal it dials with the new certificate; messages in
+/// flight finish on the old connections.
 #[derive(Clone)]
 pub(crate) struct RenewableTransport {
     cluster: ClusterName,
@@ -87,7 +87,8 @@ pub(crate) fn start(
     tokio::spawn(supervisor.permanent("the watch of the certificate files", looking));
 }
 
-/// Returns the peer client of a process without the consensus. It follows the certificate and the exclusions of its node.
+/// Returns the peer client of a process without the consensus. It follows the certificate and the
+/// exclusions of its node.
 pub(crate) fn connect_without_state(
     loaded: &HostConfig,
     first: TlsCredentials,

@@ -1,5 +1,5 @@
-//! Accepts TLS connections with the current certificate. tonic's own server would keep the certificate that
-//! it started with.
+//! Accepts TLS connections with the current certificate. tonic's own server would keep the
+//! certificate that it started with.
 
 use crate::peer::relay_stream::RELAY_PROTOCOL;
 use crate::tasks::api::callers::Port;
@@ -32,8 +32,8 @@ struct Handshakes<S, C> {
     port: Port,
 }
 
-/// Returns the connections that have authenticated with a certificate of the cluster's CA. A slow handshake
-/// blocks no other, and a failed one is not a server error.
+/// Returns the connections that have authenticated with a certificate of the cluster's CA. A slow
+/// handshake blocks no other, and a failed one is not a server error.
 pub(super) fn secured<S, C>(
     incoming: S,
     credentials: &LiveCredentials,
@@ -52,6 +52,7 @@ where
         config,
         port,
     };
+
     Ok(unfold(first, |mut this| async move {
         loop {
             tokio::select! {
@@ -89,6 +90,7 @@ impl<S, C: AsyncRead + AsyncWrite + Unpin + Send + 'static> Handshakes<S, C> {
         {
             self.config = config;
         }
+
         let accepting = TlsAcceptor::from(Arc::clone(&self.config)).accept(stream);
         self.under_way.spawn(async move {
             match timeout(HANDSHAKE_TIMEOUT, accepting).await {

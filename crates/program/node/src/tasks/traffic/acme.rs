@@ -1,4 +1,5 @@
-//! Automatic HTTPS on a node. The leader appoints the issuer, the issuer orders, and every serving node keeps the keys.
+//! Automatic HTTPS on a node. The leader appoints the issuer, the issuer orders, and every serving
+//! node keeps the keys.
 
 mod api;
 mod keys;
@@ -62,6 +63,7 @@ async fn appoint_issuer(shared: Arc<NodeShared>) {
         if !is_in_use || !shared.node.raft.status().borrow().is_leader {
             continue;
         }
+
         let reachable: Vec<_> = serving_nodes(&state)
             .intersection(&shared.node.reachable_nodes())
             .copied()
@@ -102,6 +104,7 @@ async fn issue(shared: Arc<NodeShared>) {
             changed.await;
             continue;
         };
+
         let issuer =
             CertificateIssuer::new(Arc::new(NodeLink(Arc::clone(&shared))), acme, certificates);
         tokio::select! {

@@ -1,5 +1,5 @@
-//! Delivers `announcedIp` to this site's meeting instances, and reads it back. `twinsite-cluster-tasks` decides the
-//! value and the timing.
+//! Delivers `announcedIp` to this site's meeting instances, and reads it back.
+//! `twinsite-cluster-tasks` decides the value and the timing.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,6 +65,7 @@ impl AnnouncementHandle {
             loaded.node.dial.clone(),
             interval,
         ));
+
         let instances: BTreeSet<_> = loaded
             .node
             .instances
@@ -111,7 +112,8 @@ impl AnnouncementHandle {
     }
 }
 
-/// The addresses that this node's instances announce, as read back from them or else as reported to the endpoint.
+/// The addresses that this node's instances announce, as read back from them or else as reported to
+/// the endpoint.
 pub(crate) struct AnnouncementView {
     read_back: watch::Receiver<BTreeMap<UpstreamName, AnnouncedPage>>,
     reports: watch::Receiver<BTreeMap<UpstreamName, InstanceReport>>,
@@ -119,7 +121,8 @@ pub(crate) struct AnnouncementView {
 }
 
 impl AnnouncementView {
-    /// Returns the address of each responding instance. The error is its invalid text, or `None` if it reports no address.
+    /// Returns the address of each responding instance. The error is its invalid text, or `None` if
+    /// it reports no address.
     pub(crate) fn now(&self) -> BTreeMap<UpstreamName, Result<IpAddr, Option<String>>> {
         let parse = |text: String| self.names.address(&text).ok_or(Some(text));
         let mut all = BTreeMap::new();
@@ -130,12 +133,14 @@ impl AnnouncementView {
                     .map(|text| (upstream.clone(), parse(text.escape_debug().to_string()))),
             );
         }
+
         for (upstream, page) in self.read_back.borrow().iter() {
             let known = all.entry(upstream.clone()).or_insert(Err(None));
             if let AnnouncedPage::Text(text) = page {
                 *known = parse(text.clone());
             }
         }
+
         all
     }
 

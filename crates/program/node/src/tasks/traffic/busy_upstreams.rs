@@ -1,4 +1,5 @@
-//! Tells a busy upstream from a dead one. Neither accepts a probe, but the open connections of a busy one still acknowledge packets.
+//! Tells a busy upstream from a dead one. Neither accepts a probe, but the open connections of a
+//! busy one still acknowledge packets.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,6 +36,7 @@ impl Doubts {
                 proxy.doubt_upstream(name, false);
             }
         }
+
         let watched = self
             .upstreams
             .iter()
@@ -50,6 +52,7 @@ impl Doubts {
         {
             return;
         }
+
         let probes = Arc::clone(probes);
         self.reading = Some(tokio::task::spawn_blocking(move || {
             for (name, connections) in watched {

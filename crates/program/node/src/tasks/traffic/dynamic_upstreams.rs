@@ -1,5 +1,6 @@
-//! Resolves the host names of dynamic upstreams, and commits their addresses. One node at the upstream's site
-//! does that, because a name may exist only there, or have other addresses elsewhere.
+//! Resolves the host names of dynamic upstreams, and commits their addresses. One node at the
+//! upstream's site does that, because a name may exist only there, or have other addresses
+//! elsewhere.
 
 use crate::tasks::proposer;
 use crate::tasks::shared::NodeShared;
@@ -15,7 +16,8 @@ use twinsite_model::{ClusterSpec, Command, Format, NodeId, State, UpstreamName};
 
 /// Interval between lookups. An upstream whose lookup is still running skips its turn.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
-/// Number of consecutive lookups that an address must be missing from. Some name servers return a subset.
+/// Number of consecutive lookups that an address must be missing from. Some name servers return a
+/// subset.
 const MISSES_MAX: u32 = 3;
 
 /// The number of consecutive lookups that lacked each agreed address.
@@ -24,9 +26,11 @@ type Misses = BTreeMap<IpAddr, u32>;
 /// Keeps the addresses current. Never returns.
 pub(crate) async fn run(shared: Arc<NodeShared>) {
     let mut misses: BTreeMap<UpstreamName, Misses> = BTreeMap::new();
-    let (mut lookups, mut running) = (FuturesUnordered::new(), BTreeSet::new());
+    let mut lookups = FuturesUnordered::new();
+    let mut running = BTreeSet::new();
     let mut ticks = interval(LOOKUP_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     // The name and the address of each upstream that this node resolves.
     let mut mine = BTreeMap::new();
     loop {
@@ -58,6 +62,7 @@ fn assigned(state: &State, shared: &NodeShared) -> BTreeMap<UpstreamName, String
     else {
         return BTreeMap::new();
     };
+
     let reachable = shared.node.reachable_nodes();
     let is_mine =
         |it: &&UpstreamSpec| it.dynamic && resolver(spec, it, &reachable) == Some(shared.node.me);
@@ -83,6 +88,7 @@ async fn update(
         .get(&upstream)
         .cloned()
         .unwrap_or_default();
+
     let count = found.len();
     let addresses = merge(&agreed, found, misses);
     if addresses != agreed {
@@ -92,12 +98,19 @@ async fn update(
                 .spec_as_written()
                 .and_then(|spec| spec.upstream(&upstream))
                 .map(|it| &*it.address);
-            tracing::warn!(%upstream, host, count, "only {DYNAMIC_ADDRESSES_MAX} addresses get traffic; spread them over several names");
+            tracing::warn!(
+                %upstream,
+                host,
+                count,
+                "only {DYNAMIC_ADDRESSES_MAX} addresses get traffic; spread them over several names"
+            );
         }
+
         let command = Command::SetUpstreamAddresses {
             upstream,
             addresses,
         };
+
         // The next lookup repeats a lost command with fresh addresses.
         drop(tokio::time::timeout(LOOKUP_INTERVAL, proposer::commit(shared, command)).await);
     }
@@ -119,7 +132,8 @@ fn resolver(
         .min()
 }
 
-/// Returns the arguments and the addresses found. A failed lookup finds none, and the DNS cache logs it.
+/// Returns the arguments and the addresses found. A failed lookup finds none, and the DNS cache
+/// logs it.
 async fn look_up(
     upstream: UpstreamName,
     address: String,
@@ -138,7 +152,8 @@ async fn look_up(
     )
 }
 
-/// Adds new addresses immediately, and removes old ones after repeated misses. A failed lookup changes no address.
+/// Adds new addresses immediately, and removes old ones after repeated misses. A failed lookup
+/// changes no address.
 fn merge(
     agreed: &BTreeSet<IpAddr>,
     found: BTreeSet<IpAddr>,
@@ -147,10 +162,12 @@ fn merge(
     if found.is_empty() {
         return agreed.clone();
     }
+
     *misses = agreed
         .difference(&found)
         .map(|lost| (*lost, misses.get(lost).map_or(1, |count| count + 1)))
         .collect();
+
     let kept = agreed
         .iter()
         .filter(|address| misses.get(address).is_none_or(|count| *count < MISSES_MAX));
@@ -172,7 +189,9 @@ mod tests {
                 .map(|host| IpAddr::from([10, 0, 0, *host]))
                 .collect()
         };
-        let (mut agreed, mut misses) = (BTreeSet::new(), Misses::new());
+
+        let mut agreed = BTreeSet::new();
+        let mut misses = Misses::new();
         for (found, expected) in [
             (&[1, 2][..], &[1, 2][..]),
             (&[2, 3], &[1, 2, 3]),

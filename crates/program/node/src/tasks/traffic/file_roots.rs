@@ -1,4 +1,5 @@
-//! Checks that this node can use the `files.root` of every route. The cluster does not replicate these directories.
+//! Checks that this node can use the `files.root` of every route. The cluster does not replicate
+//! these directories.
 
 use crate::tasks::shared::NodeShared;
 use std::collections::BTreeSet;
@@ -23,6 +24,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
         timeout: CHECK_TIMEOUT,
         hung: None,
     };
+
     loop {
         record_success();
         let spec = shared.node.raft.state().spec.clone();
@@ -38,7 +40,8 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
     }
 }
 
-/// Succeeds if files below a directory can be looked up. The proxy needs no right to list it. It blocks.
+/// Succeeds if files below a directory can be looked up. The proxy needs no right to list it. It
+/// blocks.
 fn open_directory(root: &Path) -> io::Result<()> {
     root.join(".").metadata().map(drop)
 }
@@ -58,8 +61,10 @@ impl RootChecker {
         if let Some((root, _)) = &self.hung {
             return roots.contains(root.as_path()).then(|| hung_text(root));
         }
+
         for root in roots {
-            let (open, path) = (self.open, root.to_path_buf());
+            let open = self.open;
+            let path = root.to_path_buf();
             let mut check = spawn_blocking(move || open(&path));
             match timeout(self.timeout, &mut check).await {
                 Ok(Ok(Err(error))) => return Some(error_text(root, &error)),
@@ -71,6 +76,7 @@ impl RootChecker {
                 }
             }
         }
+
         None
     }
 }
@@ -119,6 +125,7 @@ mod tests {
             fault.contains(&format!("{} is missing", root.display())),
             "{fault}"
         );
+
         fs::write(&root, "").unwrap();
         assert!(
             checker
@@ -127,6 +134,7 @@ mod tests {
                 .unwrap()
                 .contains("is no directory")
         );
+
         fs::remove_file(&root).unwrap();
         fs::create_dir(&root).unwrap();
         assert_eq!(checker.first_fault(&roots).await, None);
@@ -136,6 +144,7 @@ mod tests {
     async fn a_hung_check_is_reported_and_not_repeated() {
         static CALLS: AtomicU32 = AtomicU32::new(0);
         static REPAIR: Barrier = Barrier::new(2);
+
         let open = |_: &Path| {
             if CALLS.fetch_add(1, Ordering::SeqCst) == 0 {
                 REPAIR.wait();
@@ -147,15 +156,18 @@ mod tests {
             timeout: Duration::from_millis(20),
             hung: None,
         };
+
         let roots = BTreeSet::from([Path::new("/srv/app")]);
         let mut faults = Vec::new();
         for roots in [&roots, &roots, &BTreeSet::new(), &roots] {
             faults.push(checker.first_fault(roots).await);
         }
         REPAIR.wait();
+
         let hung = Some(hung_text(Path::new("/srv/app")));
         assert_eq!(faults, [hung.clone(), hung.clone(), None, hung]);
         assert_eq!(CALLS.load(Ordering::SeqCst), 1);
+
         checker.timeout = Duration::from_mins(1);
         while checker.first_fault(&roots).await.is_some() {
             sleep(Duration::from_millis(5)).await;

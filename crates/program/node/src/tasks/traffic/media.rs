@@ -1,5 +1,5 @@
-//! Media sent to a floating IP. Forwards it to the instance that owns the port, probes it from outside, and
-//! reconnects rooms whose instance announces a new address.
+//! Media sent to a floating IP. Forwards it to the instance that owns the port, probes it from
+//! outside, and reconnects rooms whose instance announces a new address.
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -29,7 +29,8 @@ use twinsite_proxy::Proxy;
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
 /// Period over which rooms are reconnected, one at a time.
 const REJOIN_PERIOD: Duration = Duration::from_secs(2);
-/// Time by which a tunnel may be newer than its participant's address, because Socket.IO can begin with polling.
+/// Time by which a tunnel may be newer than its participant's address, because Socket.IO can begin
+/// with polling.
 const UPGRADE_TIME: Duration = Duration::from_secs(1);
 
 /// Handle for this node's media forwarding and probes.
@@ -78,6 +79,7 @@ impl MediaForwarder {
                 .as_ref()
                 .is_some_and(|site| spec.owner_sites(ip).contains(&site))
         };
+
         let rules = on_network().filter(may_hold).map(|ip| {
             let routes = spec.media_routes(ip.address);
             ForwardedAddress {
@@ -99,7 +101,10 @@ impl MediaForwarder {
         if !spec.media.forward && !spec.sites.iter().any(floats) {
             return self.probes.configure(Vec::new());
         }
-        let (plan, mut targets) = (MediaPlan::of(spec).unwrap_or_default(), Vec::new());
+
+        let plan = MediaPlan::of(spec).unwrap_or_default();
+        let mut targets = Vec::new();
+
         for ip in spec
             .first_entrances()
             .filter(|ip| ip.provider != ProviderKind::Loopback)
@@ -110,6 +115,7 @@ impl MediaForwarder {
             let host = owner
                 .filter(|node| spec.site(&node.site).is_some_and(floats))
                 .map(|node| node.peer.ip());
+
             // Without forwarding, media reaches only the instances on the owner's host.
             let receives = |upstream: &&UpstreamSpec| {
                 spec.media.forward || host.is_some() && address_of(upstream) == host
@@ -176,6 +182,7 @@ impl DesiredMediaRules {
         if self.rules.is_empty() && !self.may_be_there {
             return;
         }
+
         let failure = match forward_media(&self.rules) {
             Ok(changed) => {
                 self.may_be_there = !self.rules.is_empty();
@@ -186,6 +193,7 @@ impl DesiredMediaRules {
                     );
                     metrics::counter!("twinsite_media_rules_written_total").increment(1);
                 }
+
                 let setting = self
                     .rules
                     .iter()
@@ -199,6 +207,7 @@ impl DesiredMediaRules {
             }
             Err(error) => Some(error.to_string()),
         };
+
         metrics::gauge!("twinsite_media_forwarding").set(
             if failure.is_none() && !self.rules.is_empty() {
                 1.0
@@ -206,6 +215,7 @@ impl DesiredMediaRules {
                 0.0
             },
         );
+
         if let Some(failure) = failure
             .as_ref()
             .filter(|failure| self.failure.as_ref() != Some(failure))
@@ -230,7 +240,8 @@ pub(crate) fn view(answers: &MediaAnswers, ip: &FloatingIpName) -> Option<MediaV
                 view.reached += 1;
                 continue;
             }
-            // The instance does not use our configuration and ignores probes, so only its host is known to be up.
+            // The instance does not use our configuration and ignores probes, so only its host is
+            // known to be up.
             MediaAnswer::Unattended => continue,
             MediaAnswer::Misled { by } => format!("`{by}` answers at its ports"),
             MediaAnswer::Silent => "no answer at its ports".to_owned(),
@@ -247,8 +258,8 @@ pub(crate) fn announced_gauge(upstream: &UpstreamName, address: IpAddr) -> metri
     metrics::gauge!("twinsite_announced", "upstream" => upstream.to_string(), "address" => address.to_string())
 }
 
-/// Reconnects rooms whose instance announces a new address, because participants keep the old address while
-/// they stay connected.
+/// Reconnects rooms whose instance announces a new address, because participants keep the old
+/// address while they stay connected.
 #[derive(Debug, Default)]
 pub(crate) struct RoomReconnector {
     announced: BTreeMap<UpstreamName, IpAddr>,
@@ -283,6 +294,7 @@ impl RoomReconnector {
             let is_unassigned = operation.is_some_and(|operation| operation.token.is_none());
             ip.provider.is_routed() && (is_unassigned || arrivals.of(&ip.name) == Arrival::Pending)
         };
+
         let mut ended = std::mem::take(&mut self.moving);
         for ip in state
             .spec
@@ -309,8 +321,8 @@ impl RoomReconnector {
         before
     }
 
-    /// Whether the instance's participants must reconnect. They need not if they use the site's own address
-    /// or a forwarding one, which keep working.
+    /// Whether the instance's participants must reconnect. They need not if they use the site's own
+    /// address or a forwarding one, which keep working.
     fn is_stale(&mut self, state: &State, upstream: &UpstreamName, address: IpAddr) -> bool {
         let Some(before) = self.record(upstream, address) else {
             return false;
@@ -323,7 +335,8 @@ impl RoomReconnector {
         !forwards && site.is_some_and(|site| site.announced_ip != Some(before))
     }
 
-    /// Closes the tunnels of the affected rooms, one room at a time. Clients treat it as a network error and reconnect.
+    /// Closes the tunnels of the affected rooms, one room at a time. Clients treat it as a network
+    /// error and reconnect.
     fn announced(
         &mut self,
         state: &State,
@@ -340,30 +353,46 @@ impl RoomReconnector {
         let Some(proxy) = proxy.filter(|_| is_stale) else {
             return;
         };
+
         let mut rooms = proxy.rooms_at(upstream);
         if rooms.is_empty() {
             return;
         }
+
         let instance = state.spec.as_ref().and_then(|spec| {
             let port = MediaPlan::of(spec).ok()?.ports(upstream)?.probe();
             Some(SocketAddr::new(address_of(spec.upstream(upstream)?)?, port))
         });
+
         let upstream = upstream.clone();
         fastrand::shuffle(&mut rooms);
+
         tokio::spawn(
             async move {
-                // The former address works until the route changes, and that closes its tunnels anyway.
+                // The former address works until the route changes, and that closes its tunnels
+                // anyway.
                 if let Some(move_ended) = move_ended {
                     move_ended.cancelled().await;
                 }
-                // The read-back may come minutes after the change. Only the instance knows who has joined since.
+
+                // The read-back may come minutes after the change. Only the instance knows who has
+                // joined since.
                 if let Some(instance) = instance
                     && let Some(age) = stale_announcement_age(instance).await
                 {
                     let changed = (Instant::now() + UPGRADE_TIME).checked_sub(age);
-                    rooms = rooms.into_iter().filter_map(|room| room.opened_before(changed?)).collect();
+                    rooms = rooms
+                        .into_iter()
+                        .filter_map(|room| room.opened_before(changed?))
+                        .collect();
                 }
-                tracing::info!(%upstream, rooms = rooms.len(), "announced address changed; reconnecting rooms");
+
+                tracing::info!(
+                    %upstream,
+                    rooms = rooms.len(),
+                    "announced address changed; reconnecting rooms"
+                );
+
                 let pause = REJOIN_PERIOD / u32::try_from(rooms.len().max(1)).unwrap_or(u32::MAX);
                 for room in rooms {
                     room.end();
@@ -384,14 +413,13 @@ mod tests {
         let spec = include_str!("../../../../../../deploy/example/cluster.toml");
         let spec = twinsite_model::spec::from_toml(spec).unwrap();
         let upstream = spec.upstreams[0].name.clone();
-        let (own, floating) = (
-            spec.sites[0].announced_ip.unwrap(),
-            spec.floating_ips[0].address,
-        );
+        let own = spec.sites[0].announced_ip.unwrap();
+        let floating = spec.floating_ips[0].address;
         let state = State {
             spec: Some(Arc::new(spec)),
             ..State::default()
         };
+
         let mut rejoining = RoomReconnector::default();
         let mut after = |address: IpAddr| rejoining.is_stale(&state, &upstream, address);
         assert!(!after(own), "the first that is known");
@@ -403,8 +431,8 @@ mod tests {
 
     #[test]
     fn lost_media_is_reported_but_unattended_ports_are_not() {
-        let (ip, other): (FloatingIpName, FloatingIpName) =
-            ("public".parse().unwrap(), "other".parse().unwrap());
+        let ip: FloatingIpName = "public".parse().unwrap();
+        let other: FloatingIpName = "other".parse().unwrap();
         let name = |name: &str| UpstreamName::new(name).unwrap();
         let answers = [
             ((ip.clone(), name("a")), MediaAnswer::Reached),
@@ -415,6 +443,7 @@ mod tests {
                 MediaAnswer::Misled { by: "a".to_owned() },
             ),
         ];
+
         let answers = Arc::new(BTreeMap::from(answers));
         let view = view(&answers, &ip).unwrap();
         assert_eq!(view.reached, 1);

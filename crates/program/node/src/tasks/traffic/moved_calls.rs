@@ -35,6 +35,7 @@ impl MovedCalls {
             let Some(node) = state.owner(&ip.name).map(|owner| owner.node) else {
                 continue;
             };
+
             let known = self.0.entry(ip.name.clone()).or_insert(Location {
                 node,
                 leaving_since: None,
@@ -43,6 +44,7 @@ impl MovedCalls {
                 known.leaving_since = None;
                 continue;
             }
+
             let since = *known.leaving_since.get_or_insert_with(Instant::now);
             if arrivals.of(&ip.name) != Arrival::Pending {
                 *known = Location {

@@ -1,6 +1,6 @@
-//! Uses real traffic as evidence. An upstream that fails a request is probed immediately, and live tunnels
-//! show where rooms are. In return, the proxy learns from the probes which unhealthy upstreams are gone or
-//! hung.
+//! Uses real traffic as evidence. An upstream that fails a request is probed immediately, and live
+//! tunnels show where rooms are. In return, the proxy learns from the probes which unhealthy
+//! upstreams are gone or hung.
 
 use super::busy_upstreams::Doubts;
 use super::silent_sites::SilentSites;
@@ -23,14 +23,19 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Exchanges the evidence in both directions. Never returns.
 pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
-    let (probes, sessions) = (Arc::clone(&shared.probes), shared.sessions.clone());
+    let probes = Arc::clone(&shared.probes);
+    let sessions = shared.sessions.clone();
     let mut silent_sites = SilentSites::default();
     let mut rooms = sessions.subscribe();
     let mut failures = proxy.upstream_failures();
     let mut live = tokio::time::interval(LIVE_EVERY);
-    let (opinions, mut reviews) = (probes.opinions(), tokio::time::interval(REVIEW_INTERVAL));
+    let opinions = probes.opinions();
+    let mut reviews = tokio::time::interval(REVIEW_INTERVAL);
     reviews.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut reviewed, mut doubts) = (HealthStatuses::new(), Doubts::default());
+
+    let mut reviewed = HealthStatuses::new();
+    let mut doubts = Doubts::default();
+
     loop {
         record_success();
         tokio::select! {
@@ -78,8 +83,8 @@ fn move_misplaced_tunnels(proxy: &Proxy, sessions: &Sessions) {
     }
 }
 
-/// Returns the rooms that have a tunnel to the wrong upstream, each with its correct upstream. Checks only
-/// rooms with tunnels, because a node remembers many more.
+/// Returns the rooms that have a tunnel to the wrong upstream, each with its correct upstream.
+/// Checks only rooms with tunnels, because a node remembers many more.
 fn misplaced_rooms(
     tunnels: Vec<(RoomKey, UpstreamName)>,
     place: impl Fn(RoomKey) -> Option<UpstreamName>,
@@ -110,7 +115,9 @@ mod tests {
     #[test]
     fn only_rooms_with_a_misplaced_tunnel_are_selected() {
         let name = |text: &str| UpstreamName::new(text).unwrap();
-        let (here, strayed_one, unknown) = (RoomKey([1; 16]), RoomKey([2; 16]), RoomKey([3; 16]));
+        let here = RoomKey([1; 16]);
+        let strayed_one = RoomKey([2; 16]);
+        let unknown = RoomKey([3; 16]);
         let tunnels = vec![
             (here, name("one")),
             (strayed_one, name("one")),
@@ -118,6 +125,7 @@ mod tests {
             (strayed_one, name("one")),
             (unknown, name("one")),
         ];
+
         let place = |room| match room {
             room if room == here => Some(name("one")),
             room if room == strayed_one => Some(name("two")),

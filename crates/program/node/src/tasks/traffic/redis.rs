@@ -31,7 +31,8 @@ use twinsite_rooms::{
 
 /// Response timeout of a probe. It equals the endpoint's, so that both judge a slow path alike.
 const PROBE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A probe's connection is closed after this time without use, because its server has left the specification.
+/// A probe's connection is closed after this time without use, because its server has left the
+/// specification.
 const PROBE_IDLE_MAX: Duration = Duration::from_secs(60);
 const PASSWORD_VARIABLE: &str = "TWINSITE_REDIS_PASSWORD";
 
@@ -177,6 +178,7 @@ impl RedisControl for LocalRedisDriver {
         if let Some(why) = error.filter(|_| error != before) {
             tracing::warn!(%at, why = %failure(why), "this node cannot use its local Redis");
         }
+
         let seen = seen.ok()?;
         self.here.version.lock().clone_from(&seen.version);
         (!seen.partial).then(|| observation(&seen))
@@ -230,8 +232,14 @@ impl RedisControl for LocalRedisDriver {
                 }
             }),
         };
+
         if let Err(why) = done {
-            tracing::warn!(%at, ?order, %why, "this node could not change the role of its local Redis");
+            tracing::warn!(
+                %at,
+                ?order,
+                %why,
+                "this node could not change the role of its local Redis"
+            );
         }
     }
 }
@@ -254,6 +262,7 @@ fn observation(seen: &RedisServerInfo) -> RedisObservation {
         silence: seen.silence,
         condition: RedisCondition::default(),
     };
+
     RedisObservation {
         server,
         follows: seen.follows,
@@ -278,8 +287,10 @@ pub(crate) async fn serve_endpoint(
     if path.exists() {
         std::fs::remove_file(&path)?; // left by an earlier incarnation
     }
+
     let listener = UnixListener::bind(&path)?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
+
     loop {
         let accepted = tokio::select! {
             biased;
@@ -290,7 +301,10 @@ pub(crate) async fn serve_endpoint(
             tokio::time::sleep(Duration::from_millis(100)).await; // out of descriptors
             continue;
         };
-        let (permits, here, stop) = (permits.clone(), here.clone(), stop.clone());
+
+        let permits = permits.clone();
+        let here = here.clone();
+        let stop = stop.clone();
         tokio::spawn(
             async move {
                 tracing::info!("Redis endpoint connected");
@@ -322,6 +336,7 @@ async fn serve_connection(
             }
         }
     };
+
     let hearing = async {
         let mut read = BufReader::new(read);
         loop {
@@ -334,6 +349,7 @@ async fn serve_connection(
             {
                 return Ok(());
             }
+
             let message: RedisEndpointMessage = serde_json::from_slice(&line)?;
             if let Some(upto) = message.upto {
                 permits.confirm_stopped(upto.into());
@@ -343,6 +359,7 @@ async fn serve_connection(
             }
         }
     };
+
     tokio::select! {
         result = telling => result,
         heard = hearing => heard,

@@ -1,4 +1,5 @@
-//! Restarts instances that read their announced address only at start-up: one per site at a time, empty ones first.
+//! Restarts instances that read their announced address only at start-up: one per site at a time,
+//! empty ones first.
 
 use crate::tasks::Raft;
 use crate::tasks::command::{self, CommandError};
@@ -20,8 +21,8 @@ use twinsite_rooms::Sessions;
 
 /// Interval for checking whether a restart is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Time that an instance must be next in line before its restart. Updates from other nodes take a moment, and
-/// addresses may move back.
+/// Time that an instance must be next in line before its restart. Updates from other nodes take a
+/// moment, and addresses may move back.
 const SETTLED: Duration = Duration::from_secs(10);
 /// Time after which an instance that no node has restarted is skipped in favour of the next one.
 const TURN_MAX: Duration = Duration::from_mins(3);
@@ -77,13 +78,15 @@ impl InstanceRestarter {
         let instances = instances.iter().filter_map(|instance| {
             let mut started = instance.announced_file.clone().into_os_string();
             started.push(".started");
-            let (upstream, command) = (instance.upstream.clone(), instance.restart.clone()?);
+            let upstream = instance.upstream.clone();
+            let command = instance.restart.clone()?;
             Some(RestartableInstance {
                 upstream,
                 command,
                 started: started.into(),
             })
         });
+
         Self {
             me,
             raft,
@@ -99,13 +102,16 @@ impl InstanceRestarter {
         if self.instances.is_empty() {
             return stop.cancelled().await;
         }
+
         let mut looks = interval(LOOK_EVERY);
         let mut turn: Option<(UpstreamName, Instant)> = None;
+
         let mut passed_over = BTreeSet::new();
         while stop.run_until_cancelled(looks.tick()).await.is_some() {
             let Some(wrong) = stop.run_until_cancelled(self.outdated_instances()).await else {
                 return;
             };
+
             record_success();
             let next = self.next(&self.raft.state(), &wrong, &passed_over);
             if turn.as_ref().map(|(upstream, _)| upstream) != next.as_ref() {
@@ -115,9 +121,11 @@ impl InstanceRestarter {
                 }
                 continue;
             }
+
             let Some((upstream, since)) = &turn else {
                 continue;
             };
+
             let mine = self
                 .instances
                 .iter()
@@ -128,10 +136,17 @@ impl InstanceRestarter {
                 }
                 continue;
             };
+
             let Some(address) = wrong.get(upstream).filter(|_| since.elapsed() >= SETTLED) else {
                 continue;
             };
-            tracing::warn!(%upstream, address, "restarting meeting instance to change its announced address");
+
+            tracing::warn!(
+                %upstream,
+                address,
+                "restarting meeting instance to change its announced address"
+            );
+
             let listening = async {
                 timeout(RESTART_TIMEOUT, self.wait_until_listening(upstream))
                     .await
@@ -143,6 +158,7 @@ impl InstanceRestarter {
             else {
                 return;
             };
+
             let outcome = if done.is_ok() { "done" } else { "failed" };
             metrics::counter!("twinsite_instance_restarts_total", "outcome" => outcome)
                 .increment(1);
@@ -160,8 +176,9 @@ impl InstanceRestarter {
         }
     }
 
-    /// Returns the local instances that were started with an outdated address, each with the correct one.
-    /// Also reports each instance's address to the endpoint, because the instance cannot.
+    /// Returns the local instances that were started with an outdated address, each with the
+    /// correct one. Also reports each instance's address to the endpoint, because the instance
+    /// cannot.
     async fn outdated_instances(&self) -> BTreeMap<UpstreamName, String> {
         let mut wrong = BTreeMap::new();
         for instance in &self.instances {
@@ -192,8 +209,10 @@ impl InstanceRestarter {
         let expected = state.expected_announcement(site);
         let now = TokioRuntime::wall_now().max(state.wall);
         let connections = self.sessions.connections();
+
         let is_ours =
             |upstream: &UpstreamName| self.instances.iter().any(|ours| ours.upstream == *upstream);
+
         let instances = spec
             .http_upstreams()
             .filter(|upstream| upstream.site == *site)
@@ -205,6 +224,7 @@ impl InstanceRestarter {
                 } else {
                     announced.is_some() && announced != expected && !passed_over.contains(name)
                 };
+
                 let down = state
                     .verdicts
                     .get(name)
@@ -215,6 +235,7 @@ impl InstanceRestarter {
                     .values()
                     .filter_map(|counts| counts.upstreams.get(name))
                     .sum();
+
                 Instance {
                     upstream: name.clone(),
                     is_wrong,
@@ -234,6 +255,7 @@ impl InstanceRestarter {
             else {
                 return;
             };
+
             let target = ConnectTarget::cleartext(&*upstream.address);
             if self
                 .connector
@@ -248,8 +270,8 @@ impl InstanceRestarter {
 }
 
 impl RestartableInstance {
-    /// Returns the address that the instance was started with. An instance that was never restarted from here is
-    /// assumed to have started with the `current` one.
+    /// Returns the address that the instance was started with. An instance that was never restarted
+    /// from here is assumed to have started with the `current` one.
     async fn start_address(&self, current: &str) -> String {
         let path = self.started.clone();
         let text =
@@ -259,19 +281,27 @@ impl RestartableInstance {
         if !text.trim().is_empty() {
             return text.trim().to_owned();
         }
+
         if let Err(error) = self.record_start_address(current).await {
-            tracing::warn!(upstream = %self.upstream, %error, "instance start address not recorded");
+            tracing::warn!(
+                upstream = %self.upstream,
+                %error,
+                "instance start address not recorded"
+            );
         }
+
         current.to_owned()
     }
 
     async fn record_start_address(&self, address: &str) -> Result<(), InstanceRestartError> {
-        let (path, text) = (self.started.clone(), format!("{address}\n"));
+        let path = self.started.clone();
+        let text = format!("{address}\n");
         let written = tokio::fs::write(&path, text).await;
         written.map_err(|source| InstanceRestartError::Note { path, source })
     }
 
-    /// Runs the restart command. `listens` then returns whether the instance accepts connections in time.
+    /// Runs the restart command. `listens` then returns whether the instance accepts connections in
+    /// time.
     async fn restart(
         &self,
         address: &str,
@@ -312,6 +342,7 @@ mod tests {
             "echo no such unit >&2; head -c 1000000 /dev/zero >&2; exit 5",
         );
         assert_eq!(instance.start_address("192.0.2.1").await, "192.0.2.1");
+
         let error = instance
             .restart("192.0.2.2", async { true })
             .await

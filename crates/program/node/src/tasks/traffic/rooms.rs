@@ -24,8 +24,8 @@ use twinsite_rooms::{
     PlacementError, Proposer, RedisConfig, RedisStore, RoomPin, Sessions,
 };
 
-/// Maximum messages in flight to one peer, enough for all pins of a full cache. Excess messages are dropped;
-/// pins still in use are resent at the next refresh.
+/// Maximum messages in flight to one peer, enough for all pins of a full cache. Excess messages are
+/// dropped; pins still in use are resent at the next refresh.
 const SPREADING_MAX: usize = 512;
 /// Timeout for one message to one node.
 const SPREAD_TIMEOUT: Duration = Duration::from_millis(500);
@@ -46,6 +46,7 @@ pub(crate) fn store(
         };
         return Ok(Arc::new(EmbeddedStore::new(proposer)));
     }
+
     let own = &loaded.node.sessions;
     let url = spec.sessions.url.as_deref().unwrap_or_default();
     let mut config = RedisConfig::new(
@@ -80,6 +81,7 @@ impl Proposer for LogProposer {
                 .borrow()
                 .leader
                 .ok_or(PinProposalError::NoLeader)?;
+
             let proposal = Proposal {
                 at: TokioRuntime::wall_now(),
                 by: format!("node {}", self.name),
@@ -95,6 +97,7 @@ impl Proposer for LogProposer {
                     .await
                     .map_err(|_| PinProposalError::NoLeader);
             }
+
             let result = self
                 .peers
                 .propose_session(leader, &proposal, SPREAD_TIMEOUT)
@@ -140,7 +143,8 @@ fn acquire_slots(
     nodes.iter().filter_map(|node| place(*node)).collect()
 }
 
-/// Returns the highest-ranking pin, and whether every peer responded. Each call has its own timeout.
+/// Returns the highest-ranking pin, and whether every peer responded. Each call has its own
+/// timeout.
 async fn gather_answers<E>(
     mut answers: FuturesUnordered<impl Future<Output = Result<Option<RoomPin>, E>>>,
 ) -> PeersAnswer {
@@ -165,10 +169,12 @@ impl PeerGossip for GrpcPeerGossip {
         let gossip = Arc::new(gossip);
         let mut room_for = self.room_for.lock();
         for (node, place) in acquire_slots(&mut room_for, &self.peers.others()) {
-            let (peers, gossip) = (self.peers.clone(), Arc::clone(&gossip));
+            let peers = self.peers.clone();
+            let gossip = Arc::clone(&gossip);
             tokio::spawn(
                 async move {
-                    drop(peers.send_gossip(node, &gossip, SPREAD_TIMEOUT).await); // resent while the room is in use
+                    // resent while the room is in use
+                    drop(peers.send_gossip(node, &gossip, SPREAD_TIMEOUT).await);
                     drop(place);
                 }
                 .boxed(),
@@ -208,7 +214,8 @@ impl RoomDirectory for ProxyRooms {
     }
 
     fn find_at_peers(&self, key: RoomKey) -> BoxFuture<'_, Option<UpstreamName>> {
-        let (peers, heard) = (self.peers.clone(), self.heard.lock().clone());
+        let peers = self.peers.clone();
+        let heard = self.heard.lock().clone();
         let search = self.runtime.spawn(async move {
             let mut calls: FuturesUnordered<_> = heard
                 .into_iter()
@@ -271,6 +278,7 @@ mod tests {
     #[test]
     fn a_silent_peer_makes_the_best_answer_incomplete() {
         type Answer = Result<Option<RoomPin>, &'static str>;
+
         let gathered = |answers: Vec<Answer>| {
             now(gather_answers(
                 answers.into_iter().map(std::future::ready).collect(),
@@ -289,6 +297,7 @@ mod tests {
                 complete: false
             }
         );
+
         assert_eq!(
             gathered(vec![Ok(None), Ok(None)]),
             PeersAnswer {
@@ -315,7 +324,8 @@ mod tests {
 
     #[test]
     fn a_silent_node_takes_no_slots_from_the_others() {
-        let (silent, healthy) = (NodeId(1), NodeId(2));
+        let silent = NodeId(1);
+        let healthy = NodeId(2);
         let mut room_for = BTreeMap::new();
         let mut held = Vec::new();
         for _ in 0..=SPREADING_MAX {

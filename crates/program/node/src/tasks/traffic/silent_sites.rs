@@ -1,4 +1,5 @@
-//! Tells the probes when all nodes of another site fall silent. Its upstreams are then probably lost too.
+//! Tells the probes when all nodes of another site fall silent. Its upstreams are then probably
+//! lost too.
 
 use crate::tasks::shared::NodeShared;
 use std::collections::BTreeSet;
@@ -22,7 +23,9 @@ impl SilentSites {
         let Some(spec) = state.spec.as_ref().filter(|_| before != self.0) else {
             return;
         };
-        let (timing, sites) = (spec.timing(), fallen_silent(spec, &before, &self.0));
+
+        let timing = spec.timing();
+        let sites = fallen_silent(spec, &before, &self.0);
         let silence = SiteSilence {
             since: Instant::now() - ping_interval(&timing),
             connect_timeout: CONNECT_TIMEOUT_MIN.max(3 * timing.round_trip_max()),

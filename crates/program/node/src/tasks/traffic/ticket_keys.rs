@@ -1,5 +1,5 @@
-//! The leader rotates the key of TLS session tickets in time. The secret is replicated, so that every node
-//! can read the tickets of all others.
+//! The leader rotates the key of TLS session tickets in time. The secret is replicated, so that
+//! every node can read the tickets of all others.
 
 use crate::tasks::shared::{Context, NodeShared};
 use std::sync::Arc;
@@ -14,26 +14,29 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Rotates the key whenever it is due,. Never returns.
 pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>) {
-    let (
-        Context {
-            raft,
-            controller_task,
-            ..
-        },
-        credentials,
-    ) = (&*shared.node, &shared.credentials);
+    let Context {
+        raft,
+        controller_task,
+        ..
+    } = &*shared.node;
+
+    let credentials = &shared.credentials;
     let mut looks = tokio::time::interval(LOOK_EVERY);
+
     loop {
         record_success();
         looks.tick().await;
         if !raft.status().borrow().is_leader {
             continue;
         }
+
         let now = controller_task.proposal_time::<TokioRuntime>().await;
         if !is_due(&raft.state(), now) {
             continue;
         }
-        // An excluded node must not learn the new secret. A removed one gets the log until it has left the membership.
+
+        // An excluded node must not learn the new secret. A removed one gets the log until it has
+        // left the membership.
         let is_leaving = raft
             .status()
             .borrow()
@@ -43,11 +46,13 @@ pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>) {
         if is_leaving || credentials.is_excluded() {
             continue;
         }
+
         let mut secret = [0; 32];
         if let Err(error) = getrandom::fill(&mut secret) {
             tracing::warn!(%error, "session ticket key could not be generated");
             continue;
         }
+
         let command = Command::RotateTicketKey {
             secret: TicketSecret::new(secret),
         };

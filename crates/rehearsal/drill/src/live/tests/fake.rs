@@ -94,6 +94,7 @@ impl FakeLiveCluster {
             is_green: true,
             alarms: [].into(),
         };
+
         Self(Arc::new(Mutex::new(FakeState {
             status: LiveStatus {
                 cluster,
@@ -169,7 +170,10 @@ impl FakeLiveCluster {
             target: spec().node_named(&name(node)).unwrap().id,
             evidence: Vec::new(),
         });
-        let (this, node) = (self.clone(), name(node));
+
+        let this = self.clone();
+        let node = name(node);
+
         tokio::spawn(async move {
             tokio::time::sleep(takes).await;
             {
@@ -185,6 +189,7 @@ impl FakeLiveCluster {
                 world.status.cluster.owner = Some((node.clone(), token));
                 world.status.cluster.moving = false;
             }
+
             let (_, token) = this.world().status.cluster.owner.clone().unwrap();
             let id = spec().node_named(&node).unwrap().id;
             let owner = Owner {
@@ -360,6 +365,7 @@ impl Probes for FakeLiveCluster {
             node,
             token: Some(token),
         });
+
         if let Some(identity) = identity.filter(|_| !world.status.cluster.moving) {
             let answer = ResponseRecord {
                 kind: Kind::NewConnection,

@@ -1,4 +1,5 @@
-//! Tests with hosts whose blocked and unblocked periods are known, probed over a network with arbitrary delays.
+//! Tests with hosts whose blocked and unblocked periods are known, probed over a network with
+//! arbitrary delays.
 
 use super::*;
 use proptest::prelude::{Strategy, prop_assert, prop_assert_eq};
@@ -39,11 +40,16 @@ impl Network {
             .collect();
         let mut late = self.late.iter().cycle();
         let mut lost = self.lost.iter().cycle();
-        let (mut now, mut last, mut rounds, mut apart) = (0, 0, 0, 0);
+        let mut now = 0;
+        let mut last = 0;
+        let mut rounds = 0;
+
+        let mut apart = 0;
         for every in self.every.iter().cycle() {
             if now > end {
                 break;
             }
+
             for (host, lights) in hosts.iter_mut().zip(lights) {
                 let (there, back) = *late.next().unwrap();
                 let arrives = now + there;
@@ -58,11 +64,13 @@ impl Network {
                     answered,
                 });
             }
+
             rounds += 1;
             apart = apart.max(*every);
             last = now;
             now += every;
         }
+
         let between = Some((start, start + u32::try_from(last).unwrap() * US));
         ProbeRecording {
             hosts,
@@ -96,6 +104,7 @@ fn a_handover_shows_an_outage_but_no_overlap() {
             total: 50 * MS
         }
     );
+
     assert_eq!((found.every, found.apart), (MS, MS));
     assert_eq!(
         found
@@ -112,7 +121,8 @@ fn a_handover_shows_an_outage_but_no_overlap() {
 #[test]
 fn two_hosts_are_found_for_as_long_as_both_answered() {
     let found = analyse(vec![vec![(0, 200_000)], vec![(150_000, 300_000)]], 299_000);
-    // The new host's first reply was read at 150.1 ms. The old host's last answered probe was sent at 199 ms.
+    // The new host's first reply was read at 150.1 ms. The old host's last answered probe was sent
+    // at 199 ms.
     assert_eq!(found.two_hosts.total, Duration::from_micros(48_900));
     assert_eq!(
         found.evidence[0].line,
@@ -230,6 +240,7 @@ fn frames_of_a_blocked_host_count_unless_merely_delayed() {
         }
         find(&probing, whole(start))
     };
+
     let every_4_ms = |from, to| (from..to).step_by(4).collect::<Vec<u32>>();
     assert_eq!(
         with(Frame::Packet, &every_4_ms(0, 120)).dark_frames,
@@ -243,6 +254,7 @@ fn frames_of_a_blocked_host_count_unless_merely_delayed() {
     );
     assert_eq!(with(Frame::Packet, &every_4_ms(0, 400)).dark_frames, 1);
     assert_eq!(with(Frame::Packet, &every_4_ms(0, 130)).dark_frames, 1);
+
     let found = with(Frame::ArpRequest, &[0, 250]);
     assert_eq!(found.dark_frames, 1);
     let line = "gra-1 sent an ARP request with the address after being blocked for 150ms";
@@ -250,7 +262,8 @@ fn frames_of_a_blocked_host_count_unless_merely_delayed() {
     assert_eq!(found.evidence.len(), 1);
 }
 
-/// Generates consecutive unblocked periods with outages between them. Each period is longer than the longest reply delay.
+/// Generates consecutive unblocked periods with outages between them. Each period is longer than
+/// the longest reply delay.
 fn handovers() -> impl Strategy<Value = (UnblockedPeriods, u64)> {
     proptest::collection::vec((0_usize..3, 30_000_u64..80_000, 0_u64..20_000), 1..8).prop_map(
         |tenures| {
@@ -279,7 +292,8 @@ proptest::proptest! {
         prop_assert_eq!(found.two_hosts, DurationSummary::default());
     }
 
-    /// The reported overlap never exceeds the real one, and falls short by at most the documented bound.
+    /// The reported overlap never exceeds the real one, and falls short by at most the documented
+    /// bound.
     #[test]
     fn overlaps_are_found_and_never_overestimated(
         from in 0_u64..50_000,

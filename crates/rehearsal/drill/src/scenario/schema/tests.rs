@@ -40,6 +40,7 @@ fn every_scenario_matches_the_schema() {
 fn schema_and_parser_reject_the_same_errors() {
     let validator = validator();
     assert!(validator.is_valid(&value(&format!("{LEAST}{STEP}"))));
+
     let mut wrong: Vec<_> = [
         "[topology]\nnodes_per_site = 9\n",
         "[topology]\nprofile = \"man\"\n",
@@ -67,12 +68,14 @@ fn schema_and_parser_reject_the_same_errors() {
     ]
     .map(|rest| format!("{LEAST}{STEP}{rest}"))
     .into();
+
     wrong.extend([
         format!("version = 2\nname = \"x\"\ndescription = \"y\"\n{STEP}"),
         format!("version = 1\nname = \"X y\"\ndescription = \"y\"\n{STEP}"),
         format!("version = 1\nname = \"x\"\n{STEP}"),
         LEAST.to_owned(),
     ]);
+
     for text in wrong {
         assert!(
             !validator.is_valid(&value(&text)),
@@ -91,6 +94,7 @@ fn accepted_keywords(text: &str) -> BTreeSet<String> {
     let [error] = errors.as_slice() else {
         panic!("{errors:?}")
     };
+
     let problem = &error.diagnostic.message;
     let (_, words) = problem
         .split_once("; write one of: ")
@@ -99,6 +103,7 @@ fn accepted_keywords(text: &str) -> BTreeSet<String> {
         .unwrap_or_else(|| panic!("{text}\n{problem}"));
     let words = words.trim_start_matches("one of ");
     let word = |word: &str| word.trim().trim_matches('`').to_owned();
+
     // With two keywords the message has the form "`a` or `b`".
     words
         .split([','])
@@ -108,7 +113,8 @@ fn accepted_keywords(text: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Walks the schema and compares it with the parser. `lead` builds a text that takes the parser to the same place.
+/// Walks the schema and compares it with the parser. `lead` builds a text that takes the parser to
+/// the same place.
 fn agree(
     validator: &Validator,
     schema: &Value,
@@ -128,10 +134,12 @@ fn agree(
         }
         return;
     }
+
     for choice in ["oneOf", "anyOf"] {
         let Some(choices) = schema[choice].as_array() else {
             continue;
         };
+
         let mut known = BTreeSet::new();
         for one in choices {
             if let Some(word) = one["const"].as_str() {
@@ -147,6 +155,7 @@ fn agree(
                 }
             }
         }
+
         let unknown = if choice == "anyOf" {
             "\"Zzz!\""
         } else {
@@ -184,6 +193,7 @@ fn schema_and_parser_accept_the_same_keywords() {
         .cloned()
         .collect();
     assert_eq!(root, known);
+
     for (key, part) in validator.0["properties"].as_object().unwrap() {
         described(part, key);
         let table = |value: &str| format!("{LEAST}{key} = {value}\n{STEP}");

@@ -1,4 +1,5 @@
-//! A validator for the subset of JSON Schema that the format uses. Any other keyword fails the test, so none is ignored.
+//! A validator for the subset of JSON Schema that the format uses. Any other keyword fails the
+//! test, so none is ignored.
 
 use regex_lite::Regex;
 use serde_json::{Map, Value};
@@ -35,6 +36,7 @@ impl Validator {
         if let Value::Bool(anything) = schema {
             return *anything;
         }
+
         let keywords = schema.as_object().unwrap();
         keywords
             .iter()
@@ -48,6 +50,7 @@ impl Validator {
                         .filter(|one| self.holds(one, value))
                         .count()
                 };
+
                 match keyword.as_str() {
                     "$ref" => self.holds(self.resolved(schema), value),
                     "type" => is_a(wanted.as_str().unwrap(), value),

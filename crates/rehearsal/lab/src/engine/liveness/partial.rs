@@ -1,5 +1,5 @@
-//! The liveness rule for partial faults of the owner's network. Such an owner may still answer small requests,
-//! so the rule judges large downloads.
+//! The liveness rule for partial faults of the owner's network. Such an owner may still answer
+//! small requests, so the rule judges large downloads.
 
 use super::{Bounds, Conditions, History, answering_node, could_serve};
 use crate::layout::Layout;
@@ -17,7 +17,8 @@ const CARRIER_LIMIT: Duration = Duration::from_secs(3);
 /// Time beyond the detection time for all other faults: the probes' own timeouts, and the move.
 const MOVE_LIMIT: Duration = Duration::from_secs(6);
 
-/// Returns the worst of the `failing` periods that a fault of the owner caused, and that a standby should have ended sooner.
+/// Returns the worst of the `failing` periods that a fault of the owner caused, and that a standby
+/// should have ended sooner.
 ///
 /// `provider` returns the delay that the provider of a routed address caused in a period.
 pub fn unserved_after_fault(
@@ -43,6 +44,7 @@ pub fn unserved_after_fault(
         else {
             continue;
         };
+
         for from in history.starts_in(*outage) {
             let faults = NetworkFault::ALL
                 .into_iter()
@@ -59,7 +61,8 @@ pub fn unserved_after_fault(
     found.into_iter().max_by_key(LivenessViolation::excess)
 }
 
-/// Failing probes of a routed address may lie with its provider. So the cluster waits for the host's own evidence, or a minute.
+/// Failing probes of a routed address may lie with its provider. So the cluster waits for the
+/// host's own evidence, or a minute.
 const fn routed_delay(fault: NetworkFault) -> Duration {
     match fault {
         NetworkFault::NoCarrier | NetworkFault::NoDefaultRoute | NetworkFault::NoUpstreams => {
@@ -85,17 +88,20 @@ fn violation(
         (Some(_), _) => bounds.detection + MOVE_LIMIT + routed_delay(fault) + provider_delay,
     };
     let during = |allowed| history.between(outage.from, outage.from + allowed);
+
     // A node that fails at the same time may have been the leader.
     if during(allowed)
         .any(|now| !now.links.is_empty() || now.nodes.values().any(|node| !node.votes()))
     {
         allowed += bounds.takeover;
     }
+
     let conditions: Vec<_> = during(allowed).collect();
     let has_fault = |now: &&Conditions| now.faults.contains(&(owner.clone(), fault));
     if outage.lasts() <= allowed || !conditions.iter().all(has_fault) {
         return None;
     }
+
     let (quorum, candidate) = could_serve(&conditions, Some(owner), layout)?;
     Some(LivenessViolation {
         since: outage.from,
@@ -106,7 +112,8 @@ fn violation(
     })
 }
 
-/// Whether the owner has faults that only the witness can detect, while the witness cannot probe or report.
+/// Whether the owner has faults that only the witness can detect, while the witness cannot probe or
+/// report.
 pub(super) fn is_undetectable(now: &Conditions, owner: Option<&NodeName>, layout: &Layout) -> bool {
     let of_owner = now
         .faults
@@ -117,6 +124,7 @@ pub(super) fn is_undetectable(now: &Conditions, owner: Option<&NodeName>, layout
         .nodes
         .iter()
         .filter(|node| node.kind == NodeKind::Witness);
+
     of_owner.peek().is_some()
         && of_owner.all(|(_, fault)| fault.needs_routed_observer())
         && !witnesses.any(|witness| {

@@ -5,7 +5,8 @@ use twinsite_model::Profile;
 
 const NODES: [&str; 5] = ["gra-1", "gra-2", "sbg-1", "sbg-2", "wit-1"];
 
-/// A 30 s drill with the `lan` profile, in which clients get no response for a period. `gra-1` owned the address.
+/// A 30 s drill with the `lan` profile, in which clients get no response for a period. `gra-1`
+/// owned the address.
 struct Drill {
     start: Instant,
     layout: Layout,
@@ -23,6 +24,7 @@ impl Drill {
             &ClusterShape::default(),
             StoreChoice::Embedded,
         );
+
         let conditions = Conditions {
             nodes: layout
                 .nodes
@@ -36,6 +38,7 @@ impl Drill {
                 .collect(),
             ..Conditions::default()
         };
+
         let mut drill = Self {
             start: Instant::now(),
             layout,
@@ -104,6 +107,7 @@ impl Drill {
             }),
             floating: true,
         };
+
         let failing = [Period {
             from: self.at(failing.start),
             to: self.at(failing.end),
@@ -134,11 +138,13 @@ impl Drill {
             }),
             floating: true,
         };
+
         let answers: Vec<_> = (0..30_000)
             .step_by(50)
             .filter(|ms| *ms <= dark.start || *ms >= dark.end)
             .map(answer)
             .collect();
+
         let observed = Period {
             from: self.start,
             to: self.at(30_000),
@@ -174,6 +180,7 @@ fn a_dead_owner_is_replaced_in_time_or_the_rule_is_broken() {
     };
     assert_eq!(dies().excess(5_000..6_600), None);
     assert_eq!(dies().excess(5_000..8_650), Some(2_009));
+
     let found = dies().excess(5_000..30_000);
     assert!(
         found.is_some_and(|excess| excess > 20_000),
@@ -241,6 +248,7 @@ fn a_partial_cut_excuses_an_outage_but_isolation_does_not() {
         None,
         "it hears the others, and they do not hear it"
     );
+
     let mut slow = Drill::new();
     slow.until(5_000)
         .link("sbg", "wit", LinkCondition::Impaired)
@@ -253,9 +261,11 @@ fn a_running_but_unreachable_owner_extends_the_bound() {
     let mut drill = Drill::new();
     drill.until(5_000).set(NodeCondition::Unfit, &["gra-1"]);
     assert_eq!(drill.excess(5_000..9_600), None, "3 s more");
+
     let mut drill = Drill::new();
     drill.until(5_000).set(NodeCondition::Unfit, &["gra-1"]);
     assert!(drill.excess(5_000..9_750).is_some());
+
     let mut drill = Drill::new();
     drill
         .until(5_000)
@@ -265,6 +275,7 @@ fn a_running_but_unreachable_owner_extends_the_bound() {
         None,
         "and one was tried in vain"
     );
+
     let mut drill = Drill::new();
     drill
         .until(5_000)
@@ -296,6 +307,7 @@ fn excuses_count_except_a_pause_for_a_released_address() {
             .set(condition, &["gra-1"]);
         drill.excess(5_000..25_000).is_none()
     };
+
     for excuse in [
         Excuse::ObserveOnly,
         Excuse::Recovered,
@@ -304,8 +316,10 @@ fn excuses_count_except_a_pause_for_a_released_address() {
     ] {
         assert!(excused(excuse, NodeCondition::Gone), "{excuse:?}");
     }
+
     assert!(excused(Excuse::Paused, NodeCondition::Gone));
     assert!(!excused(Excuse::Paused, NodeCondition::Released));
+
     // An operator's action restarts the allowed time.
     let mut drill = Drill::new();
     drill.until(5_000).set(NodeCondition::Gone, &["gra-1"]);
@@ -382,6 +396,7 @@ fn a_quorum_must_last_for_the_whole_period() {
         .until(10_000)
         .set(NodeCondition::Gone, &NODES[..3])
         .until(20_000);
+
     let until = |end| {
         drill.history.has_quorum(
             Period {

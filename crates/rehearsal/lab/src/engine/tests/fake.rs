@@ -1,4 +1,5 @@
-//! A fake cluster with real meeting instances and clients. Its minimal owner has a fence that tests can break.
+//! A fake cluster with real meeting instances and clients. Its minimal owner has a fence that tests
+//! can break.
 
 use crate::engine::{BackendError, DrillBackend};
 use crate::layout::Layout;
@@ -80,13 +81,15 @@ pub(super) struct FakeCluster(pub(super) Arc<FakeState>);
 
 impl FakeCluster {
     pub(super) async fn start(fence: Fence, folder: PathBuf, block: &LoopbackBlock) -> Self {
-        // The audit limits each outage by the profile, and a loaded machine keeps the limits of this one.
+        // The audit limits each outage by the profile, and a loaded machine keeps the limits of
+        // this one.
         let layout = Layout::paired(
             block.number(),
             Profile::Wan,
             &ClusterShape::default(),
             StoreChoice::Embedded,
         );
+
         let owner = layout.nodes[0].name.clone();
         let fake = Self(Arc::new(FakeState {
             spec: Mutex::new(layout.spec()),
@@ -102,6 +105,7 @@ impl FakeCluster {
         }));
         *fake.0.running.lock() = fake.processes().into_iter().collect();
         fake.announce();
+
         for instance in &fake.0.layout.instances {
             let config = MeetingConfig {
                 listen: instance.address,
@@ -136,7 +140,8 @@ impl FakeCluster {
         let listener = TcpListener::bind(self.0.layout.floating).await.unwrap();
         let (node, token) = self.0.owner.lock().clone();
         let connections = Arc::new(Mutex::new(JoinSet::new()));
-        let (into, instances) = (Arc::clone(&connections), self.0.layout.instances.clone());
+        let into = Arc::clone(&connections);
+        let instances = self.0.layout.instances.clone();
         let task = tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
@@ -183,6 +188,7 @@ impl FakeCluster {
         let ip = self.0.layout.floating_ip.clone();
         let operation = OperationId(7);
         let target = self.0.layout.nodes[2].clone();
+
         // A stall could use up one long sleep before the clients have noticed the outage.
         for _ in 0..10 {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -195,6 +201,7 @@ impl FakeCluster {
             target: target.id,
             evidence: Vec::new(),
         });
+
         for step in [Step::Fence, Step::Move, Step::Announce, Step::Verify] {
             self.change(Event::StepStarted {
                 ip: ip.clone(),
@@ -202,6 +209,7 @@ impl FakeCluster {
                 step,
             });
             tokio::time::sleep(Duration::from_millis(10)).await;
+
             if step == Step::Move {
                 let token = Token::new(1, 2);
                 *self.0.owner.lock() = (target.name.clone(), token);
@@ -213,6 +221,7 @@ impl FakeCluster {
                     since,
                     revoked: false,
                 };
+
                 self.change(Event::OwnerChanged {
                     ip: ip.clone(),
                     owner,
@@ -220,6 +229,7 @@ impl FakeCluster {
                 self.serve().await;
                 self.announce();
             }
+
             let result = StepResult::Done;
             self.change(Event::StepFinished {
                 ip: ip.clone(),
@@ -229,6 +239,7 @@ impl FakeCluster {
                 detail: String::new(),
             });
         }
+
         self.change(Event::OperationEnded {
             ip,
             operation,

@@ -1,4 +1,5 @@
-//! Tests that each partial fault breaks its own path and no other, and that the router filters sources.
+//! Tests that each partial fault breaks its own path and no other, and that the router filters
+//! sources.
 
 use super::*;
 use crate::layout::{MEETING_PORT, PEER_PORT};
@@ -54,6 +55,7 @@ impl Paths {
             "gra-meet-1",
             SocketAddr::new(layout.instances[0].address.ip(), MEETING_PORT),
         );
+
         Self(vec![
             ("client", CLIENTS, public, SMALL),
             ("large", CLIENTS, public, LARGE),
@@ -81,6 +83,7 @@ impl Paths {
             "ahosts",
             "gra-meet-1.lab.test.",
         ]);
+
         let found = lookup
             .env("RES_OPTIONS", "timeout:1 attempts:1")
             .output()
@@ -126,6 +129,7 @@ fn each_fault_breaks_only_its_paths(family: Family) {
     let Some((lab, layout)) = lab_with_nft(family) else {
         return;
     };
+
     let paths = Paths::start(&layout);
     paths.wait_until_broken("", "at first");
     for (fault, broken) in [
@@ -149,6 +153,7 @@ fn each_fault_breaks_only_its_paths(family: Family) {
         lab.heal_hosts().unwrap();
         paths.wait_until_broken("", &format!("after {fault}"));
     }
+
     let files = resolver::files_of(&namespace("gra-1"));
     assert!(files.exists());
     drop(lab);
@@ -173,10 +178,12 @@ fn heavy_loss_applies_to_both_directions() {
     let Some((lab, layout)) = lab_with_nft(Family::Ipv4) else {
         return;
     };
+
     let server = echo("gra-1", layout.public_address(layout.nodes[0].ip));
     let mut client = EchoClient::new(CLIENTS, layout.client(0), server);
     client.comes_through();
     lab.add_fault("gra-1", NetworkFault::HeavyLoss).unwrap();
+
     let mut answered = 0;
     // Two batches, because a socket's buffer holds only about 250 datagrams.
     for _ in 0..2 {
@@ -185,7 +192,9 @@ fn heavy_loss_applies_to_both_directions() {
         }
         answered += std::iter::from_fn(|| client.answer()).count();
     }
-    // 144 are expected, and 240 with loss in one direction. The chance of a result outside this range is below one in a million.
+
+    // 144 are expected, and 240 with loss in one direction. The chance of a result outside this
+    // range is below one in a million.
     assert!((94..=194).contains(&answered), "{answered} of 400");
 }
 
@@ -196,7 +205,9 @@ fn the_router_drops_foreign_source_addresses() {
         let Some((_lab, layout)) = lab_of(family) else {
             return;
         };
-        let (server, private) = (echo(CLIENTS, layout.client(0)), layout.nodes[0].ip);
+
+        let server = echo(CLIENTS, layout.client(0));
+        let private = layout.nodes[0].ip;
         EchoClient::new("gra-1", layout.public_address(private), server).comes_through();
         EchoClient::new("gra-1", private, echo(CLIENTS, layout.operator())).comes_through();
         assert_eq!(

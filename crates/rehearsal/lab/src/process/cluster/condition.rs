@@ -1,4 +1,5 @@
-//! Condition of the cluster's parts, derived from the actions of the drill and of the processes themselves.
+//! Condition of the cluster's parts, derived from the actions of the drill and of the processes
+//! themselves.
 
 use super::Cluster;
 use crate::lab::Disk;
@@ -29,6 +30,7 @@ impl Cluster {
                 NodeCondition::Gone
             };
         };
+
         let faults = self.network_faults(node);
         if self.is_cut(node.as_str()) {
             NodeCondition::Gone

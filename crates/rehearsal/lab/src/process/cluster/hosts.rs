@@ -8,7 +8,8 @@ use twinsite_drill::process_name::ProcessName;
 use twinsite_drill::scenario::network_fault::NetworkFault;
 use twinsite_model::NodeName;
 
-/// The files of the client-facing certificate: the shared name, and the name of the expired copy in the node's folder.
+/// The files of the client-facing certificate: the shared name, and the name of the expired copy in
+/// the node's folder.
 const CERTIFICATE: [(&str, &str); 2] = [("tls.pem", "ended.pem"), ("tls.key", "ended.key")];
 
 impl Cluster {
@@ -31,7 +32,8 @@ impl Cluster {
             .unwrap_or_default()
     }
 
-    /// Returns the names of the alarms that a notification has reported and none has ended. Empty outside a lab.
+    /// Returns the names of the alarms that a notification has reported and none has ended. Empty
+    /// outside a lab.
     pub fn notified_alarms(&self) -> BTreeSet<String> {
         self.webhook
             .as_ref()
@@ -53,18 +55,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Replaces the client-facing certificate on a node's host with an expired one. All hosts share the
-    /// folder, so only the node's own view of it changes. The change lasts until the node exits.
+    /// Replaces the client-facing certificate on a node's host with an expired one. All hosts share
+    /// the folder, so only the node's own view of it changes. The change lasts until the node
+    /// exits.
     pub fn end_certificate(&mut self, node: &NodeName) -> Result<(), ProcessError> {
         self.in_lab("end-certificate")?;
         let pid = self.pids().of(&ProcessName::Node(node.clone()));
         let pid = pid.ok_or_else(|| ProcessError::Unknown(ProcessName::Node(node.clone())))?;
         self.files.write_ended_certificate(node)?;
         for (name, ended) in CERTIFICATE {
-            let (ended, name) = (
-                self.files.of(node.as_str()).join(ended),
-                self.files.root().join(name),
-            );
+            let ended = self.files.of(node.as_str()).join(ended);
+            let name = self.files.root().join(name);
             lab::bind_for(pid, &ended, &name)?;
         }
         self.ended_certificates.insert(node.clone(), pid);
@@ -76,6 +77,7 @@ impl Cluster {
         for node in self.closed_ports.clone() {
             self.set_port_closed(&node, false)?;
         }
+
         for (node, pid) in std::mem::take(&mut self.ended_certificates) {
             if self.pids().of(&ProcessName::Node(node)) == Some(pid) {
                 let files = CERTIFICATE
@@ -86,6 +88,7 @@ impl Cluster {
                     .try_for_each(|file| lab::unbind_for(pid, &file))?;
             }
         }
+
         Ok(())
     }
 }

@@ -12,8 +12,8 @@ impl Cluster {
         self.run_redis_command(&redis::cmd("FLUSHALL")).await
     }
 
-    /// Makes the cluster's own Redis a replica without a reachable primary, or makes it writable again. A
-    /// replica serves reads and rejects writes.
+    /// Makes the cluster's own Redis a replica without a reachable primary, or makes it writable
+    /// again. A replica serves reads and rejects writes.
     pub async fn set_redis_replica(&self, replica: bool) -> Result<(), ProcessError> {
         let mut command = redis::cmd("REPLICAOF");
         if replica {
@@ -28,6 +28,7 @@ impl Cluster {
     async fn run_redis_command(&self, command: &redis::Cmd) -> Result<(), ProcessError> {
         self.own_redis()?;
         let client = redis::Client::open(format!("redis://{}/0", self.layout.redis()))?;
+
         // The server may just have been started.
         let began = Instant::now();
         let mut connection = loop {

@@ -25,8 +25,8 @@ impl OwnershipChecker {
         }
     }
 
-    /// Checks that at most one node answers for an address, and that tokens never decrease. Checking at each
-    /// step suffices, because no node begins to answer between steps.
+    /// Checks that at most one node answers for an address, and that tokens never decrease.
+    /// Checking at each step suffices, because no node begins to answer between steps.
     pub(crate) fn check(
         &mut self,
         nodes: &[Node],
@@ -43,6 +43,7 @@ impl OwnershipChecker {
                 if node.kernel.is_excused() {
                     continue;
                 }
+
                 if let Some((other, under)) = answering.replace((node.id, token)) {
                     let detail = format!(
                         "{ip}: {other} answers under {under}, {} under {token}",
@@ -51,14 +52,17 @@ impl OwnershipChecker {
                     oracle.report(Rule::OneAnswer, now, detail);
                 }
             }
+
             if answering == *known {
                 continue;
             }
+
             *known = answering;
             let Some((node, token)) = answering else {
                 trace.note(now, || format!("no node answers for {ip}"));
                 continue;
             };
+
             trace.mix(&[now, node.0, token.epoch.0]);
             trace.note(now, || format!("{node} answers for {ip} under {token}"));
             self.taken_over += 1;

@@ -1,6 +1,7 @@
 //! Checks the announcements of meeting instances:
 //!
-//! * A floating address is announced only at a site that answered for it, under a token as new as the agreed one.
+//! * A floating address is announced only at a site that answered for it, under a token as new as
+//!   the agreed one.
 //! * An older announcement never follows a newer one.
 //! * The final announcements match the agreed owners.
 
@@ -16,12 +17,14 @@ use std::time::Duration;
 use twinsite_model::spec::AnnounceMode;
 use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, SiteName, State, Timing};
 
-/// Maximum age of the routing behind an announcement: its validity at the observer, plus its delivery through the leader.
+/// Maximum age of the routing behind an announcement: its validity at the observer, plus its
+/// delivery through the leader.
 fn routing_age_max(timing: &Timing) -> TrueTime {
     nanos(4 * timing.provider_call + 2 * timing.lease + Duration::from_secs(3))
 }
 
-/// Checks a write. `clock_gap`: longest time for which a clock was stopped, which its node cannot measure.
+/// Checks a write. `clock_gap`: longest time for which a clock was stopped, which its node cannot
+/// measure.
 pub(crate) fn check(
     written: &WriteRecord,
     spec: &ClusterSpec,
@@ -39,6 +42,7 @@ pub(crate) fn check(
         newest,
         answered,
     } = written;
+
     if let Some(newest) = newest.filter(|newest| *newest > wanted.token) {
         let detail = format!(
             "{upstream}: {by} writes under {} after {newest}",
@@ -46,6 +50,7 @@ pub(crate) fn check(
         );
         oracle.report(Rule::AnnouncedGrows, now, detail);
     }
+
     let Some(ip) = spec
         .first_entrances()
         .find(|ip| ip.address == wanted.address)
@@ -67,10 +72,12 @@ pub(crate) fn check(
         }
         return;
     }
+
     let agreed = oracle.agreed.at(wanted.token, &ip.name);
     if answered.is_none() || *answered < agreed {
         let detail = format!(
-            "{upstream} is given {} by {by} under {}; the address was owned under {agreed:?}, but last served at {site} under {answered:?}",
+            "{upstream} is given {} by {by} under {}; the address was owned under {agreed:?}, \
+             but last served at {site} under {answered:?}",
             ip.name, wanted.token
         );
         oracle.report(Rule::AnnouncedFollows, now, detail);
@@ -93,7 +100,8 @@ pub(crate) fn misannounced(
         let agreed = state.announced.get(&upstream).map(|record| record.address);
         (address != expected || agreed != expected).then(|| {
             format!(
-                "{upstream} announces {address:?} and the agreed address is {agreed:?}; expected {expected:?}"
+                "{upstream} announces {address:?} and the agreed address is {agreed:?}; \
+                 expected {expected:?}"
             )
         })
     })

@@ -9,7 +9,8 @@ use crate::runtime::{Executor, Raft};
 use std::sync::Arc;
 use twinsite_model::Format;
 
-/// Returns the set of node indexes whose value is true. It omits the edge nodes, which follow the voters.
+/// Returns the set of node indexes whose value is true. It omits the edge nodes, which follow the
+/// voters.
 fn node_set(holds: impl IntoIterator<Item = bool>) -> NodeSet {
     let voters = holds.into_iter().take(PLACES_MAX);
     voters.enumerate().fold(0, |places, (place, holds)| {
@@ -35,7 +36,9 @@ impl SimulationRun {
         if let Some(state) = &state {
             self.excuses.record_moves(state, now);
         }
-        let (spec, mut in_back_off) = (Arc::clone(&self.plan.spec), 0);
+
+        let spec = Arc::clone(&self.plan.spec);
+        let mut in_back_off = 0;
         for ip in &spec.floating_ips {
             let answering = self.addresses.answers(&ip.name).map(|(node, _)| node);
             let routing = self.provider.routing(&ip.name);
@@ -59,6 +62,7 @@ impl SimulationRun {
             .upstreams
             .iter()
             .any(|upstream| self.sight.is_healthy(&upstream.name));
+
         let obstacles = || self.nodes.iter().map(|node| node.kernel.obstacle());
         let links = |holds: &dyn Fn(bool, bool) -> bool| {
             let is_cut = |from, to| self.net.is_cut(from, to) || self.net.is_refused(from, to);
@@ -75,6 +79,7 @@ impl SimulationRun {
                 .for_each(|(link, from)| *link = of(from));
             links
         };
+
         let running = node_set(self.nodes.iter().map(|node| node.raft().is_some()));
         Condition {
             // No voters count during a membership change, because the majority is about to change.
@@ -113,7 +118,8 @@ impl SimulationRun {
 
     /// Whether the network and the disks meet the timing assumptions.
     fn is_fair(&self) -> bool {
-        let (network_conditions, disk) = (self.net.conditions(), self.plan.disk);
+        let network_conditions = self.net.conditions();
+        let disk = self.plan.disk;
         let there_and_back = 2 * network_conditions.delay_max + nanos(disk.sync_max);
         network_conditions.lost == 0 && there_and_back <= nanos(self.plan.spec.timing().heartbeat)
     }

@@ -8,7 +8,8 @@ use crate::runtime::{Executor, Raft};
 use std::time::Duration;
 use twinsite_model::{FloatingIpName, State, Verdict};
 
-/// Grace period for an expired drill. The leader ends it immediately, but the state's wall clock may advance slowly.
+/// Grace period for an expired drill. The leader ends it immediately, but the state's wall clock
+/// may advance slowly.
 const DRILL_LATE: Duration = Duration::from_secs(5);
 
 /// Describes a drill that is still active after its deadline, if there is one.
@@ -28,7 +29,8 @@ impl SimulationRun {
     ///
     /// * There is one leader, and every node has the last acknowledged revision.
     /// * All verdicts are correct.
-    /// * Every address is answered by its agreed owner, and every instance announces the matching address.
+    /// * Every address is answered by its agreed owner, and every instance announces the matching
+    ///   address.
     /// * All clients of a room share one upstream.
     pub(crate) fn convergence_problem(&mut self) -> Option<String> {
         if let Some(replacement) = self.replacement {
@@ -37,6 +39,7 @@ impl SimulationRun {
         if self.disaster.recovering.is_some() {
             return Some("a forced recovery has not finished".to_owned());
         }
+
         let rafts: Vec<_> = self.kept().filter_map(Node::raft).collect();
         let Some(first) = rafts.first().filter(|_| rafts.len() == self.kept().count()) else {
             return Some(format!(
@@ -45,6 +48,7 @@ impl SimulationRun {
                 self.kept().count()
             ));
         };
+
         let state = first.state();
         self.log_problem(&rafts)
             .or_else(|| self.verdict_problem(&state))
@@ -70,6 +74,7 @@ impl SimulationRun {
         if leaders != 1 {
             return Some(format!("{leaders} nodes lead"));
         }
+
         // Allow one lease of lag, because followers learn of commits later and requests never stop.
         let known_to_all = Executor::now().saturating_sub(nanos(self.plan.spec.timing().lease));
         let expected = self.oracle.reached_by(known_to_all);
@@ -105,10 +110,14 @@ impl SimulationRun {
                 "{ip} is owned by {owner:?}, but answered for by {answering:?}"
             ));
         }
+
         let routing = self.provider.routing(ip)?;
         let call = state.floating_ips[ip].call.as_ref();
         let is_well = !routing.busy && routing.to == owner.map(|(node, _)| node) && call.is_none();
-        (!is_well).then(|| format!("{ip} is owned by {owner:?}, but the provider has {routing:?} and the provider call is {call:?}"))
+        (!is_well).then(|| format!(
+            "{ip} is owned by {owner:?}, but the provider has {routing:?} and the provider call \
+             is {call:?}"
+        ))
     }
 
     /// Ignores the instances of a permanently lost site, because no node updates them.
@@ -132,6 +141,7 @@ impl SimulationRun {
                 what.unwrap_or_else(|| "starting".to_owned())
             )
         });
+
         let addresses = self.addresses.all().map(|ip| {
             let owners = self.nodes.iter().filter_map(Node::raft).map(|raft| {
                 let state = raft.state();
@@ -143,7 +153,8 @@ impl SimulationRun {
                     )
                 })
             });
-            let (owners, answers) = (owners.collect::<Vec<_>>(), self.addresses.answers(ip));
+            let owners = owners.collect::<Vec<_>>();
+            let answers = self.addresses.answers(ip);
             let routing = self.provider.routing(ip);
             format!(" {ip}: answered by {answers:?}, owned by {owners:?}, provider {routing:?};")
         });
@@ -152,18 +163,22 @@ impl SimulationRun {
 }
 
 fn describe_node(raft: &Raft) -> String {
-    let (status, state) = (raft.status().borrow().clone(), raft.state());
+    let status = raft.status().borrow().clone();
+    let state = raft.state();
     let formats: Vec<_> = state
         .nodes
         .values()
         .map(|recorded| recorded.format_max.0)
         .collect();
-    let (revision, format, stopped) = (state.revision, state.format.0, &status.stopped);
+    let revision = state.revision;
+    let format = state.format.0;
+    let stopped = &status.stopped;
     let role = if status.is_leader {
         "leader"
     } else {
         "follower"
     };
+
     let leads = if status.is_leader {
         format!(
             ", changing {}, members {:?}",
@@ -174,6 +189,7 @@ fn describe_node(raft: &Raft) -> String {
     };
     let term = status.term;
     format!(
-        "{role} of term {term}, state {revision} in format {format} of {formats:?}, stopped {stopped:?}{leads}"
+        "{role} of term {term}, state {revision} in format {format} of {formats:?}, stopped \
+         {stopped:?}{leads}"
     )
 }

@@ -1,5 +1,6 @@
-//! The reasons for which an address may stay at a holder that does not serve. `docs/explanation/safety.md` lists them. Each is
-//! derived from the world at every step, so it ends when its cause ends.
+//! The reasons for which an address may stay at a holder that does not serve.
+//! `docs/explanation/safety.md` lists them. Each is derived from the world at every step, so it
+//! ends when its cause ends.
 
 use super::liveness::{Excuse, NodeSet, PLACES_MAX, Visibility};
 use crate::clock::{MS, TrueTime};
@@ -70,7 +71,8 @@ impl Excuses {
 }
 
 impl SimulationRun {
-    /// Returns the present excuses of an address. `holder` is the index of the node that clients reach.
+    /// Returns the present excuses of an address. `holder` is the index of the node that clients
+    /// reach.
     pub(super) fn excuse(
         &mut self,
         ip: &FloatingIpSpec,
@@ -86,6 +88,7 @@ impl SimulationRun {
             ..Excuse::default()
         };
         let Some(holder) = holder else { return excuse };
+
         let Some(obstacle) = self.nodes[holder]
             .kernel
             .obstacle()
@@ -96,6 +99,7 @@ impl SimulationRun {
                 .insert((ip.name.clone(), self.nodes[holder].id), Executor::now());
             return excuse;
         };
+
         Excuse {
             visibility: self.visibility(ip, holder, obstacle),
             waiting: self.waiting(ip, holder, obstacle),
@@ -108,6 +112,7 @@ impl SimulationRun {
         if obstacle == Obstacle::NoCarrier {
             return 0;
         }
+
         let served_at = self
             .excuses
             .served_at
@@ -120,6 +125,7 @@ impl SimulationRun {
         {
             return NodeSet::MAX;
         }
+
         let nodes = self.nodes.iter().take(PLACES_MAX).enumerate();
         nodes
             .filter(|(_, node)| self.excuses.is_in_back_off(&ip.name, node.id))
@@ -140,6 +146,7 @@ impl SimulationRun {
         if !obstacle.needs_observers() {
             return Visibility::Located;
         }
+
         let observers = (0..self.nodes.len())
             .filter(|node| self.shows_fault(ip, *node, holder, obstacle))
             .count();
@@ -148,6 +155,7 @@ impl SimulationRun {
             Obstacle::BansWitness,
             Obstacle::LossyProbes,
         ]);
+
         let to_observers = match observers {
             0 => Visibility::Invisible,
             _ if are_probes_disturbed => Visibility::Unlocated,
@@ -172,11 +180,9 @@ impl SimulationRun {
         holder: usize,
         obstacle: Obstacle,
     ) -> bool {
-        let (node, holder_id, nodes) = (
-            &self.nodes[place],
-            self.nodes[holder].id,
-            &self.plan.spec.nodes,
-        );
+        let node = &self.nodes[place];
+        let holder_id = self.nodes[holder].id;
+        let nodes = &self.plan.spec.nodes;
         let is_cut = |from, to| self.net.is_cut(from, to) || self.net.is_refused(from, to);
         let works = place != holder
             && self.is_within_timings(place)
@@ -186,6 +192,7 @@ impl SimulationRun {
         let Some(running) = node.running().filter(|_| works) else {
             return false;
         };
+
         // A firewall may never have admitted this observer.
         let ports = running.prober.ports(&ip.name).states;
         let has_reached = |port: Option<&u16>| {

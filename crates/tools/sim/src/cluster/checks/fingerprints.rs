@@ -8,7 +8,8 @@ use xxhash_rust::xxh64::xxh64;
 /// Number of states in the cache.
 const RECENT_MAX: usize = 16;
 
-/// Cache of recent hashes. Every node reaches the same states, and a comparison costs much less than an encoding.
+/// Cache of recent hashes. Every node reaches the same states, and a comparison costs much less
+/// than an encoding.
 #[derive(Default)]
 pub(super) struct Fingerprints(VecDeque<(Arc<State>, u64)>);
 
@@ -45,6 +46,7 @@ mod tests {
             })),
             first
         );
+
         assert_ne!(
             fingerprints.of(&Arc::new(State {
                 moves: Epoch(7),

@@ -1,4 +1,5 @@
-//! The rule that the headline is never good while clients fail, and never critical while all are served.
+//! The rule that the headline is never good while clients fail, and never critical while all are
+//! served.
 
 use crate::clock::{MS, TrueTime, nanos};
 use crate::cluster::faults::kinds::ClusterFault;
@@ -63,7 +64,8 @@ impl SimulationRun {
 
     /// Checks the leaders' headlines against what clients get.
     pub(crate) fn check_headline(&mut self) {
-        let (now, spec) = (Executor::now(), Arc::clone(&self.plan.spec));
+        let now = Executor::now();
+        let spec = Arc::clone(&self.plan.spec);
         for ip in &spec.floating_ips {
             // The checker of ownership does not see a machine that was paused with its clock.
             let is_hidden = self
@@ -77,9 +79,11 @@ impl SimulationRun {
                 self.headlines.served.insert(ip.name.clone(), now);
             }
         }
+
         if self.headlines.elected.0 != self.oracle.elections {
             self.headlines.elected = (self.oracle.elections, now);
         }
+
         let oldest = self.headlines.served.values().min().copied().unwrap_or(now);
         // Other runs have faults of Redis, providers or announcements, which are critical too.
         let is_watched = matches!(self.plan.lasting, Some(ClusterFault::Partial(_)));
@@ -92,6 +96,7 @@ impl SimulationRun {
         {
             self.headlines.affected_at = now;
         }
+
         let responses = std::mem::take(&mut *self.headlines.responses.lock());
         for (asked_at, view) in responses {
             if asked_at >= oldest + OUTDATED_MAX && view.0.headline.severity() == Severity::Good {
@@ -101,6 +106,7 @@ impl SimulationRun {
                 );
                 self.oracle.report(Rule::HeadlineIsTrue, now, detail);
             }
+
             if asked_at >= self.headlines.affected_at + OUTDATED_MAX
                 && view.0.headline.severity() == Severity::Critical
             {
@@ -112,6 +118,7 @@ impl SimulationRun {
             }
             self.headlines.newest = Some(view);
         }
+
         if now >= oldest.min(self.headlines.affected_at) + OUTDATED_MAX
             && now >= self.headlines.asked_at + 500 * MS
         {
@@ -124,6 +131,7 @@ impl SimulationRun {
     fn ask_leaders(&mut self) {
         let now = Executor::now();
         self.headlines.asked_at = now;
+
         for node in (0..self.nodes.len())
             .filter(|node| self.is_within_timings(*node))
             .map(|node| &self.nodes[node])
@@ -131,6 +139,7 @@ impl SimulationRun {
             let (Some(process), Some(running)) = (node.process, node.running()) else {
                 continue;
             };
+
             let responses = Arc::clone(&self.headlines.responses);
             drop(spawn(process, async move {
                 let state = running.context.raft.state();
@@ -144,6 +153,7 @@ impl SimulationRun {
                         controller.alarms(),
                     ))
                 };
+
                 let view = running
                     .context
                     .controller_task

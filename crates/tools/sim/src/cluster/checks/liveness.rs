@@ -1,8 +1,8 @@
-//! The liveness rule. If one majority of the voters and one node that can serve an address stay healthy for a
-//! given time, external clients are served at that address.
+//! The liveness rule. If one majority of the voters and one node that can serve an address stay
+//! healthy for a given time, external clients are served at that address.
 //!
-//! The majority must be the same throughout. "Some majority at each moment" would blame the nodes for
-//! elections that a changing network does not let them finish.
+//! The majority must be the same throughout. "Some majority at each moment" would blame the nodes
+//! for elections that a changing network does not let them finish.
 
 use super::oracle::Oracle;
 use crate::clock::{TrueTime, nanos};
@@ -57,7 +57,8 @@ pub(crate) enum Visibility {
     Located,
     /// Only the holder's probe target locates the fault, which takes [`TARGET_DETECTION`].
     ByTarget,
-    /// Probes fail, but the observer or the provider may be the cause. The address moves after a minute.
+    /// Probes fail, but the observer or the provider may be the cause. The address moves after a
+    /// minute.
     Unlocated,
     /// No probe shows the fault.
     Invisible,
@@ -66,7 +67,8 @@ pub(crate) enum Visibility {
 /// Time for which a routed address waits for its crashed owner to restart.
 const RESTART: Duration = Duration::from_secs(10);
 
-/// Time until a probe target counts as silent: the interval and the timeout of its probes, and a second failure.
+/// Time until a probe target counts as silent: the interval and the timeout of its probes, and a
+/// second failure.
 const TARGET_DETECTION: Duration = Duration::from_secs(4);
 
 fn members(places: NodeSet) -> impl Iterator<Item = usize> {
@@ -74,7 +76,8 @@ fn members(places: NodeSet) -> impl Iterator<Item = usize> {
 }
 
 impl Condition {
-    /// Whether the majority and the candidate are healthy, and no other node disrupts their elections.
+    /// Whether the majority and the candidate are healthy, and no other node disrupts their
+    /// elections.
     fn is_well(&self, quorum: NodeSet, candidate: usize) -> bool {
         let all = quorum | 1 << candidate;
         let hear_all = |place: usize| (self.hears[place] | 1 << place) & all == all;
@@ -116,8 +119,8 @@ impl Limits {
             unlocated: limit(Duration::from_mins(1)),
             by_target: limit(TARGET_DETECTION),
             attempt: limit(timing.attempt_limit()),
-            // The cluster waits for the owner to restart, then waits out the last owner's call. Another node
-            // then reads the routing, calls the provider and verifies the result.
+            // The cluster waits for the owner to restart, then waits out the last owner's call.
+            // Another node then reads the routing, calls the provider and verifies the result.
             provider: limit(RESTART + 4 * timing.outlast(timing.provider_call)),
         }
     }
@@ -183,6 +186,7 @@ impl LivenessChecker {
             let places = places.fold(0, |places, (place, _)| places | 1 << place);
             (ip.name.clone(), places, ip.provider.is_routed())
         });
+
         // Edge nodes follow the voters, and belong to no majority.
         let voters = spec.nodes.iter().filter(|node| node.kind.votes()).count();
         Self::new(&spec.timing(), voters, addresses)
@@ -204,6 +208,7 @@ impl LivenessChecker {
         };
         let groups =
             majorities.flat_map(|quorum| (0..nodes).map(move |candidate| group(quorum, candidate)));
+
         let addresses = addresses.into_iter().map(|(ip, candidates, is_routed)| {
             (
                 ip,
@@ -217,6 +222,7 @@ impl LivenessChecker {
                 },
             )
         });
+
         Self {
             limits: Limits::of(timing),
             condition: Condition::default(),
@@ -234,7 +240,8 @@ impl LivenessChecker {
         self.limits.takeover
     }
 
-    /// Returns the longest downtime that the rule allows. `is_running` means that the owner runs but clients cannot reach it.
+    /// Returns the longest downtime that the rule allows. `is_running` means that the owner runs
+    /// but clients cannot reach it.
     pub(crate) fn longest(&self, is_running: bool) -> TrueTime {
         let Limits {
             takeover,
@@ -244,6 +251,7 @@ impl LivenessChecker {
             provider,
             ..
         } = self.limits;
+
         let routed = self.addresses.values().any(|address| address.is_routed);
         let detection = if routed {
             unlocated + detection
@@ -267,7 +275,8 @@ impl LivenessChecker {
         }
     }
 
-    /// Ignores downtime before this time, because an operator has aborted a move or deposed the leader.
+    /// Ignores downtime before this time, because an operator has aborted a move or deposed the
+    /// leader.
     pub(crate) fn restart(&mut self, until: TrueTime) {
         self.excused = self.excused.max(until);
     }
@@ -280,6 +289,7 @@ impl LivenessChecker {
                 (group.is_well, group.since) = (is_well, now);
             }
         }
+
         let before = std::mem::replace(&mut self.condition, condition);
         let unable = |condition: &Condition| condition.running & !condition.able;
         for place in members(unable(&before) | unable(&condition)) {
@@ -303,11 +313,13 @@ impl LivenessChecker {
         let Some(address) = self.addresses.get_mut(ip) else {
             return;
         };
+
         address.holder = members(holders).next().or(address.holder);
         members(excuse.waiting).for_each(|place| address.waited[place] = now);
         if address.visibility.0 != excuse.visibility {
             address.visibility = (excuse.visibility, now);
         }
+
         let is_excused = excuse.by_operator
             || match address.visibility {
                 (Visibility::Located, _) => false,
@@ -319,6 +331,7 @@ impl LivenessChecker {
             address.answered = now;
             return;
         }
+
         let address = address.clone();
         let unserved_since = address.answered.max(self.excused);
         let routed = if address.is_routed {
@@ -334,6 +347,7 @@ impl LivenessChecker {
         if now.saturating_sub(unserved_since) <= self.limits.takeover + routed {
             return;
         }
+
         self.judged += 1;
         let may_own = |group: &&Group| address.candidates >> group.candidate & 1 == 1;
         let candidates = self
@@ -346,14 +360,17 @@ impl LivenessChecker {
             .filter(|group| applied >> group.candidate & 1 == 1)
             .min_by_key(|group| available_since(group));
         let Some(group) = longest else { return };
+
         let since = unserved_since.max(available_since(group));
         let allowed =
             self.limits.takeover + routed + self.more_time(&address, group.candidate, since);
         if now.saturating_sub(since) <= allowed {
             return;
         }
+
         let detail = format!(
-            "{ip} is unserved for {:.3} s (limit {:.3} s), although the nodes {:05b} (one bit per node, from the right) were healthy and the node at index {} could serve it",
+            "{ip} is unserved for {:.3} s (limit {:.3} s), although the nodes {:05b} (one bit \
+             per node, from the right) were healthy and the node at index {} could serve it",
             (now - since) as f64 / 1e9,
             allowed as f64 / 1e9,
             group.quorum,
@@ -370,6 +387,7 @@ impl LivenessChecker {
             .filter(|place| *place != candidate && Some(*place) != holder)
             .filter(was_unable)
             .count() as u64;
+
         let detection = if holder.as_ref().is_some_and(was_unable) {
             self.limits.detection
         } else {
@@ -487,6 +505,7 @@ mod tests {
             broken_after(&mut liveness(), bridged, 0).is_some(),
             "two parts, of which one is a majority"
         );
+
         (bridged.hears[1], bridged.apart[1]) = (0b00101, 0b11000);
         (bridged.hears[2], bridged.apart[2]) = (0b11110, 0b00001);
         assert_eq!(broken_after(&mut liveness(), bridged, 0), None);
@@ -514,6 +533,7 @@ mod tests {
             serving: 0b01110,
             ..well()
         };
+
         let limits = Limits::of(&Timing::of(Profile::Lan));
         let delay = |excuse: Excuse, lasts: TrueTime| {
             let excuse = |time| {
@@ -526,20 +546,20 @@ mod tests {
             let after = broken_despite(&mut liveness(), unreached, 0b00001, excuse)?;
             Some((after - limits.takeover - limits.detection + 500 * MS) / (1_000 * MS))
         };
+
         let with = |visibility| Excuse {
             visibility,
             ..Excuse::default()
         };
-        let (paused, waiting) = (
-            Excuse {
-                by_operator: true,
-                ..Excuse::default()
-            },
-            |waiting| Excuse {
-                waiting,
-                ..Excuse::default()
-            },
-        );
+        let paused = Excuse {
+            by_operator: true,
+            ..Excuse::default()
+        };
+        let waiting = |waiting| Excuse {
+            waiting,
+            ..Excuse::default()
+        };
+
         for excuse in [
             paused,
             with(Visibility::Unlocated),
@@ -548,6 +568,7 @@ mod tests {
         ] {
             assert_eq!(delay(excuse, 7_000 * MS), Some(7), "{excuse:?}");
         }
+
         assert_eq!(delay(with(Visibility::ByTarget), TrueTime::MAX), Some(4));
         assert_eq!(delay(with(Visibility::Unlocated), TrueTime::MAX), Some(60));
         assert_eq!(

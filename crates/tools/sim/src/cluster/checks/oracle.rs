@@ -1,5 +1,5 @@
-//! Checks the consensus from outside the nodes: one log, one leader per term, no lost acknowledged write, and
-//! no stale read.
+//! Checks the consensus from outside the nodes: one log, one leader per term, no lost acknowledged
+//! write, and no stale read.
 
 use super::fingerprints::Fingerprints;
 use crate::clock::TrueTime;
@@ -16,7 +16,8 @@ use twinsite_model::{
 
 /// The last observed state of a node.
 struct NodeObservation {
-    /// The node's incarnation. After a crash, a node may show an older state until a leader contacts it.
+    /// The node's incarnation. After a crash, a node may show an older state until a leader
+    /// contacts it.
     incarnation: u64,
     state: Arc<State>,
     leads: Option<u64>,
@@ -96,8 +97,8 @@ impl Oracle {
         newest.unwrap_or_default()
     }
 
-    /// Returns the newest revision that any node had by then. Discards older records, because callers never
-    /// ask for earlier times.
+    /// Returns the newest revision that any node had by then. Discards older records, because
+    /// callers never ask for earlier times.
     pub(crate) fn reached_by(&mut self, then: TrueTime) -> (Generation, Revision) {
         let newest = self
             .reached
@@ -141,7 +142,8 @@ impl Oracle {
         now: TrueTime,
         trace: &mut Trace,
     ) {
-        let (id, incarnation) = (node.id, node.incarnations);
+        let id = node.id;
+        let incarnation = node.incarnations;
         let before = self.seen.get(&id);
         if before.is_none_or(|before| before.leads != leads)
             && let Some(term) = leads
@@ -150,6 +152,7 @@ impl Oracle {
             trace.note(now, || format!("{id} leads in term {term}"));
             let leaders = &mut self.eras.entry(generation).or_default().leaders;
             self.elections += u64::from(!leaders.contains_key(&term));
+
             let first = *leaders.entry(term).or_insert(id);
             if first != id {
                 self.report(
@@ -159,6 +162,7 @@ impl Oracle {
                 );
             }
         }
+
         let before = self.seen.get(&id);
         if before.is_none_or(|before| before.state.revision != state.revision) {
             let was = before.map(|before| before.state.revision);
@@ -171,6 +175,7 @@ impl Oracle {
             }
             self.moved(id, generation, was, &state, now, trace);
         }
+
         self.seen.insert(
             id,
             NodeObservation {
@@ -198,10 +203,12 @@ impl Oracle {
                 format!("{id} went back from {was} to {revision}"),
             );
         }
+
         self.reached.entry((generation, revision)).or_insert(now);
         self.agreed.note(state);
         self.is_founded |= state.spec.is_some();
         self.recorded.extend(state.nodes.keys());
+
         let print = self.fingerprints.of(state);
         trace.mix(&[now, id.0, revision.0, print]);
         let newest = state
@@ -217,6 +224,7 @@ impl Oracle {
                 .filter(|ip| overtaken(ip))
                 .count() as u64;
         }
+
         let (known, request) = generation_history
             .history
             .entry(revision)
@@ -228,6 +236,7 @@ impl Oracle {
                 format!("the state of {id} at {revision} differs from the state seen there before");
             self.report(Rule::SameState, now, detail);
         }
+
         if let Some(acknowledged) = acknowledged
             && request.as_ref() != Some(&acknowledged)
         {
@@ -305,6 +314,7 @@ fn stale_pin(before: &State, after: &State) -> Option<String> {
         let known = before.sessions.pins.get(room);
         known.is_some_and(|known| (&known.upstream, known.token) == (&pin.upstream, pin.token))
     };
+
     let placed = after
         .sessions
         .pins
@@ -337,8 +347,8 @@ fn trace_moves(before: &State, after: &State, now: TrueTime, trace: &mut Trace) 
     }
 }
 
-/// The tokens that the current Redis data set has seen. They are derived from its responses, independently of
-/// its stored token.
+/// The tokens that the current Redis data set has seen. They are derived from its responses,
+/// independently of its stored token.
 #[derive(Debug, Default)]
 pub(crate) struct Fence {
     pub(crate) newest: Option<Token>,
@@ -360,7 +370,8 @@ impl OwnerHistory {
         });
     }
 
-    /// Returns an address's token at this move count. A count that was never observed uses the previous one.
+    /// Returns an address's token at this move count. A count that was never observed uses the
+    /// previous one.
     pub(crate) fn at(&self, count: Token, ip: &FloatingIpName) -> Option<Token> {
         self.0.range(..=count).next_back()?.1.get(ip).copied()
     }

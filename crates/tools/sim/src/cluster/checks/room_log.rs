@@ -62,7 +62,8 @@ impl QuorumLossTracker {
 
     /// Returns the time at which the quorum was lost, once every earlier decision has finished.
     pub(crate) fn since(&self) -> Option<SimInstant> {
-        // Read the view here, because its watcher task may run after a placement has already used the new view.
+        // Read the view here, because its watcher task may run after a placement has already used
+        // the new view.
         self.see();
         let since = *self.since.lock();
         since.filter(|since| SimInstant::now() - *since > DECIDED_TIMEOUT)

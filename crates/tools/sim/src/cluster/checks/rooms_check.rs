@@ -1,5 +1,5 @@
-//! Checks of session placement: writes are fenced, a store that lost data splits no room, and every room
-//! converges to one upstream.
+//! Checks of session placement: writes are fenced, a store that lost data splits no room, and every
+//! room converges to one upstream.
 
 use super::oracle::Fence;
 use crate::clock::{MS, TrueTime};
@@ -28,6 +28,7 @@ impl SimulationRun {
         for detail in broken {
             self.oracle.report(Rule::QuorumFirst, now, detail);
         }
+
         let noted = self.meetings.redis.as_ref().map(Redis::take_events);
         for (at, noted) in noted.into_iter().flatten() {
             match noted {
@@ -52,6 +53,7 @@ impl SimulationRun {
                             format!("Redis accepted a write under {token} after {newest:?}");
                         self.oracle.report(Rule::SessionTokens, at, detail);
                     }
+
                     if kept < self.fence.kept {
                         let before = self.fence.kept;
                         let detail = format!(
@@ -59,6 +61,7 @@ impl SimulationRun {
                         );
                         self.oracle.report(Rule::SessionTokens, at, detail);
                     }
+
                     self.fence.newest = self.fence.newest.max(Some(token));
                     self.fence.kept = kept;
                     if let Some(detail) =
@@ -83,19 +86,22 @@ impl SimulationRun {
         if age.is_some_and(|age| u128::from(age) >= self.meetings.settle.as_millis()) {
             return None;
         }
+
         if !peers_asked {
             return Some(format!(
                 "{by} created {room} in a store emptied {age:?} ms ago, without querying its peers"
             ));
         }
-        // A peer that knew the room for longer than `KNOWN_FOR` was asked and should have reported it.
-        // Machines that joined later are exempt.
+
+        // A peer that knew the room for longer than `KNOWN_FOR` was asked and should have reported
+        // it. Machines that joined later are exempt.
         let first = |node: NodeId| self.plan.spec.node(node).is_some();
         let peers = self.nodes.iter().find(|node| node.id == by)?.end.others();
         let others = self
             .nodes
             .iter()
             .filter(|node| peers.contains(&node.id) && first(node.id));
+
         let mut known = others.filter_map(|node| {
             node.running()?
                 .rooms
@@ -103,7 +109,8 @@ impl SimulationRun {
         });
         let there = known.find(|_| !replaces)?;
         Some(format!(
-            "{by} created {room} at {upstream} after no peer reported it, but the room was known to be at {there}"
+            "{by} created {room} at {upstream} after no peer reported it, but the room was \
+             known to be at {there}"
         ))
     }
 
@@ -114,12 +121,13 @@ impl SimulationRun {
             .collect()
     }
 
-    /// Describes the first unmet expectation at the end. All clients of a room share one upstream, every node
-    /// agrees once gossip could reach it, and the store has the nodes' pins.
+    /// Describes the first unmet expectation at the end. All clients of a room share one upstream,
+    /// every node agrees once gossip could reach it, and the store has the nodes' pins.
     pub(super) fn room_convergence_problem(&self) -> Option<String> {
         let nodes = self.rooms_of_kept();
         let live = || nodes.iter().flat_map(Rooms::live);
         let in_use: BTreeSet<RoomKey> = live().map(|(room, _)| room).collect();
+
         let long: BTreeSet<RoomKey> = nodes.iter().flat_map(Rooms::long_live).collect();
         for room in &in_use {
             let stored = self.stored(*room);
@@ -135,6 +143,7 @@ impl SimulationRun {
                     "the nodes have {room} at {known:?}, but the store has it at {stored:?}"
                 ));
             }
+
             let elsewhere = live().find(|(live, at)| live == room && Some(at) != stored.as_ref());
             if let Some((_, at)) = elsewhere {
                 return Some(format!(
@@ -142,6 +151,7 @@ impl SimulationRun {
                 ));
             }
         }
+
         let redis = self.meetings.redis.as_ref()?;
         let known = nodes.iter().flat_map(|rooms| rooms.sessions.snapshot());
         let mut stored = known.filter(|update| update.pin.version >= FIRST_STORE_VERSION);

@@ -1,4 +1,5 @@
-//! Checks the watch API: each watcher sees every change of its node once, in order, with the same events as all others.
+//! Checks the watch API: each watcher sees every change of its node once, in order, with the same
+//! events as all others.
 
 use crate::cluster::seeded_bug::SeededBug;
 use crate::runtime::Raft;
@@ -48,6 +49,7 @@ impl Watches {
     pub(crate) async fn watch(self, node: NodeId, raft: Raft, mistake: Option<SeededBug>) {
         let misses = mistake == Some(SeededBug::WatchMisses);
         let mut passed = 0_u64;
+
         while !self.records().is_off {
             let (state, mut changes) = raft.subscribe();
             let mut stretch = self
@@ -58,6 +60,7 @@ impl Watches {
                 if misses && passed.is_multiple_of(100) {
                     continue;
                 }
+
                 let mut seen = self.records();
                 if change.skipped {
                     let moves = change
@@ -72,13 +75,15 @@ impl Watches {
                     seen.note(stretch, change.revision, &change.events);
                 }
             }
+
             if raft.status().borrow().stopped.is_some() {
                 return;
             }
         }
     }
 
-    /// Returns the number of snapshots that watched nodes installed, and how many of them arrived during a move.
+    /// Returns the number of snapshots that watched nodes installed, and how many of them arrived
+    /// during a move.
     pub(crate) fn snapshots(&self) -> (u64, u64) {
         let seen = self.records();
         (seen.snapshots, seen.snapshots_in_a_move)
@@ -143,6 +148,7 @@ impl WatchRecords {
                 stretch.node
             ));
         }
+
         if revision <= stretch.last {
             self.wrong = Some(format!(
                 "{} reports {revision} after {}",

@@ -1,5 +1,5 @@
-//! Disaster recovery: all machines but one are lost, and an operator recovers the cluster from the survivor.
-//! One lost machine later returns with its disk and must not rejoin.
+//! Disaster recovery: all machines but one are lost, and an operator recovers the cluster from the
+//! survivor. One lost machine later returns with its disk and must not rejoin.
 
 use crate::clock::MS;
 use crate::cluster::pending::{Disaster, FaultRepair, RESTART_MAX, RequestOutcome};
@@ -16,9 +16,9 @@ use twinsite_model::Generation;
 const DECIDED_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl SimulationRun {
-    /// Starts a disaster. The survivor is a member that may own an address. This happens at most once per
-    /// run, and never during a membership change. An operator who has just replaced a machine would know
-    /// which of the two is the member.
+    /// Starts a disaster. The survivor is a member that may own an address. This happens at most
+    /// once per run, and never during a membership change. An operator who has just replaced a
+    /// machine would know which of the two is the member.
     pub(super) fn disaster(&mut self) {
         let survivors: Vec<_> = (0..self.nodes.len())
             .filter(|node| self.could_survive(*node))
@@ -32,11 +32,13 @@ impl SimulationRun {
         {
             return;
         }
+
         let survivor = survivors[self.random.usize(..survivors.len())];
         self.count("disasters", 1);
         for node in 0..self.nodes.len() {
             self.power_off(node);
         }
+
         let lost: BTreeSet<_> = (0..self.nodes.len())
             .filter(|node| *node != survivor)
             .collect();
@@ -52,6 +54,7 @@ impl SimulationRun {
             lost: named.collect(),
             attested: true,
         };
+
         let back = lost.iter().copied().nth(self.random.usize(..lost.len()));
         self.disaster = Disaster {
             lost,
@@ -60,13 +63,16 @@ impl SimulationRun {
             note: None,
         };
         self.undo_later(survivor, FaultRepair::StartRedis, RESTART_MAX);
+
         // The operator frees disk space before recovering a node.
         let health = self.plan.disk;
         self.nodes[survivor]
             .disk
             .set_health(|present| *present = health);
+
         let decided = Duration::from_nanos(self.around(DECIDED_TIMEOUT / 2));
-        let (disk, id) = (self.nodes[survivor].disk.clone(), self.nodes[survivor].id);
+        let disk = self.nodes[survivor].disk.clone();
+        let id = self.nodes[survivor].id;
         let heard = Arc::clone(&self.heard);
         drop(spawn(ProcessId::WORLD, async move {
             SimRuntime::sleep(decided).await;
@@ -80,7 +86,8 @@ impl SimulationRun {
     }
 
     fn could_survive(&self, node: usize) -> bool {
-        let (id, place) = (self.nodes[node].id, self.plan.spec.nodes.get(node));
+        let id = self.nodes[node].id;
+        let place = self.plan.spec.nodes.get(node);
         let may_own = place.is_some_and(|node| node.kind.may_own());
         may_own
             && self.nodes[node].raft().is_some_and(|raft| {
@@ -101,6 +108,7 @@ impl SimulationRun {
         self.disaster.note = Some((survivor, note));
         self.disaster.returns = back;
         self.start(survivor);
+
         // The host's services stayed down during the disk recovery.
         self.managed
             .iter_mut()

@@ -55,6 +55,7 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
             may_be_closed: false,
             lost: Vec::new(),
         };
+
         for _ in 0..EPISODES {
             if run.settle() {
                 run.episode();
@@ -74,6 +75,7 @@ fn add_second_entrance(plan: &mut Plan) {
         ..plan.clone()
     }
     .without_random_failures();
+
     let spec = Arc::make_mut(&mut plan.spec);
     (spec.redis, spec.policy.failovers_max) = (base().redis, 1_000);
     let is_routed = spec
@@ -83,6 +85,7 @@ fn add_second_entrance(plan: &mut Plan) {
         .count()
         == 2;
     spec.floating_ips.truncate(1);
+
     let sites: Vec<_> = spec
         .sites
         .iter()
@@ -90,6 +93,7 @@ fn add_second_entrance(plan: &mut Plan) {
         .map(|site| site.name.clone())
         .collect();
     (spec.floating_ips[0].sites, spec.floating_ips[0].failback) = (sites.clone(), Failback::Manual);
+
     let first = &spec.floating_ips[0];
     let second = FloatingIpSpec {
         name: FloatingIpName::new("second").expect("it is a name"),
@@ -98,6 +102,7 @@ fn add_second_entrance(plan: &mut Plan) {
         sites: sites.iter().rev().cloned().collect(),
         ..first.clone()
     };
+
     let node = spec
         .nodes
         .iter()
@@ -119,6 +124,7 @@ impl EntranceRun {
         else {
             return;
         };
+
         let witness = self.nodes(|_, kind| kind == NodeKind::Witness)[0];
         match self.cluster.random.u32(..8) {
             _ if active == standby => return self.switch_over(),
@@ -144,7 +150,9 @@ impl EntranceRun {
         let is_heard = self.wait(self.cluster.plan.convergence_timeout(), witness_leads);
         self.cluster
             .note(|| format!("{active} and {standby} are cut apart"));
-        let (spec, moves) = (Arc::clone(&self.cluster.plan.spec), self.moves());
+
+        let spec = Arc::clone(&self.cluster.plan.spec);
+        let moves = self.moves();
         for (here, there) in [(active, standby), (standby, active)] {
             let far = spec
                 .upstreams
@@ -161,12 +169,14 @@ impl EntranceRun {
                 }
             }
         }
+
         self.may_be_closed = true;
         if !is_heard {
             // Any other leader hears only its own side, and cannot send the order.
             self.wait(self.long_delay + ALLOWANCE, |_| false);
             return;
         }
+
         let is_mended = |run: &Self| {
             let state = run.cluster.leader_state();
             let beyond = state
@@ -174,6 +184,7 @@ impl EntranceRun {
                 .map(|state| state.upstreams_at(standby, Verdict::Healthy).count());
             run.is_closed() && beyond == Some(0) && run.moves() == moves
         };
+
         let limit = self.long_delay + ALLOWANCE;
         if !self.expect(
             Rule::CutEntranceCloses,
@@ -183,8 +194,10 @@ impl EntranceRun {
         ) {
             return;
         }
+
         self.cluster.count("entrances that closed in a cut", 1);
         let is_open = |run: &Self| !run.is_closed();
+
         match self.cluster.random.u32(..12) {
             0 => {
                 self.lose(&[witness]);
@@ -229,6 +242,7 @@ impl EntranceRun {
         let Some((_, controller, process)) = self.cluster.some_leader() else {
             return;
         };
+
         let site = self.site_of(&self.first);
         let Some(other) = self
             .first
@@ -238,11 +252,10 @@ impl EntranceRun {
         else {
             return;
         };
-        let (ip, kind, to) = (
-            self.first.name.clone(),
-            MoveKind::Switchover,
-            MoveTarget::Site(other.clone()),
-        );
+
+        let ip = self.first.name.clone();
+        let kind = MoveKind::Switchover;
+        let to = MoveTarget::Site(other.clone());
         let request = MoveRequest {
             ip,
             kind,
@@ -267,6 +280,7 @@ impl EntranceRun {
         for node in std::mem::take(&mut self.lost) {
             self.cluster.start(node);
         }
+
         let back_off = self.long_delay << EPISODES;
         let is_open = |run: &Self| {
             let state = run
@@ -278,6 +292,7 @@ impl EntranceRun {
                     state.floating_ips.values().all(|ip| ip.operation.is_none())
                 })
         };
+
         let limit = self.cluster.plan.convergence_timeout();
         self.expect(
             Rule::AnEntranceIsOpen,
@@ -285,6 +300,7 @@ impl EntranceRun {
             "it stays closed after the repair",
             is_open,
         );
+
         let deadline = Executor::now() + limit;
         while let Some(problem) = self.cluster.convergence_problem() {
             if Executor::now() >= deadline {
@@ -297,6 +313,7 @@ impl EntranceRun {
             }
             self.wait(STEP, |_| false);
         }
+
         // Probes, and a node that has just started, follow within this time.
         self.wait(self.long_delay, |_| false);
         self.may_be_closed = false;
@@ -348,6 +365,7 @@ impl EntranceRun {
             .nodes
             .iter()
             .any(|node| node.kernel.is_closed(&self.first.name));
+
         if state.site_preference(Some(&self.first)) != state.site_preference(Some(&self.second)) {
             Some((Rule::OneActiveSite, "the entrances prefer different sites"))
         } else if refuses_first

@@ -1,7 +1,8 @@
 //! The founder loses its disk, and starts with its unchanged files.
 //!
-//! A second founding begins again with the first tokens and revisions, which the checks of an ordinary run forbid.
-//! It therefore has a short run of its own, before the ordinary run of the seed.
+//! A second founding begins again with the first tokens and revisions, which the checks of an
+//! ordinary run forbid. It therefore has a short run of its own, before the ordinary run of the
+//! seed.
 
 use crate::clock::{MS, TrueTime, nanos};
 use crate::cluster::pending::{FaultRepair, RESTART_MAX};
@@ -30,7 +31,8 @@ enum FoundingNetwork {
     Whole,
     /// The founder reaches no node at first.
     FounderIsolated,
-    /// The founder reaches only the nodes that never ran. It cannot distinguish this from the first founding.
+    /// The founder reaches only the nodes that never ran. It cannot distinguish this from the first
+    /// founding.
     HistoryIsolated,
 }
 
@@ -53,6 +55,7 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
         run.seed.is_multiple_of(SEEDS_PER_RUN),
         SeededBug::is_about_founding,
     );
+
     applies.then(|| {
         let mut cluster = SimulationRun::begin_with(run, |plan| {
             *plan = Plan {
@@ -63,6 +66,7 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
         });
         let mut others: Vec<_> = (1..cluster.nodes.len()).collect();
         cluster.random.shuffle(&mut others);
+
         let late = others.split_off(others.len() / 2);
         let mut run = FoundingRun {
             cluster,
@@ -76,19 +80,22 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
                 .oracle
                 .report(Rule::OneHistory, Executor::now(), detail);
         }
+
         run.cluster.report()
     })
 }
 
 impl FoundingRun {
     fn lose_disk(&mut self) -> Result<(), String> {
-        let (early, late) = (self.early.clone(), self.late.clone());
+        let early = self.early.clone();
+        let late = self.late.clone();
         let first = [&[FOUNDER], &early[..]].concat();
         self.start(&first);
         self.wait("the first founding", |run| run.has_quorum(&first))?;
         self.pause()?;
         self.cluster.count("founders that lost their disk", 1);
         self.cluster.empty_disk(FOUNDER);
+
         if self.cluster.random.u32(..3) == 0 {
             self.cluster
                 .note(|| "the other disks are from an earlier release".to_owned());
@@ -98,6 +105,7 @@ impl FoundingRun {
             }
             self.start(&early);
         }
+
         let networks = [
             FoundingNetwork::Whole,
             FoundingNetwork::FounderIsolated,
@@ -110,16 +118,19 @@ impl FoundingRun {
             FoundingNetwork::FounderIsolated => self.isolate(&[FOUNDER]),
             FoundingNetwork::HistoryIsolated => self.isolate(&early),
         }
+
         if network == FoundingNetwork::HistoryIsolated {
             // A message that is still in flight would bring the first history to a late node.
             let arrived = Executor::now() + 2 * self.cluster.plan.network_conditions.delay_max;
             self.cluster.executor.run_until(arrived, |_| ());
         }
+
         let empty = [&[FOUNDER], &late[..]].concat();
         self.start(&empty);
         if network == FoundingNetwork::HistoryIsolated {
             return self.split(&empty);
         }
+
         self.pause()?;
         self.cluster.net.mend();
         self.wait("the founder's stop", |run| {
@@ -137,7 +148,9 @@ impl FoundingRun {
         self.is_split = true;
         self.wait("the second founding", |run| run.has_quorum(second))?;
         self.cluster.count("second foundings", 1);
-        // Without the founder, the two histories together would be a majority, and no disk shows the difference.
+
+        // Without the founder, the two histories together would be a majority, and no disk shows
+        // the difference.
         let is_founder_down = self.cluster.random.bool();
         if is_founder_down {
             self.cluster.nodes[FOUNDER].power_off();
@@ -147,6 +160,7 @@ impl FoundingRun {
             self.pause()?;
             self.start(&[FOUNDER]);
         }
+
         self.wait("the stop of the first history", |run| {
             let has_left = |node| {
                 matches!(
@@ -156,6 +170,7 @@ impl FoundingRun {
             };
             run.early.iter().all(has_left)
         })?;
+
         self.wait("a leader that names the first history", |run| {
             let names = |raft: Raft, node: &usize| {
                 raft.peer_conflicts().get(&run.id(*node)) == Some(&PeerConflict::OtherHistory)
@@ -208,6 +223,7 @@ impl FoundingRun {
                 .iter()
                 .all(|node| recorded(node) == Some(self.cluster.nodes[*node].incarnation()))
         };
+
         self.leader(nodes).is_some()
             && nodes
                 .iter()
@@ -245,6 +261,7 @@ impl FoundingRun {
             if let Some(why) = self.cluster.nodes[node].broken() {
                 return Err(format!("{id}: {why}"));
             }
+
             let is_early = self.early.contains(&node);
             if let Some(reason) = self.cluster.nodes[node].stop_reason() {
                 if !(if self.is_split {
@@ -256,18 +273,22 @@ impl FoundingRun {
                         "{id} belongs to the history with a quorum, but stopped: {reason}"
                     ));
                 }
+
                 self.cluster.note(|| format!("{id} stops: {reason}"));
                 self.cluster.nodes[node].kill(Duration::ZERO);
                 self.stopped.insert(node, reason);
             }
+
             let Some(raft) = self.cluster.nodes[node].raft() else {
                 continue;
             };
+
             let is_second =
                 matches!(raft.history(), LogHistory::Founded(it) if it.disk >= EMPTIED_DISKS);
             if is_second && (is_early || !self.is_split) {
                 return Err(format!("{id} has a second history"));
             }
+
             // The first history knows the founder from before the loss.
             let foreign = if is_early { &self.late } else { &self.early };
             for other in foreign
@@ -308,8 +329,8 @@ impl SimulationRun {
         self.nodes[node].disk = SimDisk::new(EMPTIED_DISKS + self.numbers, self.plan.disk);
     }
 
-    /// In an ordinary run, the founder loses its disk before the first specification is committed. No cluster
-    /// exists that a replacement could join, so it starts with its unchanged files.
+    /// In an ordinary run, the founder loses its disk before the first specification is committed.
+    /// No cluster exists that a replacement could join, so it starts with its unchanged files.
     pub(crate) fn restart_founding(&mut self) {
         self.has_restarted_founding = true;
         self.oracle.forget_leaders();
@@ -317,7 +338,8 @@ impl SimulationRun {
         self.undo_later(FOUNDER, FaultRepair::Start, RESTART_MAX);
     }
 
-    /// Follows the remedy of a node that stopped for its history. Returns whether this is such a node.
+    /// Follows the remedy of a node that stopped for its history. Returns whether this is such a
+    /// node.
     pub(crate) fn repair_founding(&mut self, node: usize) -> bool {
         let reason = self.nodes[node].stop_reason();
         if !matches!(
@@ -326,6 +348,7 @@ impl SimulationRun {
         ) {
             return false;
         }
+
         if !self.has_restarted_founding {
             let detail = format!(
                 "{} stopped without a second founding: {reason:?}",
@@ -344,6 +367,7 @@ impl SimulationRun {
         } else if self.replacement.is_none() {
             self.join_under_new_id(node);
         }
+
         true
     }
 }

@@ -185,6 +185,7 @@ impl RedisImpairment {
         let SeededBug::Rule(rule) = bug else {
             return None;
         };
+
         Some(match rule {
             DisabledRule::RedisDiskIgnored => Self::DiskFull,
             DisabledRule::RedisUnreachedStays => Self::Unreached,
@@ -270,6 +271,7 @@ impl PartialFailure {
         let SeededBug::Rule(rule) = bug else {
             return None;
         };
+
         Some(match rule {
             DisabledRule::OwnPathIgnored => Self::One(Obstacle::NoCarrier),
             DisabledRule::OwnProbesIgnored => Self::One(Obstacle::NoUpstreams),

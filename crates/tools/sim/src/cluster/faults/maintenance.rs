@@ -1,6 +1,7 @@
 //! Switchovers and reloads while clients keep their connections, with one fault at a chosen step.
 //!
-//! The clients and the relay would make every run slower, so they have a run of their own before the ordinary one.
+//! The clients and the relay would make every run slower, so they have a run of their own before
+//! the ordinary one.
 
 use crate::clock::{MS, TrueTime, nanos};
 use crate::cluster::pending::FaultRepair;
@@ -28,7 +29,8 @@ const EPISODES: usize = 6;
 /// The timeout of the step that waits for a provider, in units of `provider_call`.
 const PROVIDER_CALLS_PER_MOVE: u32 = 12;
 const STEP: TrueTime = 2 * MS;
-/// The steps at which a fault can strike, with their counters. A move's other steps end within one commit.
+/// The steps at which a fault can strike, with their counters. A move's other steps end within one
+/// commit.
 const STEPS: [(Step, &str); 5] = [
     (Step::Drain, "faults in the drain of a handover"),
     (Step::Fence, "faults in the fence of a handover"),
@@ -60,9 +62,11 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
                     ..plan.clone()
                 }
                 .without_random_failures();
+
                 // A drain must be long enough for a handover, as the default is.
                 Arc::make_mut(&mut plan.spec).policy.drain_timeout =
                     PolicySpec::default().drain_timeout;
+
                 // The model is that of `netlink`, and a loopback address has no relay.
                 let ips = Arc::make_mut(&mut plan.spec).floating_ips.iter_mut();
                 for (ip, number) in ips.zip(10..) {
@@ -73,7 +77,9 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
                     }
                 }
             });
-            let (net, provider) = (cluster.net.clone(), cluster.provider.clone());
+
+            let net = cluster.net.clone();
+            let provider = cluster.provider.clone();
             let lag = draw_lag(&mut cluster);
             cluster.clients = Some(Clients::new(
                 &cluster.plan.spec,
@@ -82,10 +88,12 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
                 lag,
                 binds_nothing,
             ));
+
             let timeout = nanos(relay_timeout(&cluster.plan.spec.timing()));
             let patience =
                 timeout + 10 * (cluster.plan.network_conditions.delay_max + nanos(lag)) + 300 * MS;
             cluster.found();
+
             let mut run = MaintenanceRun {
                 cluster,
                 stopped: None,
@@ -97,13 +105,15 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
                     run.episode();
                 }
             }
+
             let relayed = run.clients().relayed;
             run.cluster.count("replies that an owner relayed", relayed);
             run.cluster.report()
         })
 }
 
-/// Draws the lag of the relays' links. Four messages fit into the time that the end of a handover has.
+/// Draws the lag of the relays' links. Four messages fit into the time that the end of a handover
+/// has.
 fn draw_lag(cluster: &mut SimulationRun) -> Duration {
     let delay = Duration::from_nanos(cluster.plan.network_conditions.delay_max);
     let lag_max = (cluster.plan.spec.timing().lease / 32).saturating_sub(delay);
@@ -118,10 +128,8 @@ impl MaintenanceRun {
     fn episode(&mut self) {
         self.clients().add();
         self.settle();
-        let (resets, has_fault) = (
-            self.clients().resets.len(),
-            self.cluster.random.u32(..3) > 0,
-        );
+        let resets = self.clients().resets.len();
+        let has_fault = self.cluster.random.u32(..3) > 0;
         let ips = &self.cluster.plan.spec.floating_ips;
         let ip = ips[self.cluster.random.usize(..ips.len())].name.clone();
         let owner = self
@@ -131,6 +139,7 @@ impl MaintenanceRun {
         let Some(owner) = owner.and_then(|owner| self.index(owner)) else {
             return;
         };
+
         if self.cluster.random.u32(..3) == 0 {
             self.reload(owner, has_fault);
         } else {
@@ -138,6 +147,7 @@ impl MaintenanceRun {
         }
         self.settle();
         self.clients().remove_visitors();
+
         if let Some(reset) = self
             .clients()
             .resets
@@ -157,6 +167,7 @@ impl MaintenanceRun {
         if !has_fault {
             return self.switch_over_with_visitors(ip);
         }
+
         self.request_switchover(ip);
         let (step, counter) = STEPS[self.cluster.random.usize(..STEPS.len())];
         if self.wait(self.patience, |run| {
@@ -170,7 +181,8 @@ impl MaintenanceRun {
         }
     }
 
-    /// Moves an address while clients connect. The provider may be slow, or a second move may follow immediately.
+    /// Moves an address while clients connect. The provider may be slow, or a second move may
+    /// follow immediately.
     fn switch_over_with_visitors(&mut self, ip: &FloatingIpName) {
         let is_slow =
             self.cluster.provider.routes(ip) && !self.was_slow && self.cluster.random.bool();
@@ -183,18 +195,22 @@ impl MaintenanceRun {
                 .slow_down(timing.outlast(PROVIDER_CALLS_PER_MOVE * timing.provider_call) + more);
             self.was_slow = true;
         }
+
         let moves = if self.cluster.random.u32(..3) == 0 {
             2
         } else {
             1
         };
+
         for number in 0..moves {
             self.request_switchover(ip);
             if !self.wait(self.patience, |run| run.operation(ip).is_some()) {
                 return;
             }
+
             self.cluster
                 .count("moves that followed another immediately", number);
+
             let deadline = Executor::now() + 3 * self.cluster.plan.convergence_timeout();
             while !self.has_moved(ip)
                 && Executor::now() < deadline
@@ -203,6 +219,7 @@ impl MaintenanceRun {
                 self.clients().connect(ip, true);
                 self.cluster
                     .count("connections that opened during a move", 1);
+
                 // Most come shortly before the address leaves.
                 let step = self.operation(ip).and_then(|operation| operation.current());
                 let pause = if matches!(step, Some(Step::Drain | Step::Fence)) {
@@ -218,6 +235,7 @@ impl MaintenanceRun {
                     run.has_moved(ip) || run.operation(ip).and_then(|it| it.current()) != step
                 });
             }
+
             let state = self.cluster.leader_state();
             let observed =
                 state.and_then(|state| state.history.back()?.step(Step::Observe)?.finished);
@@ -240,7 +258,9 @@ impl MaintenanceRun {
         let Some((_, controller, process)) = self.cluster.some_leader() else {
             return;
         };
-        let (kind, to) = (MoveKind::Switchover, MoveTarget::Best);
+
+        let kind = MoveKind::Switchover;
+        let to = MoveTarget::Best;
         let request = MoveRequest {
             ip: ip.clone(),
             kind,
@@ -266,6 +286,7 @@ impl MaintenanceRun {
         ];
         self.cluster.note(|| format!("node {} reloads", node + 1));
         self.cluster.nodes[node].reload();
+
         let incarnation = self.cluster.nodes[node].incarnation();
         let is_replaced = |run: &Self| run.cluster.nodes[node].incarnation() != incarnation;
         let phase = self.cluster.random.u32(..3);
@@ -280,6 +301,7 @@ impl MaintenanceRun {
                 "faults while a successor starts",
             ),
         };
+
         if reached && has_fault {
             let delay = self
                 .cluster
@@ -291,24 +313,24 @@ impl MaintenanceRun {
         }
     }
 
-    /// Breaks one of two nodes, or the link between them. It is repaired before or after the relay's timeout.
+    /// Breaks one of two nodes, or the link between them. It is repaired before or after the
+    /// relay's timeout.
     fn inject(&mut self, one: usize, other: usize) {
         let (node, peer) = if self.cluster.random.bool() {
             (one, other)
         } else {
             (other, one)
         };
-        let (id, peer, kind) = (
-            self.cluster.nodes[node].id,
-            self.cluster.nodes[peer].id,
-            self.cluster.random.u32(..5),
-        );
+        let id = self.cluster.nodes[node].id;
+        let peer = self.cluster.nodes[peer].id;
+        let kind = self.cluster.random.u32(..5);
         self.cluster.note(|| {
             format!(
                 "{} ({id}, {peer})",
                 ["Crash", "PowerLoss", "Freeze", "Suspend", "Cut"][kind as usize]
             )
         });
+
         let repair = match kind {
             0 => return self.cluster.crash(node),
             1 => return self.cluster.power_loss(node),
@@ -326,13 +348,15 @@ impl MaintenanceRun {
             }
         };
         self.stopped = (kind < 4).then_some(id);
+
         let duration = self.cluster.random.u64(..3 * self.patience);
         self.wait(duration, |_| false);
         self.cluster.undo(node, repair);
         self.stopped = None;
     }
 
-    /// Waits until the cluster has been whole, and all clients served, for longer than any timeout of the relay.
+    /// Waits until the cluster has been whole, and all clients served, for longer than any timeout
+    /// of the relay.
     fn settle(&mut self) {
         let deadline = Executor::now() + 2 * self.cluster.plan.convergence_timeout();
         let is_settled = |run: &Self| {
@@ -352,6 +376,7 @@ impl MaintenanceRun {
                     .as_ref()
                     .is_some_and(|it| it.are_served(run.patience / 2))
         };
+
         while self.cluster.oracle.has_no_violation() {
             if !self.wait(deadline.saturating_sub(Executor::now()), is_settled) {
                 let detail = format!(
@@ -363,6 +388,7 @@ impl MaintenanceRun {
                     .oracle
                     .report(Rule::Recovers, Executor::now(), detail);
             }
+
             if !self.wait(self.patience, |run| !is_settled(run)) {
                 let state = self.cluster.leader_state();
                 if let Some(detail) = state.and_then(|state| self.clients().unfinished_move(&state))
@@ -383,6 +409,7 @@ impl MaintenanceRun {
             if Executor::now() >= deadline || !self.cluster.oracle.has_no_violation() {
                 return false;
             }
+
             let cluster = &mut self.cluster;
             // The clients of this run check the waits themselves.
             cluster.liveness.restart(Executor::now() + self.patience);
@@ -394,6 +421,7 @@ impl MaintenanceRun {
                 cluster.nodes[node].kill(Duration::ZERO);
                 cluster.start(node);
             }
+
             let is_stopped = |node| self.stopped == Some(node);
             let clients = cluster.clients.as_mut().expect("this run has clients");
             if let Err((rule, detail)) = clients.step(&cluster.nodes, is_stopped, self.patience) {

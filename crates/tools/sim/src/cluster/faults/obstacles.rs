@@ -1,5 +1,5 @@
-//! Faults that keep an otherwise healthy host from serving external clients. Those clients use a separate
-//! network from the nodes.
+//! Faults that keep an otherwise healthy host from serving external clients. Those clients use a
+//! separate network from the nodes.
 
 use twinsite_floating_ip::AddressProviderError;
 
@@ -168,8 +168,8 @@ impl Obstacle {
         }
     }
 
-    /// Returns the problem that the node's own checks detect. While the node holds the address, it owns the
-    /// ports and the interface.
+    /// Returns the problem that the node's own checks detect. While the node holds the address, it
+    /// owns the ports and the interface.
     pub(crate) fn found(self, holds: bool) -> Option<String> {
         let is_found = match self {
             Self::CertificateEnded => true,

@@ -1,4 +1,5 @@
-//! Faults in which every process runs. The checks ask what a client gets, and whether the cluster admits it.
+//! Faults in which every process runs. The checks ask what a client gets, and whether the cluster
+//! admits it.
 
 use super::kinds::PartialFailure;
 use super::obstacles::Obstacle;
@@ -16,7 +17,8 @@ use twinsite_controller::report::report_interval;
 use twinsite_model::spec::{FloatingIpSpec, NodeKind};
 use twinsite_model::{FloatingIpName, NodeId, Reason};
 
-/// Longest time for which a partial failure lasts among random faults. It exceeds the delays of moves and of the headline.
+/// Longest time for which a partial failure lasts among random faults. It exceeds the delays of
+/// moves and of the headline.
 const RANDOM_MAX: TrueTime = 12_000 * MS;
 /// Time within which clients are served again, if the difference can be probed.
 const MOVE_MAX: Duration = Duration::from_secs(15);
@@ -30,6 +32,7 @@ impl SimulationRun {
     pub(super) fn inject_partial_failure(&mut self, node: usize, which: PartialFailure) {
         let spec = Arc::clone(&self.plan.spec);
         let owners = (0..spec.nodes.len()).filter(|node| spec.nodes[*node].kind.may_own());
+
         let obstacles: Vec<_> = match which {
             PartialFailure::One(obstacle) | PartialFailure::Following(obstacle) => {
                 vec![(node, obstacle)]
@@ -61,15 +64,18 @@ impl SimulationRun {
                 return;
             }
         };
+
         for (node, obstacle) in obstacles {
             self.nodes[node].kernel.obstruct(Some(obstacle));
             self.undo_later(node, FaultRepair::Serve, RANDOM_MAX);
         }
     }
 
-    /// Injects one partial failure, mostly at an owner, and checks the cluster's whole response to it.
+    /// Injects one partial failure, mostly at an owner, and checks the cluster's whole response to
+    /// it.
     pub(crate) fn check_lasting_partial_failure(&mut self, number: u64, which: PartialFailure) {
-        let (spec, began) = (Arc::clone(&self.plan.spec), Executor::now());
+        let spec = Arc::clone(&self.plan.spec);
+        let began = Executor::now();
         let owners: Vec<_> = spec
             .floating_ips
             .iter()
@@ -82,6 +88,7 @@ impl SimulationRun {
         self.note(|| format!("#{number} {which:?} lasts, at index {node}"));
         self.count(which.name(), 1);
         self.inject_partial_failure(node, which);
+
         let ips = spec.floating_ips.iter().zip(owners);
         let hit: Vec<_> = ips
             .map(|(ip, owner)| {
@@ -91,6 +98,7 @@ impl SimulationRun {
                 )
             })
             .collect();
+
         let is_local = matches!(which, PartialFailure::One(_) | PartialFailure::Two(..));
         let limits = hit
             .iter()
@@ -99,6 +107,7 @@ impl SimulationRun {
         let mut due: Vec<_> = limits.collect();
         let end = began + WATCHED + self.liveness.provider_time();
         due.sort_by_key(|(_, limit)| *limit);
+
         for (ip, limit) in due {
             self.run_with_requests(began + limit);
             // The address may have moved to a standby whose black hole no probe can locate.
@@ -115,10 +124,12 @@ impl SimulationRun {
                 self.oracle.report(Rule::Served, Executor::now(), detail);
             }
         }
+
         if let PartialFailure::Following(obstacle) = which {
             self.follow_owner(&spec.floating_ips[0].name, obstacle, end);
         }
         self.run_with_requests(end);
+
         for (ip, obstacle) in hit {
             let allowed = match which {
                 // The run ends before the first back-off does.
@@ -141,6 +152,7 @@ impl SimulationRun {
             };
             self.check_moves(&ip.name, allowed, which);
         }
+
         if !matches!(which, PartialFailure::Following(_)) {
             self.check_admitted(self.nodes[node].id, which);
         }
@@ -186,7 +198,8 @@ impl SimulationRun {
         }
     }
 
-    /// Returns the time within which clients must be served again; `None` if the address need not move.
+    /// Returns the time within which clients must be served again; `None` if the address need not
+    /// move.
     fn move_limit(&self, ip: &FloatingIpSpec, obstacle: Obstacle) -> Option<TrueTime> {
         let timing = self.plan.spec.timing();
         let mut candidates = self
@@ -194,11 +207,14 @@ impl SimulationRun {
             .iter()
             .filter(|node| self.plan.spec.candidates(ip).any(|it| it.id == node.id));
         candidates.find(|node| node.kernel.obstacle().is_none_or(Obstacle::is_harmless))?;
-        let (is_routed, probes) = (ip.provider.is_routed(), self.plan.host_probes);
+
+        let is_routed = ip.provider.is_routed();
+        let probes = self.plan.host_probes;
         let detection = match obstacle {
             Obstacle::Full | Obstacle::Busy => return None,
             Obstacle::GatewayDrops if probes == HostProbes::None => return None,
-            // Only the witness probes a routed address. Without the hosts' own addresses, it cannot locate the fault.
+            // Only the witness probes a routed address. Without the hosts' own addresses, it cannot
+            // locate the fault.
             Obstacle::FirstPortDropped | Obstacle::LastPortDropped
                 if is_routed && !probes.respond() =>
             {
@@ -210,7 +226,9 @@ impl SimulationRun {
             }
             _ => MOVE_MAX,
         };
-        let (pace, network) = (self.plan.pace, self.plan.network_conditions);
+
+        let pace = self.plan.pace;
+        let network = self.plan.network_conditions;
         let commits = 8 * (2 * network.delay_max + nanos(self.plan.disk.sync_max));
         let provider = if is_routed {
             self.liveness.provider_time()
@@ -224,7 +242,8 @@ impl SimulationRun {
         )
     }
 
-    /// Checks that an unserved address has an alarm, and that a host with a detectable fault is listed as unable.
+    /// Checks that an unserved address has an alarm, and that a host with a detectable fault is
+    /// listed as unable.
     fn check_admitted(&mut self, node: NodeId, which: PartialFailure) {
         let Some((summary, alarms)) = self.settled_leader_view() else {
             return self.oracle.report(
@@ -233,6 +252,7 @@ impl SimulationRun {
                 format!("no leader responds after {which:?}"),
             );
         };
+
         let is_unserved = self
             .plan
             .spec
@@ -246,6 +266,7 @@ impl SimulationRun {
                 format!("no alarm after {which:?}: {alarms:?}"),
             );
         }
+
         let is_detectable = match which {
             PartialFailure::One(
                 Obstacle::NoCarrier | Obstacle::NoRoute | Obstacle::NoUpstreams,
@@ -279,6 +300,7 @@ mod tests {
         } else {
             1
         };
+
         let violations =
             (1..)
                 .zip(PARTIAL_FAILURES.repeat(rounds))

@@ -1,4 +1,5 @@
-//! An operator withdraws the certificate of a node that keeps running: after a renewal, or because its key was stolen.
+//! An operator withdraws the certificate of a node that keeps running: after a renewal, or because
+//! its key was stolen.
 
 use super::kinds::ClusterFault;
 use crate::clock::MS;
@@ -15,6 +16,7 @@ impl SimulationRun {
         let Some((_, controller_task, process)) = self.some_leader() else {
             return;
         };
+
         let id = self.nodes[node].id;
         let serial = self.net.credential(id).serial;
         if self.random.u32(..3) == 0 {
@@ -22,6 +24,7 @@ impl SimulationRun {
         } else {
             self.undo_later(node, FaultRepair::Renew, 6_000 * MS);
         }
+
         let action = OperatorAction::Propose(Command::WithdrawCertificate {
             serial,
             reason: String::new(),
@@ -31,16 +34,16 @@ impl SimulationRun {
         }));
     }
 
-    /// Checks that a withdrawn node learns no entry that is written after all other nodes have applied its withdrawal.
+    /// Checks that a withdrawn node learns no entry that is written after all other nodes have
+    /// applied its withdrawal.
     pub(crate) fn check_withdrawals(&mut self) {
         if !self.plan.has_fault(ClusterFault::Withdrawal) {
             return;
         }
+
         for place in 0..self.nodes.len() {
-            let (node, serial) = (
-                &self.nodes[place],
-                self.net.credential(self.nodes[place].id).serial,
-            );
+            let node = &self.nodes[place];
+            let serial = self.net.credential(self.nodes[place].id).serial;
             if let Some((generation, last)) = self.last_shared.get(&serial).copied() {
                 let reached = node.peek(|raft| (raft.generation(), raft.state().revision));
                 if let Some((_, revision)) = reached.filter(|it| it.0 == generation && it.1 > last)
@@ -54,6 +57,7 @@ impl SimulationRun {
                 }
                 continue;
             }
+
             let knows = |raft: &Raft| raft.state().withdrawn_certificates.contains_key(&serial);
             let mut others = self.nodes.iter().filter(|other| other.id != node.id);
             if others.all(|other| other.peek(knows) == Some(true)) {

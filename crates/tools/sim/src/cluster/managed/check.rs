@@ -1,5 +1,6 @@
-//! Checks the guarantees of the managed Redis. No write is acknowledged under a revoked token. Acknowledged
-//! writes are kept, except for the loss that the cluster reports. No automatic decision discards the only good copy.
+//! Checks the guarantees of the managed Redis. No write is acknowledged under a revoked token.
+//! Acknowledged writes are kept, except for the loss that the cluster reports. No automatic
+//! decision discards the only good copy.
 
 use super::endpoints::EndpointWrite;
 use super::servers::Servers;
@@ -10,7 +11,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use twinsite_model::{NodeId, RedisIncarnation, RedisLoss, State, Token};
 
-/// Longest interval of writes that an automatic decision may discard: 30 s, plus the drift and the time of a fence.
+/// Longest interval of writes that an automatic decision may discard: 30 s, plus the drift and the
+/// time of a fence.
 pub(super) const DISCARDED_MAX: TrueTime = 36_000 * MS;
 
 /// History of the agreed primaries and acknowledged writes.
@@ -32,7 +34,8 @@ pub(crate) struct DurabilityChecker {
     answered: BTreeMap<NodeId, (Token, TrueTime)>,
     /// Number of acknowledged writes that were lost and reported as lost.
     pub(crate) lost: u64,
-    /// End and length of each pause of a clock, the newest last. A node cannot count a pause into a loss.
+    /// End and length of each pause of a clock, the newest last. A node cannot count a pause into a
+    /// loss.
     pub(crate) clock_pauses: Vec<(TrueTime, TrueTime)>,
     /// Number of primary changes.
     pub(crate) appointed: u64,
@@ -71,18 +74,21 @@ impl DurabilityChecker {
         } = *done;
         if Some(under) <= self.over || Some(under) < self.newest {
             let detail = format!(
-                "a write through the endpoint of {by} is answered under {under}, but {:?} has ended and {:?} is agreed",
+                "a write through the endpoint of {by} is answered under {under}, but {:?} has \
+                 ended and {:?} is agreed",
                 self.over, self.newest
             );
             oracle.report(Rule::OnePrimary, now, detail);
         }
+
         if let Some(agreed) = self
             .incarnations
             .get(&under)
             .filter(|agreed| **agreed != incarnation)
         {
             let detail = format!(
-                "a write under {under} is answered by server incarnation {incarnation:?}, but {agreed:?} is agreed"
+                "a write under {under} is answered by server incarnation {incarnation:?}, but \
+                 {agreed:?} is agreed"
             );
             oracle.report(Rule::OnePrimary, now, detail);
         }
@@ -118,6 +124,7 @@ impl DurabilityChecker {
         if redis.switch.as_ref().is_some_and(|switch| switch.fenced) && redis.token() > self.over {
             (self.over, self.over_since) = (redis.token(), now);
         }
+
         let Some(primary) = redis
             .primary
             .as_ref()
@@ -125,10 +132,12 @@ impl DurabilityChecker {
         else {
             return;
         };
+
         let is_requested = self.requested.get(&primary.node) == Some(&self.newest);
         self.newest = Some(primary.token);
         self.appointed += 1;
         self.incarnations.insert(primary.token, primary.incarnation);
+
         let former = self.last.replace(primary.incarnation);
         let change = redis
             .moves
@@ -141,6 +150,7 @@ impl DurabilityChecker {
             drift_ppm,
         );
         self.unchecked_loss = self.unchecked_loss.min(loss);
+
         let there = address(state, primary.node).and_then(|at| {
             servers.with(at, |server| {
                 server
@@ -148,11 +158,13 @@ impl DurabilityChecker {
                     .then(|| (server.lacks(&self.writes), server.is_empty()))
             })
         });
-        // If the server has exited or restarted, it is not this primary and will not be used. The missing
-        // writes are then checked for the next primary.
+
+        // If the server has exited or restarted, it is not this primary and will not be used. The
+        // missing writes are then checked for the next primary.
         let Some(Some((missing, is_empty))) = there else {
             return;
         };
+
         let discarded = servers.surviving(&missing);
         if let Some((oldest, newest)) = discarded.iter().min().zip(discarded.iter().max())
             && (is_empty || newest - oldest > DISCARDED_MAX)
@@ -165,6 +177,7 @@ impl DurabilityChecker {
             );
             oracle.report(Rule::GoodCopyStays, now, detail);
         }
+
         let since = std::mem::replace(&mut self.unchecked_loss, TrueTime::MAX);
         let unsaid = missing.values().filter(|written| **written < since).count();
         if unsaid > 0 {
@@ -176,13 +189,15 @@ impl DurabilityChecker {
             );
             oracle.report(Rule::LossIsSaid, now, detail);
         }
+
         self.lost += missing.len() as u64;
         for write in missing.keys() {
             self.writes.remove(write);
         }
     }
 
-    /// Converts a reported loss into the time since which writes may be lost. Reported bytes excuse no older write.
+    /// Converts a reported loss into the time since which writes may be lost. Reported bytes excuse
+    /// no older write.
     fn reported_loss(
         &self,
         loss: Option<RedisLoss>,
@@ -194,8 +209,10 @@ impl DurabilityChecker {
             return TrueTime::MAX;
         };
         let Some(last) = last else { return 0 };
+
         // Measured by a clock that may be slow.
         let last = nanos(last) / u64::from(1_000_000 - drift_ppm) * 1_000_000;
+
         // No write reached the former primary after its exit or its revocation.
         let ended = former
             .and_then(|incarnation| servers.ended(incarnation))

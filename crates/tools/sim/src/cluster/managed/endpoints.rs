@@ -1,5 +1,6 @@
-//! Simulated endpoints of the managed Redis, each in its own process, and meeting servers that write through
-//! them continuously. Acknowledged writes are recorded, because they must not be lost unreported.
+//! Simulated endpoints of the managed Redis, each in its own process, and meeting servers that
+//! write through them continuously. Acknowledged writes are recorded, because they must not be lost
+//! unreported.
 
 use super::servers::Servers;
 use crate::clock::TrueTime;
@@ -82,6 +83,7 @@ impl Endpoint {
             write_every,
             looks_too_early,
         };
+
         let client = endpoint.clone();
         drop(spawn(process, async move {
             renew_from_peers::<SimRuntime>(&client).await
@@ -102,11 +104,13 @@ impl Endpoint {
         self.story.lock()
     }
 
-    /// Applies the node's instructions. If the node exits, the current permit stays valid until it expires.
+    /// Applies the node's instructions. If the node exits, the current permit stays valid until it
+    /// expires.
     async fn follow_node(mut self, mut random: fastrand::Rng) {
         let mut pause = async move |most: Duration| {
             SimRuntime::sleep(Duration::from_nanos(random.u64(..=most.as_nanos() as u64))).await;
         };
+
         loop {
             let permits = self.line.borrow_and_update().clone();
             let Some(permits) = permits else {
@@ -115,6 +119,7 @@ impl Endpoint {
                 }
                 continue;
             };
+
             pause(FOUND_TIMEOUT).await;
             let mut route_update = permits.subscribe();
             loop {
@@ -126,6 +131,7 @@ impl Endpoint {
                     permits.confirm_stopped(upto);
                     self.confirmed.send_replace(Some(upto));
                 }
+
                 tokio::select! {
                     biased;
                     _ = self.line.changed() => break,
@@ -160,16 +166,19 @@ impl Endpoint {
             })
             .await;
         let Some(done) = done else { return };
+
         self.servers.record_response(self.peers.node);
         let Some((written, incarnation)) = done else {
             return;
         };
+
         let permits =
             |may: HeldPermit| may.token == way.token && SimRuntime::boot_now() < may.until;
         let counts = self.looks_too_early || self.permit().is_some_and(permits);
         let mut story = self.events();
         if counts {
-            let (by, under) = (self.peers.node, way.token);
+            let by = self.peers.node;
+            let under = way.token;
             story.acknowledged.push(EndpointWrite {
                 write,
                 written,

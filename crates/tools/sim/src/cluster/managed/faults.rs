@@ -16,6 +16,7 @@ impl SimulationRun {
         let Some(managed) = &mut self.managed else {
             return;
         };
+
         match which {
             ManagedRedisFault::ServerKilled => {
                 managed.kill_server(place);
@@ -39,7 +40,9 @@ impl SimulationRun {
         let Some((_, controller_task, process)) = self.some_leader() else {
             return;
         };
-        let (to, heard) = (self.nodes[place].id, Arc::clone(&self.heard));
+
+        let to = self.nodes[place].id;
+        let heard = Arc::clone(&self.heard);
         self.managed
             .iter_mut()
             .for_each(|managed| managed.kept.record_request(to));

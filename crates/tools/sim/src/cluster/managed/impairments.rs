@@ -1,4 +1,5 @@
-//! Faults of the managed Redis in which every server responds, and the checks of the cluster's response.
+//! Faults of the managed Redis in which every server responds, and the checks of the cluster's
+//! response.
 
 mod bad_copies;
 
@@ -36,6 +37,7 @@ impl SimulationRun {
             }
             _ => places,
         };
+
         for place in affected {
             self.impair(place, which, self.nodes[host].id);
             self.undo_later(place, FaultRepair::ThawRedis, DURATION_MAX);
@@ -59,6 +61,7 @@ impl SimulationRun {
             managed.kill_server(place);
             managed.with_server(place, Server::delete_files);
         }
+
         managed.with_server(place, |server| match which {
             RedisImpairment::Emptied | RedisImpairment::Unsynchronised => {
                 server.faults.cannot_sync = true
@@ -77,7 +80,8 @@ impl SimulationRun {
         Some(self.some_leader()?.0.state())
     }
 
-    /// Waits for an owner and a primary with a replica. Returns the owner, and the places of primary and replica.
+    /// Waits for an owner and a primary with a replica. Returns the owner, and the places of
+    /// primary and replica.
     pub(crate) fn wait_for_pair(&mut self) -> Option<(NodeId, usize, usize)> {
         let deadline = Executor::now() + RECOVERY_MAX;
         while Executor::now() < deadline && self.oracle.has_no_violation() {
@@ -85,6 +89,7 @@ impl SimulationRun {
             let Some(state) = self.leader_state() else {
                 continue;
             };
+
             let owner = state.owner(&self.plan.spec.floating_ips[0].name);
             let paired = state
                 .redis
@@ -101,6 +106,7 @@ impl SimulationRun {
                 });
             }
         }
+
         self.oracle.report(
             Rule::Recovers,
             Executor::now(),
@@ -109,11 +115,13 @@ impl SimulationRun {
         None
     }
 
-    /// Leaves an impairment of a healthy pair unrepaired, and checks the writes and the changes of the primary.
+    /// Leaves an impairment of a healthy pair unrepaired, and checks the writes and the changes of
+    /// the primary.
     pub(crate) fn check_lasting_impairment(&mut self, number: u64, which: RedisImpairment) {
         let Some(mut pair) = self.wait_for_pair() else {
             return;
         };
+
         let is_bad_copy = RedisImpairment::BAD_COPIES.contains(&which);
         if (which == RedisImpairment::Unreached || is_bad_copy) && self.nodes[pair.1].id == pair.0 {
             self.switch_redis(pair.2);
@@ -123,6 +131,7 @@ impl SimulationRun {
             };
             pair = apart;
         }
+
         let (owner, primary, replica) = pair;
         let epoch = |run: &Self| run.leader_state().map_or(0, |state| state.redis.epoch.0);
         let before = epoch(self);
@@ -132,6 +141,7 @@ impl SimulationRun {
             self.check_bad_copy(which, pair);
             return;
         }
+
         if !matches!(
             which,
             RedisImpairment::DiskFull | RedisImpairment::Unreached
@@ -139,10 +149,12 @@ impl SimulationRun {
             self.impair(replica, which, owner);
             self.run_with_requests(Executor::now() + 3_000 * MS);
         }
+
         if which != RedisImpairment::ReplicaLags {
             self.impair(primary, which, owner);
         }
         self.run_with_requests(Executor::now() + RECOVERY_MAX);
+
         let (recovers, changes_max) = match which {
             RedisImpairment::DiskFull | RedisImpairment::Unreached => (true, 1),
             RedisImpairment::PrimaryDiskFails => (false, 2),
@@ -151,7 +163,9 @@ impl SimulationRun {
             | RedisImpairment::Emptied
             | RedisImpairment::Unsynchronised => (true, 0),
         };
-        let (now, changes) = (Executor::now(), epoch(self).saturating_sub(before));
+
+        let now = Executor::now();
+        let changes = epoch(self).saturating_sub(before);
         let written = self
             .managed
             .as_ref()
@@ -161,6 +175,7 @@ impl SimulationRun {
                 format!("after {which:?}, no write succeeds at the endpoint of the owner {owner}");
             self.oracle.report(Rule::Served, now, detail);
         }
+
         if changes > changes_max {
             self.oracle.report(
                 Rule::Recovers,
@@ -168,12 +183,14 @@ impl SimulationRun {
                 format!("{which:?} changed the primary Redis {changes} times"),
             );
         }
+
         if which == RedisImpairment::ReplicaLags {
             self.check_lagging_replica(primary);
         }
     }
 
-    /// Checks that a replica that is far behind does not count. Then kills the primary, so that the loss is checked.
+    /// Checks that a replica that is far behind does not count. Then kills the primary, so that the
+    /// loss is checked.
     fn check_lagging_replica(&mut self, primary: usize) {
         let mode = self
             .leader_state()

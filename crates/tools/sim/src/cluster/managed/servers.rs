@@ -1,5 +1,5 @@
-//! Simulated servers of the managed Redis: their data, replication and process faults. Replication is
-//! asynchronous, as in Redis.
+//! Simulated servers of the managed Redis: their data, replication and process faults. Replication
+//! is asynchronous, as in Redis.
 
 use crate::clock::{TrueTime, nanos};
 use crate::cluster::world::net::Net;
@@ -49,7 +49,8 @@ pub(crate) struct ServerFaults {
     pub(crate) unreached_from: Option<NodeId>,
     /// Time since which the replication stream to this server has been slower than the writes.
     pub(crate) lags_since: Option<TrueTime>,
-    /// Whether the server's own connections to its primary fail. Its host still reaches that primary.
+    /// Whether the server's own connections to its primary fail. Its host still reaches that
+    /// primary.
     pub(crate) cannot_sync: bool,
 }
 
@@ -70,7 +71,8 @@ pub(crate) struct Server {
     partial: bool,
     /// Whether writes require a replica.
     paired: bool,
-    /// Target of the hand-over in progress. The server then accepts neither writes nor role changes.
+    /// Target of the hand-over in progress. The server then accepts neither writes nor role
+    /// changes.
     hands_over: Option<SocketAddr>,
     /// All of the server's writes, in order.
     has: Vec<TimedWrite>,
@@ -129,7 +131,8 @@ impl Server {
         (self.faults, self.saved) = (ServerFaults::default(), None);
     }
 
-    /// Returns the offsets of the replicas that count. As in Redis, only the time of the acknowledgement matters.
+    /// Returns the offsets of the replicas that count. As in Redis, only the time of the
+    /// acknowledgement matters.
     fn good_replicas(&self) -> impl Iterator<Item = u64> {
         let now = Executor::now();
         self.replicas
@@ -142,7 +145,8 @@ impl Server {
         self.saved.is_some() || self.faults.fails_as_primary && self.leads
     }
 
-    /// Replaces the writes from index `begin` on. A full disk is noticed only now, and keeps none of the new ones.
+    /// Replaces the writes from index `begin` on. A full disk is noticed only now, and keeps none
+    /// of the new ones.
     fn append(&mut self, begin: usize, writes: &[TimedWrite]) {
         if self.faults.disk_full && (begin < self.has.len() || !writes.is_empty()) {
             self.saved = Some(self.saved.map_or(begin, |saved| saved.min(begin)));
@@ -190,6 +194,7 @@ impl Server {
                 linked: self.linked,
             }
         };
+
         // Redis reports whole seconds.
         let silence = |heard| Duration::from_secs((Executor::now() - heard) / (1_000 * MS) + 1);
         let server = RedisServerView {
@@ -201,6 +206,7 @@ impl Server {
             silence: self.heard.filter(|_| !self.leads).map(silence),
             condition: RedisCondition::default(),
         };
+
         (!self.partial).then_some(RedisObservation {
             server,
             follows: self.follows,
@@ -297,6 +303,7 @@ impl Servers {
             if server.process.is_some() {
                 return None;
             }
+
             let incarnation = RedisIncarnation(Executor::number());
             let has = std::mem::take(&mut server.has);
             let process = Executor::add_process(server.machine);
@@ -310,6 +317,7 @@ impl Servers {
             };
             Some(process)
         });
+
         if let Some(process) = process.flatten() {
             drop(spawn(
                 process,
@@ -349,8 +357,8 @@ impl Servers {
         }
     }
 
-    /// Runs a command on a reachable, running server, with TCP semantics. Lost messages are retransmitted
-    /// even after the caller has timed out, and never reach a later incarnation.
+    /// Runs a command on a reachable, running server, with TCP semantics. Lost messages are
+    /// retransmitted even after the caller has timed out, and never reach a later incarnation.
     pub(crate) async fn ask<T: Send + 'static>(
         &self,
         from: NodeId,
@@ -364,6 +372,7 @@ impl Servers {
                 (server.node, server.incarnation, server.process)
             })?;
             servers.travel(from, to, at).await?;
+
             let serving = servers.clone();
             let answer = spawn(process?, async move {
                 serving
@@ -385,6 +394,7 @@ impl Servers {
             if from == to {
                 return Some(()); // over the loopback interface
             }
+
             let unreached = self.with(at, |server| {
                 server
                     .faults
@@ -412,6 +422,7 @@ impl Servers {
                     server.linked = false;
                     return None;
                 }
+
                 let from = server
                     .follows
                     .filter(|_| !server.leads && server.hands_over.is_none())?;
@@ -426,6 +437,7 @@ impl Servers {
             let Some((from, me, last, known, (followed, applied))) = following.flatten() else {
                 continue;
             };
+
             let copy = self.ask(me, from, move |other| {
                 // A replica that has lost its own primary serves no data.
                 (other.leads || other.linked).then(|| {
@@ -442,11 +454,13 @@ impl Servers {
                 self.with(at, |server| server.linked = false);
                 continue;
             };
+
             let follows_on = |server: &Server| !server.leads && server.follows == Some(from);
             if begin == 0 && known > 0 {
                 self.with(at, |server| server.partial = follows_on(server));
                 SimRuntime::sleep(Duration::from_nanos(random.u64(MS..=SYNC_MAX))).await;
             }
+
             self.with(at, |server| {
                 server.partial = false;
                 if follows_on(server) {
@@ -460,6 +474,7 @@ impl Servers {
                         copied.truncate(copied.partition_point(|(_, written)| *written <= arrived));
                         offset = applied + WRITE_BYTES * copied.len() as u64;
                     }
+
                     server.append(begin, &copied);
                     server.history = history;
                     (server.offset, server.linked, server.heard) =
@@ -469,7 +484,8 @@ impl Servers {
         }
     }
 
-    /// Models `FAILOVER TO`: waits until the replica has caught up, becomes its replica, and then promotes it.
+    /// Models `FAILOVER TO`: waits until the replica has caught up, becomes its replica, and then
+    /// promotes it.
     async fn hand_over(self, at: SocketAddr, to: SocketAddr) {
         let limit = Executor::now() + HAND_OVER_TIMEOUT;
         let began = self.with(at, |server| {
@@ -480,6 +496,7 @@ impl Servers {
             (may, server.node, server.has.len())
         });
         let Some((true, me, all)) = began else { return };
+
         let is_ready = loop {
             let ready = self.ask(me, to, move |other| {
                 other.follows == Some(at) && other.has.len() == all
@@ -492,6 +509,7 @@ impl Servers {
             }
             SimRuntime::sleep(Duration::from_millis(10)).await;
         };
+
         let goes_on = |server: &Server| server.hands_over == Some(to);
         let became = self.with(at, |server| {
             if !goes_on(server) {
@@ -507,6 +525,7 @@ impl Servers {
         if became != Some(true) {
             return;
         }
+
         // The server retries until it gets a response, and is blocked meanwhile.
         while self.with(at, |server| goes_on(server)) == Some(true) {
             let leads = self.ask(me, to, move |other| {
@@ -516,6 +535,7 @@ impl Servers {
                 }
                 is_meant || other.leads
             });
+
             match leads.await {
                 Some(true) => {
                     self.with(at, |server| server.hands_over = None);
@@ -578,6 +598,7 @@ impl RedisControl for LocalRedisControl {
             }
             return;
         }
+
         let change = move |server: &mut Server| {
             // A role change first aborts any hand-over in progress.
             server.hands_over = None;

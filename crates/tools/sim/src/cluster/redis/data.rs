@@ -93,9 +93,11 @@ impl Data {
         if call.not_after > 0 && now > call.not_after {
             return Answer::Late;
         }
+
         self.forget(now);
         let seen = self.token.map(|(token, _)| token);
         let stale = seen.filter(|seen| call.token < *seen && !self.omitted.token_check);
+
         match &call.what {
             ScriptCommand::Place { room, .. } => {
                 if let Some(seen) = stale {
@@ -110,6 +112,7 @@ impl Data {
                 if let Some(seen) = stale {
                     return Answer::Stale { seen, known: None };
                 }
+
                 self.accept(call.token, now);
                 let pins = pins
                     .iter()
@@ -124,6 +127,7 @@ impl Data {
                 if let Some(seen) = stale {
                     return Answer::StaleBeat { seen, now };
                 }
+
                 self.accept(call.token, now);
                 self.presence.insert(
                     key.clone(),
@@ -141,6 +145,7 @@ impl Data {
                 if let Some(seen) = stale {
                     return Answer::Stale { seen, known: None };
                 }
+
                 self.accept(call.token, now);
                 let mut value: BTreeMap<_, _> = [("token".to_owned(), sortable(call.token))].into();
                 value.extend(entries.iter().cloned());
@@ -183,6 +188,7 @@ impl Data {
         else {
             return Answer::Ask;
         };
+
         let known = self.pins.get_mut(room);
         let version = known.as_ref().map_or(0, |known| known.value.version);
         if let Some(known) = known
@@ -193,10 +199,12 @@ impl Data {
             self.accept(call.token, now);
             return Answer::Kept(pin);
         }
+
         let young = self.token.is_none_or(|(_, born)| now < born + settle);
         if !self.pins.contains_key(room) && young && !peers_asked && !self.omitted.peers_first {
             return Answer::Ask;
         }
+
         self.accept(call.token, now);
         let pin = RoomPin {
             upstream: proposal.clone(),
@@ -213,7 +221,8 @@ impl Data {
                 if known.value.upstream == pin.upstream {
                     known.until = known.until.max(now + ttl);
                 } else if known.value.version == pin.version {
-                    // On a tie between different upstreams, the store's pin wins with a new version.
+                    // On a tie between different upstreams, the store's pin wins with a new
+                    // version.
                     known.value.version += 1;
                     known.until = known.until.max(now + ttl);
                 }

@@ -1,4 +1,5 @@
-//! A node's session store on the simulated Redis. It connects, checks health and reconnects as `sessions/src/redis/` does.
+//! A node's session store on the simulated Redis. It connects, checks health and reconnects as
+//! `sessions/src/redis/` does.
 
 use super::data::{Answer, Call, ScriptCommand};
 use super::{PendingRequest, Redis, Reply, Request, ask};
@@ -111,18 +112,21 @@ impl Link {
         }
     }
 
-    /// Uses a connection until it fails. Asserts the token before making the connection available for other writes.
+    /// Uses a connection until it fails. Asserts the token before making the connection available
+    /// for other writes.
     async fn hold(&self, line: RequestSender) -> StoreDownReason {
         self.state().verdict = None;
         if let Err(why) = self.heartbeat(&line).await {
             return why;
         }
+
         self.state().line = Some(line.clone());
         self.incarnations
             .send_modify(|incarnation| *incarnation += 1);
         self.status.send_replace(StoreStatus::Up {
             role: StoreRole::Primary,
         });
+
         let why = loop {
             let _ = SimRuntime::timeout(BEAT_INTERVAL, self.check_requested.notified()).await;
             if let Some(why) = self.state().verdict {
@@ -147,6 +151,7 @@ impl Link {
             key,
             ttl: millis(BEAT_INTERVAL * 10),
         };
+
         let before = uptime();
         let token = self.state().asserted;
         match answer(
@@ -189,6 +194,7 @@ impl Link {
                 StoreStatus::Up { .. } => StoreDownReason::Closed,
             }));
         };
+
         answer(&line, request).await.map_err(|why| {
             if why != StoreDownReason::ResponseTimeout {
                 self.state().verdict = Some(why);
@@ -241,6 +247,7 @@ impl PinStore for SimStore {
                     self.0.node
                 ));
             }
+
             let PlaceRequest {
                 room,
                 proposal,
@@ -249,7 +256,9 @@ impl PinStore for SimStore {
                 ttl,
                 peers_asked,
             } = request;
-            let (ttl, settle) = (millis(ttl), millis(self.0.settle));
+
+            let ttl = millis(ttl);
+            let settle = millis(self.0.settle);
             let what = ScriptCommand::Place {
                 room,
                 proposal,
@@ -258,6 +267,7 @@ impl PinStore for SimStore {
                 peers_asked,
                 settle,
             };
+
             match self.0.write(token, what).await? {
                 Answer::New(pin) => Ok(Placement::At { pin, new: true }),
                 Answer::Kept(pin) => Ok(Placement::At { pin, new: false }),

@@ -1,4 +1,5 @@
-//! Clients that keep a connection to each floating IP. They check who sends to them, and how long they wait.
+//! Clients that keep a connection to each floating IP. They check who sends to them, and how long
+//! they wait.
 
 use super::kernel::Kernel;
 use super::net::Net;
@@ -57,6 +58,7 @@ impl Clients {
             .iter()
             .map(|ip| (ip.address, ip.name.clone()))
             .collect();
+
         let (processes, sent, tickled) = Default::default();
         let world = Arc::new(RelayWorld {
             net,
@@ -68,6 +70,7 @@ impl Clients {
             lag,
             binds_nothing,
         });
+
         Self {
             world,
             provider,
@@ -97,11 +100,10 @@ impl Clients {
             .spec
             .floating_ip(ip)
             .expect("the names are from this specification");
-        let (ip, server, now) = (
-            ip.clone(),
-            SocketAddr::new(spec.address, spec.ports[0]),
-            Executor::now(),
-        );
+
+        let ip = ip.clone();
+        let server = SocketAddr::new(spec.address, spec.ports[0]);
+        let now = Executor::now();
         self.all.push(Client {
             ip,
             server,
@@ -121,7 +123,8 @@ impl Clients {
             .for_each(|(socket, _)| socket.abort());
     }
 
-    /// Returns what the end of a routed move has left undone. Idle clients would wait for their own timeouts.
+    /// Returns what the end of a routed move has left undone. Idle clients would wait for their own
+    /// timeouts.
     pub(crate) fn unfinished_move(&self, state: &State) -> Option<String> {
         let processes: Vec<_> = self
             .world
@@ -130,6 +133,7 @@ impl Clients {
             .iter()
             .filter_map(Weak::upgrade)
             .collect();
+
         self.world
             .names
             .values()
@@ -145,6 +149,7 @@ impl Clients {
                         former.node
                     ));
                 }
+
                 let has_tickled = self.world.tickled.lock().get(ip) == Some(&owner.token);
                 (!has_tickled).then(|| {
                     format!(
@@ -165,7 +170,8 @@ impl Clients {
         self.all.iter().all(is_served)
     }
 
-    /// Receives and sends. `is_stopped` selects frozen hosts, and `limit` is the longest wait at a running one.
+    /// Receives and sends. `is_stopped` selects frozen hosts, and `limit` is the longest wait at a
+    /// running one.
     pub(crate) fn step(
         &mut self,
         nodes: &[Node],
@@ -180,6 +186,7 @@ impl Clients {
         } else if self.all.iter().all(|client| client.connection.is_some()) {
             return Ok(());
         }
+
         let processes: Vec<_> = self
             .world
             .processes
@@ -187,6 +194,7 @@ impl Clients {
             .iter()
             .filter_map(Weak::upgrade)
             .collect();
+
         for client in self
             .all
             .iter_mut()
@@ -199,6 +207,7 @@ impl Clients {
                 Some(routing) => (routing.to, None),
                 None => answers.unzip(),
             };
+
             let here = || {
                 processes
                     .iter()
@@ -209,6 +218,7 @@ impl Clients {
             if std::mem::replace(&mut client.entry, entry) != entry || entry.is_none() {
                 client.waits_since = now;
             }
+
             if now - client.waits_since > limit {
                 return Err((
                     Rule::Served,
@@ -218,6 +228,7 @@ impl Clients {
                     ),
                 ));
             }
+
             let Some((socket, node)) = &client.connection else {
                 client.opened_at = now;
                 let flow = Flow::new(
@@ -231,6 +242,7 @@ impl Clients {
                 client.connection = accepted.zip(host);
                 continue;
             };
+
             if let Some(process) = here().find(|process| process.diverts(socket.flow)) {
                 process.read(model_packet(socket.flow, false, ACK));
             } else if host == Some(*node) && socket.is_open() && !socket.is_bound() {
@@ -243,12 +255,18 @@ impl Clients {
                     .changed_at(&client.ip)
                     .is_none_or(|at| at < client.opened_at || at > listed_at)
                 {
-                    let (opened_ms, is_open) = (client.opened_at / MS, socket.is_open());
-                    self.resets.push(format!("{host:?} lacks a connection that {node} accepted at {opened_ms} ms, at {} ms; open: {is_open}", now / MS));
+                    let opened_ms = client.opened_at / MS;
+                    let is_open = socket.is_open();
+                    self.resets.push(format!(
+                        "{host:?} lacks a connection that {node} accepted at {opened_ms} ms, at \
+                         {} ms; open: {is_open}",
+                        now / MS
+                    ));
                 }
                 (client.connection, client.waits_since) = (None, now);
             }
         }
+
         Ok(())
     }
 
@@ -266,6 +284,7 @@ impl Clients {
                 }
                 _ => {}
             }
+
             let is_receiver = |it: &&mut Client| {
                 it.connection
                     .as_ref()
@@ -274,6 +293,7 @@ impl Clients {
             let Some(client) = self.all.iter_mut().find(is_receiver) else {
                 continue;
             };
+
             client.waits_since = Executor::now();
             self.relayed += u64::from(
                 client

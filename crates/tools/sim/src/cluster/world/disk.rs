@@ -38,7 +38,8 @@ struct State {
     waiting: Vec<Batch>,
     health: DiskBehaviour,
     syncing: bool,
-    /// Incarnation of the process that uses the disk. Pending work of earlier incarnations is ignored.
+    /// Incarnation of the process that uses the disk. Pending work of earlier incarnations is
+    /// ignored.
     incarnation: u64,
     random: fastrand::Rng,
     closed: Option<DiskError>,
@@ -115,8 +116,8 @@ impl SimDisk {
         self.state().is_damaged
     }
 
-    /// Simulates a crash of the node. Keeps synced data and a random prefix of whole unsynced batches.
-    /// Returns the number of batches lost.
+    /// Simulates a crash of the node. Keeps synced data and a random prefix of whole unsynced
+    /// batches. Returns the number of batches lost.
     pub(crate) fn crash(&self) -> usize {
         let mut state = self.state();
         let waiting = std::mem::take(&mut state.waiting);
@@ -136,8 +137,10 @@ impl SimDisk {
         if state.syncing || state.waiting.is_empty() {
             return;
         }
+
         state.syncing = true;
-        let (incarnation, count) = (state.incarnation, state.waiting.len());
+        let incarnation = state.incarnation;
+        let count = state.waiting.len();
         let DiskBehaviour {
             sync_min, sync_max, ..
         } = state.health;
@@ -155,12 +158,14 @@ impl SimDisk {
         if state.incarnation != incarnation {
             return;
         }
+
         state.syncing = false;
         if state.health.is_full {
             state.closed = Some(DiskError::Full {
                 path: "simulated".to_owned(),
             });
         }
+
         let failure = state.closed.clone();
         // After a failed batch, later batches must fail too, or the log would have a gap.
         let over = if failure.is_some() {
@@ -176,6 +181,7 @@ impl SimDisk {
             }
             done.extend(batch.done);
         }
+
         if state
             .waiting
             .iter()
@@ -183,6 +189,7 @@ impl SimDisk {
         {
             self.begin_sync(&mut state);
         }
+
         drop(state);
         for done in done {
             done(failure.clone().map_or(Ok(()), Err));
@@ -218,6 +225,7 @@ impl Disk for SimDisk {
             drop(state);
             return done(Err(error));
         }
+
         let lies = state.health.lies && urgency == WritePriority::Now;
         let (early, late) = if lies {
             (Some(done), None)
@@ -229,10 +237,12 @@ impl Disk for SimDisk {
             urgency,
             done: late,
         });
+
         match urgency {
             WritePriority::Now => self.begin_sync(&mut state),
             WritePriority::Eventually => {
-                let (disk, incarnation) = (self.clone(), state.incarnation);
+                let disk = self.clone();
+                let incarnation = state.incarnation;
                 drop(spawn(ProcessId::WORLD, async move {
                     SimRuntime::sleep(EVENTUALLY).await;
                     let mut state = disk.state();
@@ -242,6 +252,7 @@ impl Disk for SimDisk {
                 }));
             }
         }
+
         drop(state);
         if let Some(early) = early {
             early(Ok(()));

@@ -1,4 +1,5 @@
-//! The floating IP driver of a simulated node. It uses the machine's kernel, with a delay for every operation.
+//! The floating IP driver of a simulated node. It uses the machine's kernel, with a delay for every
+//! operation.
 
 use super::guardian::Guardian;
 use super::kernel::{Kernel, KernelLatency};
@@ -33,6 +34,7 @@ pub(crate) fn tools(
         ..
     } = process;
     kernel.set_closed(ip, false);
+
     let address = Address {
         ip: ip.clone(),
         kernel: kernel.clone(),
@@ -80,6 +82,7 @@ impl AddressProvider for Address {
                 self.guardian.knows(&self.ip, token),
                 "{token} is held, but the guardian does not know it"
             );
+
             SimRuntime::sleep(up_to(&self.random, self.pace.rule_max)).await;
             let begins = self.until(token).is_none();
             if let Some(error) = self
@@ -90,6 +93,7 @@ impl AddressProvider for Address {
             {
                 return Err(error);
             }
+
             let forgets_the_deadline = self.mistake == Some(SeededBug::NoKernelDeadline);
             self.kernel.hold(
                 &self.ip,

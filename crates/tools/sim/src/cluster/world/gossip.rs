@@ -1,4 +1,5 @@
-//! The session service's dependencies in the simulation: the machine's clock, the peer network and the log.
+//! The session service's dependencies in the simulation: the machine's clock, the peer network and
+//! the log.
 
 use super::net::NetHandle;
 use crate::runtime::{ProcessId, Raft, SimInstant, SimRuntime, spawn};
@@ -40,7 +41,8 @@ impl PeerGossip for SimGossip {
     fn broadcast(&self, gossip: Gossip) {
         let gossip = Arc::new(gossip);
         for node in self.0.others() {
-            let (end, gossip) = (self.0.clone(), Arc::clone(&gossip));
+            let end = self.0.clone();
+            let gossip = Arc::clone(&gossip);
             drop(SimRuntime::spawn(async move {
                 let request = end.ask_rooms(node, SPREAD_TIMEOUT, move |sessions| {
                     sessions.receive(Gossip::clone(&gossip));
@@ -60,6 +62,7 @@ impl PeerGossip for SimGossip {
                 pin: None,
                 complete: true,
             };
+
             for answer in join_all(self.0.others().into_iter().map(ask)).await {
                 match answer {
                     Ok(Some(pin)) if all.pin.as_ref().is_none_or(|best| pin.outranks(best)) => {
@@ -89,6 +92,7 @@ impl Proposer for LogProposer {
                 .borrow()
                 .leader
                 .ok_or(PinProposalError::NoLeader)?;
+
             let proposal = Proposal {
                 at: SimRuntime::wall_now(),
                 by: format!("node {}", self.end.node),

@@ -1,5 +1,6 @@
-//! A model of a node's guardian. It kills a hung node and removes the node's addresses from the kernel after
-//! the process exits. It then broadcasts the release with the real `broadcast_releases`.
+//! A model of a node's guardian. It kills a hung node and removes the node's addresses from the
+//! kernel after the process exits. It then broadcasts the release with the real
+//! `broadcast_releases`.
 
 use super::kernel::Kernel;
 use super::net::NetHandle;
@@ -78,6 +79,7 @@ impl Guardian {
             if next.is_some_and(|next| next <= now) {
                 self.watched().hangs = true;
             }
+
             let wait = next
                 .filter(|next| *next > now)
                 .map_or(Duration::from_secs(60), |next| next.since(now));
@@ -103,14 +105,15 @@ impl Guardian {
         }));
     }
 
-    /// Removes all addresses of an incarnation from the kernel and notifies the cluster. Runs before the next
-    /// incarnation starts, at the latest.
+    /// Removes all addresses of an incarnation from the kernel and notifies the cluster. Runs
+    /// before the next incarnation starts, at the latest.
     pub(super) fn clear(&self, ended: Incarnation) {
         let entries: Vec<_> = self
             .watched()
             .entries
             .extract_if(.., |_, entry| entry.incarnation <= ended)
             .collect();
+
         let mut releases = Vec::new();
         for (ip, entry) in entries {
             if !self.speaks_too_soon {
@@ -125,6 +128,7 @@ impl Guardian {
             };
             releases.push(release);
         }
+
         if !releases.is_empty() {
             drop(spawn(
                 self.process,
@@ -163,7 +167,8 @@ impl GuardianApi for SimGuardianLink {
         until: BootTime,
         slack: Duration,
     ) -> Result<(), GuardianError> {
-        let (token, incarnation) = (holding.token, self.incarnation);
+        let token = holding.token;
+        let incarnation = self.incarnation;
         let entry = Entry {
             token,
             incarnation,

@@ -1,5 +1,5 @@
-//! The announcement files of the meeting instances: one address file and one token per instance. The files
-//! outlive the nodes, and every node writes the files of its site.
+//! The announcement files of the meeting instances: one address file and one token per instance.
+//! The files outlive the nodes, and every node writes the files of its site.
 
 use super::probe_model::ProbeModel;
 use crate::clock::TrueTime;
@@ -131,15 +131,18 @@ impl Files {
             .collect()
     }
 
-    /// Starts a node's read-back of its site's announcements. It runs until the node's process ends.
+    /// Starts a node's read-back of its site's announcements. It runs until the node's process
+    /// ends.
     pub(crate) fn read_back(
         &self,
         site: SiteName,
         raft: Raft,
         soon: Arc<Notify>,
     ) -> watch::Receiver<BTreeMap<UpstreamName, Option<IpAddr>>> {
-        let (files, known) = (self.clone(), watch::Sender::default());
+        let files = self.clone();
+        let known = watch::Sender::default();
         let announced = known.subscribe();
+
         let mut random = Executor::random();
         drop(SimRuntime::spawn(async move {
             let mut hurried = 0_u32;
@@ -158,6 +161,7 @@ impl Files {
                     () = SimRuntime::sleep(pause) => {}
                 }
                 SimRuntime::sleep(up_to(&mut random, REPORT_DELAY_MAX)).await;
+
                 let now = files.of(&site);
                 known.send_if_modified(|known| {
                     let changed = *known != now;
@@ -188,7 +192,8 @@ pub(crate) struct Writer {
 
 impl InstanceClient for Writer {
     async fn deliver(&mut self, wanted: Announcement) -> Option<Vec<ReconcileResult>> {
-        let (decided, mut done) = (Executor::now(), Vec::new());
+        let decided = Executor::now();
+        let mut done = Vec::new();
         for upstream in self.files.of(&self.site).into_keys() {
             let result = self.write(&upstream, wanted, decided).await;
             done.push(ReconcileResult { upstream, result });
@@ -223,6 +228,7 @@ impl Writer {
         if missing.token || missing.address {
             SimRuntime::sleep(up_to(&mut self.random, WRITE_DELAY_MAX)).await;
         }
+
         if missing.address {
             self.write_address(upstream, wanted, decided);
         }
@@ -242,6 +248,7 @@ impl Writer {
                 address: false,
             });
         };
+
         let missing = match compare(file.there, &wanted) {
             Ok(missing) => missing,
             Err(why) => {
@@ -252,12 +259,16 @@ impl Writer {
                 });
             }
         };
+
         if missing.token {
-            let (site, newest) = (file.site.clone(), file.newest);
+            let site = file.site.clone();
+            let newest = file.newest;
             file.there.token = Some(wanted.token);
             file.newest = newest.max(Some(wanted.token));
+
             let answered = self.sight.has_answered(&site, wanted.address);
-            let (upstream, by) = (upstream.clone(), self.me);
+            let upstream = upstream.clone();
+            let by = self.me;
             file_store.written.push(WriteRecord {
                 upstream,
                 site,
@@ -268,6 +279,7 @@ impl Writer {
                 answered,
             });
         }
+
         Ok(missing)
     }
 
@@ -276,9 +288,12 @@ impl Writer {
         let Some(file) = file_store.files.get_mut(upstream) else {
             return;
         };
+
         file.there.address = Some(wanted.address);
-        // A node that was paused meanwhile may write next to a newer token. The next comparison repairs that.
-        let (site, by) = (file.site.clone(), self.me);
+        // A node that was paused meanwhile may write next to a newer token. The next comparison
+        // repairs that.
+        let site = file.site.clone();
+        let by = self.me;
         let answered = self.sight.has_answered(&site, wanted.address);
         let upstream = upstream.clone();
         file_store.written.push(WriteRecord {

@@ -1,4 +1,5 @@
-//! The machines' kernels. A kernel answers for an address until a deadline, independently of the processes.
+//! The machines' kernels. A kernel answers for an address until a deadline, independently of the
+//! processes.
 
 use crate::clock::{TrueTime, nanos};
 use crate::cluster::faults::obstacles::Obstacle;
@@ -18,7 +19,8 @@ pub(crate) struct KernelLatency {
     pub(crate) goodbye_max: Duration,
 }
 
-/// One machine's kernel. It answers for an address under a token until the machine's boot clock shows the deadline.
+/// One machine's kernel. It answers for an address under a token until the machine's boot clock
+/// shows the deadline.
 #[derive(Clone)]
 pub(crate) struct Kernel {
     machine: MachineId,
@@ -30,9 +32,9 @@ struct Rules {
     held: BTreeMap<FloatingIpName, (Token, BootTime)>,
     /// The newest token under which each address was ever answered for.
     answered: BTreeMap<FloatingIpName, Token>,
-    /// End of the period in which this machine is exempt from the checks. It was paused together with its
-    /// clock, which a hypervisor can do and the guest cannot detect. See the lease's clock assumptions in
-    /// `docs/explanation/safety.md`.
+    /// End of the period in which this machine is exempt from the checks. It was paused together
+    /// with its clock, which a hypervisor can do and the guest cannot detect. See the lease's clock
+    /// assumptions in `docs/explanation/safety.md`.
     excused: TrueTime,
     /// Obstacle between clients and this host.
     obstacle: Option<Obstacle>,
@@ -59,7 +61,8 @@ impl Kernel {
         self.rules.lock()
     }
 
-    /// Answers for the address under this token until the deadline. A deadline can only be extended.
+    /// Answers for the address under this token until the deadline. A deadline can only be
+    /// extended.
     pub(super) fn hold(&self, ip: &FloatingIpName, token: Token, until: BootTime) {
         let mut rules = self.rules();
         let known = rules
@@ -125,7 +128,8 @@ impl Kernel {
         self.rules().held.clear();
     }
 
-    /// Exempts this machine from the checks after a clock pause, which made its leases last too long.
+    /// Exempts this machine from the checks after a clock pause, which made its leases last too
+    /// long.
     pub(crate) fn excuse(&self, lease: Duration) {
         self.rules().excused = Executor::now() + 3 * nanos(lease);
     }

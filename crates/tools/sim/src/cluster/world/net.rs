@@ -98,10 +98,8 @@ impl Links {
             return Vec::new();
         }
         let copies = 1 + u32::from(self.random.u32(..1_000) < self.network_conditions.doubled);
-        let (min, max) = (
-            self.network_conditions.delay_min,
-            self.network_conditions.delay_max,
-        );
+        let min = self.network_conditions.delay_min;
+        let max = self.network_conditions.delay_max;
         (0..copies)
             .map(|_| Duration::from_nanos(self.random.u64(min..=max)))
             .collect()
@@ -147,7 +145,8 @@ pub(crate) struct Net(Arc<Mutex<Links>>);
 
 impl Net {
     pub(crate) fn new(network_conditions: NetworkConditions) -> Self {
-        let (random, healed) = (Executor::random(), Arc::default());
+        let random = Executor::random();
+        let healed = Arc::default();
         let links = Links {
             network_conditions,
             cut: BTreeSet::new(),
@@ -223,8 +222,8 @@ impl Net {
         self.links().nodes.remove(&node);
     }
 
-    /// Disconnects all nodes. Their handlers reference the network, and that cycle would leak it and
-    /// everything that it owns.
+    /// Disconnects all nodes. Their handlers reference the network, and that cycle would leak it
+    /// and everything that it owns.
     pub(crate) fn close(&self) {
         let nodes = std::mem::take(&mut self.links().nodes);
         drop(nodes);
@@ -256,7 +255,8 @@ impl Net {
         self.links().cut.contains(&(from, to))
     }
 
-    /// Removes all cuts. Calls with lost messages fail now; a real connection would retransmit, or miss its keep-alive.
+    /// Removes all cuts. Calls with lost messages fail now; a real connection would retransmit, or
+    /// miss its keep-alive.
     pub(crate) fn mend(&self) {
         let mut links = self.links();
         links.cut.clear();
@@ -298,17 +298,21 @@ impl Net {
             Some(exclusion) => Err(TransportError::Unreachable(exclusion.to_string())),
             None => Ok(()),
         };
+
         // Without a delay, a caller that repeats its call would stop the time.
         if let Err(error) = check_server() {
             SimRuntime::sleep(Duration::from_nanos(self.conditions().delay_min)).await;
             return Err(error);
         }
+
         let (answer, answered) = oneshot::channel();
         // If the request is duplicated, the first response counts.
         let answer = Arc::new(Mutex::new(Some(answer)));
         let stream = self.links().stream(from, to, lane);
         for way in self.links().draw_delays_on(stream, from, to) {
-            let (net, ask, answer) = (self.clone(), ask.clone(), Arc::clone(&answer));
+            let net = self.clone();
+            let ask = ask.clone();
+            let answer = Arc::clone(&answer);
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;
                 let target = net.links().nodes.get(&to).cloned();
@@ -322,6 +326,7 @@ impl Net {
                 }));
             }));
         }
+
         drop(answer);
         match answered.await {
             Ok(result) => {
@@ -330,7 +335,8 @@ impl Net {
                 }
                 check_server().and(result)
             }
-            // The message was lost. No error appears until the network heals, so the caller times out.
+            // The message was lost. No error appears until the network heals, so the caller times
+            // out.
             Err(_) => {
                 let healed = Arc::clone(&self.links().healed);
                 healed.notified().await;
@@ -354,6 +360,7 @@ impl Net {
         else {
             return;
         };
+
         drop(spawn(ProcessId::WORLD, async move {
             SimRuntime::sleep(way).await;
             let first = answer.lock().take();
@@ -417,9 +424,11 @@ impl NetHandle {
             .nodes
             .get(&self.node)
             .map(|(_, handlers)| Arc::clone(handlers));
+
         let header = own.map(|handlers| handlers.request_handler.raft.header(to));
         let answer = self.net.carry(self.node, to, lane, move |handlers| {
-            let (ask, header) = (ask.clone(), header.clone());
+            let ask = ask.clone();
+            let header = header.clone();
             async move {
                 header
                     .iter()
@@ -510,6 +519,7 @@ impl PeerRpc for NetHandle {
         if let Some(delay) = delay {
             SimRuntime::sleep(delay).await;
         }
+
         self.ask(to, Lane::Ordinary, timeout, move |request_handler| {
             let report = report.clone();
             async move {
@@ -596,6 +606,7 @@ impl Transport for NetHandle {
         if self.net.is_cut(self.node, to.node) {
             self.net.links().lost_snapshots += 1;
         }
+
         let ask = move |handlers: Arc<MessageHandlers>| {
             let snapshot = snapshot.clone();
             async move { Ok(handlers.inbound.install_snapshot(snapshot).await?) }

@@ -1,4 +1,5 @@
-//! A machine with its node. Consensus, controller and agents are real; everything below them is simulated.
+//! A machine with its node. Consensus, controller and agents are real; everything below them is
+//! simulated.
 
 use super::disk::SimDisk;
 use super::guardian::Guardian;
@@ -40,7 +41,8 @@ pub(crate) struct Node {
     pub(crate) process: Option<ProcessId>,
     /// The newest log format that the installed binary reads.
     pub(crate) format: Format,
-    /// The newest log format that the running binary reads. An upgrade takes effect at the next start.
+    /// The newest log format that the running binary reads. An upgrade takes effect at the next
+    /// start.
     pub(crate) runs_format: Format,
     /// Number of starts.
     pub(crate) incarnations: u64,
@@ -86,7 +88,9 @@ impl Node {
 
     /// Returns the machine's guardian, starting one if needed.
     pub(crate) fn guardian(&mut self, speaks_too_soon: bool) -> Guardian {
-        let (machine, kernel, end) = (self.machine, self.kernel.clone(), self.end.clone());
+        let machine = self.machine;
+        let kernel = self.kernel.clone();
+        let end = self.end.clone();
         let (_, guardian) = self.guardian.get_or_insert_with(|| {
             let process = Executor::add_process(machine);
             (
@@ -109,6 +113,7 @@ impl Node {
         let guardian = self.guardian(mistake == Some(SeededBug::GuardianSpeaksTooSoon));
         guardian.clear(self.incarnation());
         self.incarnations += 1;
+
         let process_start = process_start(process, self.incarnation(), guardian);
         let incarnation = Arc::new(Mutex::new(NodeProcessState::Starting));
         self.incarnation = Arc::clone(&incarnation);
@@ -150,15 +155,18 @@ impl Node {
         }));
     }
 
-    /// Kills the process; the guardian notices after a delay. Returns the number of batches that the disk lost.
+    /// Kills the process; the guardian notices after a delay. Returns the number of batches that
+    /// the disk lost.
     pub(crate) fn kill(&mut self, noticed_after: Duration) -> usize {
         // A service manager ends the predecessors together with their node.
         if !self.has_ended() {
             self.relays.drain(..).for_each(|relay| relay.kill());
         }
+
         let Some(process) = self.process.take() else {
             return 0;
         };
+
         self.end.net.detach(self.id);
         Executor::kill(process);
         *self.process_state() = NodeProcessState::Starting;

@@ -52,6 +52,7 @@ impl HostObservations for SimObservations {
         for (upstream, healthy) in &mut votes {
             *healthy &= reaches_any && self.kernel.reaches(upstream);
         }
+
         let before = std::mem::replace(&mut self.votes, votes);
         let names: BTreeSet<_> = before.keys().chain(self.votes.keys()).collect();
         names
@@ -76,12 +77,14 @@ impl HostObservations for SimObservations {
         let wrong_clock =
             (obstacle == Some(Obstacle::WrongClock)).then(|| "its clock is wrong".to_owned());
         self.context.faults.set(FaultKind::Clock, wrong_clock);
+
         let found = |ip: &FloatingIpName| {
             Some((
                 ip.clone(),
                 obstacle.filter(|_| self.serves)?.found(self.holds(ip))?,
             ))
         };
+
         let announced = self.announced.borrow();
         HostFacts {
             version: "sim",
@@ -122,10 +125,8 @@ impl HostObservations for SimObservations {
             .provider
             .routing(&ip.name)
             .is_none_or(|it| it.to == Some(self.context.me));
-        let (is_reached, obstacle) = (
-            is_routed_here && self.holds(&ip.name),
-            self.kernel.obstacle(),
-        );
+        let is_reached = is_routed_here && self.holds(&ip.name);
+        let obstacle = self.kernel.obstacle();
         let open_ports = |from| {
             let is_open = move |port: &u16| {
                 is_reached
@@ -133,6 +134,7 @@ impl HostObservations for SimObservations {
             };
             ip.ports.iter().copied().filter(is_open)
         };
+
         let has_new_clients = is_reached && self.sight.has_new_clients();
         let connected = |from| {
             open_ports(from)
@@ -140,9 +142,11 @@ impl HostObservations for SimObservations {
                 .map(|port| (port, Duration::ZERO))
                 .collect()
         };
-        let (now, mut traffic) = (SimRuntime::boot_now(), self.traffic.lock());
+        let now = SimRuntime::boot_now();
+        let mut traffic = self.traffic.lock();
         let traffic = traffic.entry(ip.name.clone()).or_default();
         traffic.extend(open_ports(Distance::Routed).map(|port| (port, now)));
+
         ClientActivity {
             connected: connected(Distance::Segment),
             connected_routed: connected(Distance::Routed),

@@ -1,4 +1,5 @@
-//! Simulated clients and operators: placing rooms, reading, moving addresses, and replacing lost machines.
+//! Simulated clients and operators: placing rooms, reading, moving addresses, and replacing lost
+//! machines.
 
 use super::node::Node;
 use crate::clock::{MS, TrueTime};
@@ -34,6 +35,7 @@ impl SimulationRun {
         if self.drilling.u32(..100) < self.plan.drills {
             self.drill();
         }
+
         let node = self.random.usize(..self.nodes.len());
         let id = self.nodes[node].id;
         let (Some(raft), Some(process)) = (self.nodes[node].raft(), self.nodes[node].process)
@@ -43,12 +45,15 @@ impl SimulationRun {
         if self.random.u32(..100) < self.plan.operator_requests {
             return self.event(Self::send_operator_request);
         }
+
         if self.random.u32(..100) < self.plan.behaviour.restless && self.provider.is_used() {
             let to = self.nodes[self.random.usize(..self.nodes.len())].id;
             return self.event(|incarnation, _| incarnation.moved_by_hand(to));
         }
+
         let heard = Arc::clone(&self.heard);
         let record = move |what| heard.lock().push(what);
+
         if self.random.u32(..3) == 0 {
             let floor = self.oracle.acknowledged();
             let mistake = self.mistake;
@@ -68,6 +73,7 @@ impl SimulationRun {
                 .pins
                 .get(&room)
                 .map(|pin| pin.upstream.clone());
+
             let command = Command::PinRoom {
                 room,
                 upstream,
@@ -92,8 +98,10 @@ impl SimulationRun {
         if self.plan.changes_profile && self.random.u32(..4) == 0 {
             return self.change_profile(number);
         }
+
         let ips = &self.plan.spec.floating_ips;
         let ip = ips[self.random.usize(..ips.len())].name.clone();
+
         let action = match self.random.u32(..10) {
             0..6 => {
                 let kind = if self.random.u32(..3) > 0 {
@@ -106,6 +114,7 @@ impl SimulationRun {
                 } else {
                     MoveTarget::Node(self.nodes[self.random.usize(..self.nodes.len())].id)
                 };
+
                 let overrides = SafetyRule::ALL
                     .into_iter()
                     .filter(|_| self.random.u32(..8) == 0)
@@ -133,6 +142,7 @@ impl SimulationRun {
             _ => OperatorAction::Propose(Command::ResetBreaker),
         };
         self.note(|| format!("#{number} a person wants {action:?}"));
+
         let heard = Arc::clone(&self.heard);
         drop(spawn(process, async move {
             let answer = operate(&controller_task, action).await;
@@ -148,6 +158,7 @@ impl SimulationRun {
         let Some(mut spec) = raft.state().wanted_spec().cloned() else {
             return;
         };
+
         let profile = if spec.profile == Profile::Wan {
             Profile::Region
         } else {
@@ -157,6 +168,7 @@ impl SimulationRun {
         self.note(|| format!("#{number} a person applies the profile {profile}"));
         self.count("changes of the profile", 1);
         self.liveness.restart(Executor::now());
+
         drop(spawn(process, async move {
             drop(
                 operate(
@@ -168,13 +180,18 @@ impl SimulationRun {
         }));
     }
 
-    /// Begins, stops or ends a drill at a node that believes it leads. Faults during the drill are real ones.
+    /// Begins, stops or ends a drill at a node that believes it leads. Faults during the drill are
+    /// real ones.
     fn drill(&mut self) {
         let Some((raft, controller_task, process)) = self.some_leader() else {
             return;
         };
-        let (heard, chance) = (Arc::clone(&self.heard), &mut self.drilling);
-        let (what, node) = (chance.u32(..6), NodeId(chance.u64(1..=5)));
+
+        let heard = Arc::clone(&self.heard);
+        let chance = &mut self.drilling;
+        let what = chance.u32(..6);
+        let node = NodeId(chance.u64(1..=5));
+
         let timeout = Duration::from_millis(chance.u64(1..5_000));
         drop(spawn(process, async move {
             let state = raft.state();
@@ -198,6 +215,7 @@ impl SimulationRun {
                     reason: "changed my mind".to_owned(),
                 },
             };
+
             let answer = match operate(&controller_task, action).await {
                 RequestOutcome::Granted(_, revision) => {
                     RequestOutcome::Granted("wishes about drills carried out", revision)
@@ -234,8 +252,8 @@ impl SimulationRun {
         ))
     }
 
-    /// Asks a node that believes it leads to retire the old node and add the new one. The membership
-    /// reconciler does the rest.
+    /// Asks a node that believes it leads to retire the old node and add the new one. The
+    /// membership reconciler does the rest.
     fn replace(&mut self) {
         let Some(Replacement { old, new }) = self.replacement.filter(|_| !self.replacing) else {
             return;
@@ -243,10 +261,12 @@ impl SimulationRun {
         let Some((raft, controller_task, process)) = self.some_leader() else {
             return;
         };
+
         let place = self.nodes.iter().position(|node| node.id == new);
         let Some(former) = place.map(|place| self.plan.spec.nodes[place].clone()) else {
             return;
         };
+
         self.replacing = true;
         let heard = Arc::clone(&self.heard);
         let answer = spawn(process, async move {
@@ -254,6 +274,7 @@ impl SimulationRun {
             let Some(spec) = &state.spec else {
                 return false;
             };
+
             let action = match (spec.node(old), spec.node(new)) {
                 (Some(_), _) => Some(OperatorAction::RemoveNode(old)),
                 (None, None) => Some(OperatorAction::PutNode(NodeSpec { id: new, ..former })),
@@ -263,11 +284,13 @@ impl SimulationRun {
                 drop(operate(&controller_task, action).await);
                 return false;
             }
+
             let status = raft.status().borrow().clone();
             let role = status.members.get(&new).map(|member| member.role);
             let is_in = role == Some(MemberRole::Voter) && !status.members.contains_key(&old);
             is_in && status.is_leader && !status.is_changing
         });
+
         drop(spawn(ProcessId::WORLD, async move {
             let done = answer.await.unwrap_or(false);
             heard.lock().push(RequestOutcome::Replaced(done));
@@ -277,6 +300,7 @@ impl SimulationRun {
     pub(crate) fn collect_outcomes(&mut self) {
         let heard = std::mem::take(&mut *self.heard.lock());
         let now = Executor::now();
+
         for heard in heard {
             let what = match heard {
                 RequestOutcome::Acknowledged(generation, request, revision) => {
@@ -346,6 +370,7 @@ pub(crate) async fn operate(
         preconditions: Vec::new(),
         action,
     };
+
     match controller_task.operator(request).await {
         Ok(Ok(answer)) => {
             let (OperatorAnswer::Done { revision }
@@ -390,6 +415,7 @@ async fn read(
             revision: (raft.generation(), raft.state().revision),
         };
     }
+
     let fresh = raft
         .quorum_ack_age()
         .is_some_and(|age| age < LEASE_READ_TIMEOUT);
@@ -400,6 +426,7 @@ async fn read(
             revision: (raft.generation(), raft.state().revision),
         };
     }
+
     let Ok(index) = raft.read_index().await else {
         return RequestOutcome::NotRead;
     };
@@ -410,6 +437,7 @@ async fn read(
             revision: (raft.generation(), raft.state().revision),
         };
     }
+
     match raft.wait_applied(index, Duration::from_secs(2)).await {
         Ok(()) => RequestOutcome::Read {
             node,

@@ -1,4 +1,5 @@
-//! The network of one host, as its kernel shows it. The node's own code chooses the probes, and judges their results.
+//! The network of one host, as its kernel shows it. The node's own code chooses the probes, and
+//! judges their results.
 
 use super::kernel::Kernel;
 use super::net::Net;
@@ -117,6 +118,7 @@ impl ProbeSender for SimNetwork {
             let answer = self
                 .sight
                 .answers(address, self.me, |host| self.net.is_open(self.me, host));
+
             // A router may report the failure, or else the probe times out.
             let is_dropped = answer.is_none() && random.bool();
             SimRuntime::sleep(if is_dropped {
@@ -125,6 +127,7 @@ impl ProbeSender for SimNetwork {
                 back
             })
             .await;
+
             let (node, token) = answer.ok_or_else(|| "no response".to_owned())?;
             Ok(Responder {
                 cluster: self.cluster.to_string(),
@@ -163,6 +166,7 @@ impl SimNetwork {
             let host = NodeId(u64::from(address.to_bits() - PUBLIC_HOSTS.to_bits()));
             (is_open(host) && self.sight.connects(self.me, host, at.port())).then_some(host)
         };
+
         let (host, has_large_packets) = match target {
             ProbeTarget::Floating(at, _) => (
                 self.sight
@@ -184,6 +188,7 @@ impl SimNetwork {
                 )
             }
         };
+
         match host {
             None => ProbeOutcome::Unconnected,
             Some(_) if !has_large_packets || size == ProbeSize::Small => ProbeOutcome::Complete,

@@ -1,4 +1,5 @@
-//! The nodes' observations: upstream health after a probe delay, and the addresses as probed from outside.
+//! The nodes' observations: upstream health after a probe delay, and the addresses as probed from
+//! outside.
 
 use super::kernel::Kernel;
 use super::provider::SimProvider;
@@ -57,13 +58,15 @@ impl Machines {
         self.now.get(&node)?.1.obstacle()
     }
 
-    /// Whether an observer can open a connection to a host. A host's connection to itself passes no obstacle.
+    /// Whether an observer can open a connection to a host. A host's connection to itself passes no
+    /// obstacle.
     fn connects(&self, observer: NodeId, host: NodeId, port: u16) -> bool {
         let distance = match self.sites.get(&observer) {
             _ if self.is_far(observer) => Distance::Routed,
             site if site == self.sites.get(&host) => Distance::Site,
             _ => Distance::Segment,
         };
+
         // `Unreached` concerns only incoming connections.
         let is_blind = self
             .obstacle(observer)
@@ -95,12 +98,14 @@ impl ProbeModel {
             .iter()
             .map(|ip| (ip.address, ip.name.clone()))
             .collect();
+
         let far_sites = spec
             .sites
             .iter()
             .filter(|site| site.witness)
             .map(|site| site.name.clone())
             .collect();
+
         let ports = spec
             .floating_ips
             .first()
@@ -112,6 +117,7 @@ impl ProbeModel {
             ports,
             ..Machines::default()
         };
+
         Self {
             health: watch::Sender::new(health),
             provider,
@@ -137,7 +143,8 @@ impl ProbeModel {
         machines.former.extend(former);
     }
 
-    /// Returns the node that answers an observer's probe of an address, among the nodes that the observer reaches.
+    /// Returns the node that answers an observer's probe of an address, among the nodes that the
+    /// observer reaches.
     pub(crate) fn answers(
         &self,
         address: SocketAddr,
@@ -146,6 +153,7 @@ impl ProbeModel {
     ) -> Option<(NodeId, Token)> {
         let machines = self.machines();
         let ip = machines.addresses.get(&address.ip())?;
+
         // Packets to a routed address reach one machine only, even if others would answer.
         let routed = self.provider.routing(ip);
         let is_routed = |node: NodeId| routed.as_ref().is_none_or(|routed| routed.to == Some(node));
@@ -171,7 +179,8 @@ impl ProbeModel {
             && machines.obstacle(host) != Some(Obstacle::HidesOwnAddress)
     }
 
-    /// Whether clients open connections. They only use open ones while an observer is at fault, which is the harder case.
+    /// Whether clients open connections. They only use open ones while an observer is at fault,
+    /// which is the harder case.
     pub(crate) fn has_new_clients(&self) -> bool {
         let machines = self.machines();
         !machines.now.keys().any(|node| {
@@ -192,7 +201,8 @@ impl ProbeModel {
             })
     }
 
-    /// The newest token under which a node of this site has ever answered for an address, if it is a floating one.
+    /// The newest token under which a node of this site has ever answered for an address, if it is
+    /// a floating one.
     pub(crate) fn has_answered(&self, site: &SiteName, address: IpAddr) -> Option<Token> {
         let machines = self.machines();
         let ip = machines.addresses.get(&address)?;

@@ -1,4 +1,5 @@
-//! One incarnation of a node: the real consensus, controller and tasks, wired as in production, on a simulated machine.
+//! One incarnation of a node: the real consensus, controller and tasks, wired as in production, on
+//! a simulated machine.
 
 use super::driver::tools;
 use super::instances::Writer;
@@ -66,13 +67,11 @@ pub(crate) async fn begin(
         .is_some_and(|site| !site.witness);
     let traffic = serves.then(|| proxy::traffic(start.relay.clone(), start.pace));
 
-    let (hooks, releasing) = (
-        SimNodeHooks {
-            start: start.clone(),
-            traffic: traffic.clone(),
-        },
-        CancellationToken::new(),
-    );
+    let hooks = SimNodeHooks {
+        start: start.clone(),
+        traffic: traffic.clone(),
+    };
+    let releasing = CancellationToken::new();
     let reconciler = StateReconciler::new(
         Arc::clone(&context),
         hooks,
@@ -141,12 +140,11 @@ fn task_inputs(
         prober,
         ..
     } = handles;
-    let (me, site, files, sight) = (
-        context.me,
-        start.site.clone(),
-        start.files.clone(),
-        start.sight.clone(),
-    );
+    let me = context.me;
+    let site = start.site.clone();
+    let files = start.files.clone();
+    let sight = start.sight.clone();
+
     let read_soon = Arc::default();
     let host = SimObservations {
         context: Arc::clone(context),
@@ -161,6 +159,7 @@ fn task_inputs(
         rooms: rooms.clone(),
         redis: start_redis_tasks(start, context),
     };
+
     let paths = PathMonitor::new(Arc::clone(context), network.clone(), Arc::new(network));
     let source = ReportBuilder::new(
         Arc::clone(context),
@@ -169,6 +168,7 @@ fn task_inputs(
         Arc::clone(prober),
         paths.findings(),
     );
+
     TaskInputs {
         name: NodeName::new(format!("node-{me}")).expect("the name is valid"),
         bootstrap_input: BootstrapInput {
@@ -192,7 +192,8 @@ fn task_inputs(
     }
 }
 
-/// Starts the role reconciler for the local Redis server and the permit issuer for the local endpoint.
+/// Starts the role reconciler for the local Redis server and the permit issuer for the local
+/// endpoint.
 fn start_redis_tasks(
     start: &ProcessStart,
     context: &SimContext,
@@ -201,6 +202,7 @@ fn start_redis_tasks(
     let Some(HostRedis { servers, line }) = start.redis.clone() else {
         return (None, beside);
     };
+
     let control = LocalRedisControl {
         servers,
         node: context.me,
@@ -208,6 +210,7 @@ fn start_redis_tasks(
     drop(SimRuntime::spawn(
         context.redis_task(control, beside.clone()),
     ));
+
     let (permits, renewals) = context.permit_task();
     drop(SimRuntime::spawn(renewals));
     line.send_replace(Some(permits.clone()));

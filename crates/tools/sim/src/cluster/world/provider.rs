@@ -1,6 +1,6 @@
-//! A simulated provider that routes addresses. As the public contracts describe, a call becomes a task that
-//! runs for a while, and the last call wins. As users report, tasks can fail, hang or take effect twice,
-//! responses get lost, and operators move addresses in the console.
+//! A simulated provider that routes addresses. As the public contracts describe, a call becomes a
+//! task that runs for a while, and the last call wins. As users report, tasks can fail, hang or
+//! take effect twice, responses get lost, and operators move addresses in the console.
 
 use super::kernel::Kernel;
 use crate::clock::{TrueTime, nanos};
@@ -212,6 +212,7 @@ impl SimProvider {
             if let Some(address) = inside.addresses.get_mut(&ip) {
                 address.tasks += 1;
             }
+
             let provider = self.clone();
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(Duration::from_nanos(works)).await;
@@ -278,6 +279,7 @@ impl SimProvider {
         let Some(address) = addresses.get_mut(ip) else {
             return Err(RoutedError::Refused("no such address".to_owned()));
         };
+
         let mut happens = |chance| !well && random.u32(..100) < chance;
         if happens(behaviour.refused) {
             return Err(RoutedError::Refused("not now".to_owned()));
@@ -288,15 +290,15 @@ impl SimProvider {
                 "another task works on this address".to_owned(),
             ));
         }
-        let (fails, hangs, twice) = (
-            happens(behaviour.fail),
-            happens(behaviour.hang),
-            happens(behaviour.twice),
-        );
+
+        let fails = happens(behaviour.fail);
+        let hangs = happens(behaviour.hang);
+        let twice = happens(behaviour.twice);
         counts.tasks_failed += u64::from(fails);
         counts.tasks_hung += u64::from(hangs);
         counts.tasks_twice += u64::from(twice && !fails && !hangs);
         address.tasks += 1;
+
         let works = random.u64(
             ..=nanos(if hangs {
                 ENDED_BY_PEOPLE
@@ -306,8 +308,11 @@ impl SimProvider {
         );
         let works = next_task.take().map_or(works, nanos);
         let again = random.u64(..=nanos(2 * behaviour.task_max));
-        let (provider, ip, to) = (self.clone(), ip.clone(), call.to);
+        let provider = self.clone();
+        let ip = ip.clone();
+        let to = call.to;
         drop(inside);
+
         drop(spawn(ProcessId::WORLD, async move {
             SimRuntime::sleep(Duration::from_nanos(works)).await;
             provider.task_ends(
@@ -318,6 +323,7 @@ impl SimProvider {
                     TaskEffect::RoutedTo(to)
                 },
             );
+
             if twice && !fails && !hangs {
                 SimRuntime::sleep(Duration::from_nanos(again)).await;
                 let mut inside = provider.state();
@@ -335,12 +341,14 @@ impl SimProvider {
         let Some(address) = inside.addresses.get_mut(ip) else {
             return;
         };
+
         address.tasks -= 1;
         match done {
             TaskEffect::Nothing => {}
             TaskEffect::RoutedTo(node) => address.route(Some(node)),
             TaskEffect::RoutedElsewhere => address.route(None),
         }
+
         let line = match done {
             TaskEffect::RoutedTo(node) => format!("the provider routes {ip} to {node}"),
             TaskEffect::RoutedElsewhere => format!("the provider routes {ip} to none of the nodes"),
@@ -349,7 +357,8 @@ impl SimProvider {
         inside.trace_lines.push(line);
     }
 
-    /// Records a sent call. Checks that no newer call preceded it and that no other call is in flight.
+    /// Records a sent call. Checks that no newer call preceded it and that no other call is in
+    /// flight.
     fn record_sent(
         &self,
         ip: &FloatingIpName,
@@ -368,6 +377,7 @@ impl SimProvider {
         let Some(address) = inside.addresses.get_mut(ip) else {
             return;
         };
+
         let other = address.under_way.iter().find(|(_, (kernel, until))| {
             !kernel.is_excused() && Executor::boot(kernel.machine()).is_some_and(|now| now < *until)
         });
@@ -382,6 +392,7 @@ impl SimProvider {
         });
         address.newest = address.newest.max(Some((*token, *id)));
         address.under_way.insert(*id, (kernel.clone(), until));
+
         let wrong = newer.map(|detail| (Rule::TokensGrow, detail));
         if let Some((rule, detail)) = wrong.or(other.map(|detail| (Rule::OneCall, detail))) {
             let at_seconds = Executor::now() as f64 / 1e9;
@@ -427,7 +438,8 @@ struct Api {
 }
 
 impl Api {
-    /// Waits until the connection is established. A caller that gives up before then has made no call.
+    /// Waits until the connection is established. A caller that gives up before then has made no
+    /// call.
     async fn connect(&self) {
         SimRuntime::sleep(self.provider.time(|behaviour| behaviour.connect_max)).await;
         if self.provider.state().away_from.contains(&self.from) {
@@ -466,15 +478,17 @@ impl RoutedApi for Api {
             if SimRuntime::boot_now() >= until {
                 return Err(RoutedError::Refused("too late to be sent".to_owned()));
             }
+
             self.provider
                 .record_sent(&self.ip, call, &self.kernel, until);
             let _under_way = InFlightCall(self, call.id);
+
             // From here on the call proceeds even if the node crashes.
-            let (provider, ip, call) = (self.provider.clone(), self.ip.clone(), call.clone());
-            let (way, back) = (
-                provider.time(|behaviour| behaviour.way_max),
-                provider.time(|behaviour| behaviour.way_max),
-            );
+            let provider = self.provider.clone();
+            let ip = self.ip.clone();
+            let call = call.clone();
+            let way = provider.time(|behaviour| behaviour.way_max);
+            let back = provider.time(|behaviour| behaviour.way_max);
             let (sender, receiver) = oneshot::channel();
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;
@@ -484,6 +498,7 @@ impl RoutedApi for Api {
                     let _gone = sender.send(answer);
                 }
             }));
+
             match receiver.await {
                 Ok(answer) => answer,
                 Err(_) => Err(RoutedError::Unanswered("the connection broke".to_owned())),

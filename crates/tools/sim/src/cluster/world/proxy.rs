@@ -1,5 +1,5 @@
-//! The data plane of a simulated node. It takes time to finish its requests and to close its connections. Only the
-//! clients of a maintenance run have sockets.
+//! The data plane of a simulated node. It takes time to finish its requests and to close its
+//! connections. Only the clients of a maintenance run have sockets.
 
 use super::driver::up_to;
 use super::kernel::KernelLatency;

@@ -1,4 +1,5 @@
-//! The real relay in a process of its own, with a model of its sockets, its kernel rules and its links.
+//! The real relay in a process of its own, with a model of its sockets, its kernel rules and its
+//! links.
 
 use super::kernel::Kernel;
 use super::net::Net;
@@ -34,7 +35,8 @@ pub(super) struct SentPacket {
     pub(super) node: NodeId,
     pub(super) flow: Flow,
     pub(super) is_reset: bool,
-    /// Whether the host's kernel could answer for the address then. The model has no firewall, as after a flush.
+    /// Whether the host's kernel could answer for the address then. The model has no firewall, as
+    /// after a flush.
     pub(super) had_lease: bool,
 }
 
@@ -48,14 +50,16 @@ pub(super) struct RelayWorld {
     pub(super) sent: Mutex<Vec<SentPacket>>,
     /// The newest token of each routed address under which the owner has sent tickle ACKs.
     pub(super) tickled: Mutex<BTreeMap<FloatingIpName, Token>>,
-    /// Time for which each message between two relays waits, as on a busy host. The cluster's messages have priority.
+    /// Time for which each message between two relays waits, as on a busy host. The cluster's
+    /// messages have priority.
     pub(super) lag: Duration,
     /// The seeded bug: a socket counts as bound, but is not.
     pub(super) binds_nothing: bool,
 }
 
 impl RelayWorld {
-    /// Returns the longest time until the next owner knows a new connection. Its message may wait for two others.
+    /// Returns the longest time until the next owner knows a new connection. Its message may wait
+    /// for two others.
     pub(super) fn listing_time(&self) -> TrueTime {
         nanos(SWEEP_MAX) + 3 * (nanos(self.lag) + self.net.conditions().delay_max)
     }
@@ -122,8 +126,9 @@ impl RelayProcess {
     pub(super) fn start(world: &Arc<RelayWorld>, node: NodeId, kernel: Kernel) -> Arc<Self> {
         let process = Executor::add_process(kernel.machine());
         let this = Arc::new_cyclic(|this| {
-            let (world, diverted, sockets) =
-                (Arc::clone(world), Mutex::default(), Mutex::default());
+            let world = Arc::clone(world);
+            let diverted = Mutex::default();
+            let sockets = Mutex::default();
             let host = Arc::new(Host {
                 node,
                 kernel,
@@ -134,6 +139,7 @@ impl RelayProcess {
             });
             let relay = Relay::new(node, Arc::clone(&host) as _, Arc::clone(&host) as _);
             relay.configure(&host.world.spec);
+
             Self {
                 node,
                 process,
@@ -143,6 +149,7 @@ impl RelayProcess {
                 closed: Mutex::default(),
             }
         });
+
         world.processes.lock().push(Arc::downgrade(&this));
         drop(spawn(
             process,
@@ -171,7 +178,8 @@ impl RelayProcess {
         self.is_retired.load(Ordering::Relaxed)
     }
 
-    /// Accepts a connection, unless the listener of this token has closed. A routed address has no token.
+    /// Accepts a connection, unless the listener of this token has closed. A routed address has no
+    /// token.
     pub(super) fn accept(&self, flow: Flow, token: Option<Token>) -> Option<Arc<Socket>> {
         let is_closed = token.is_some()
             && self
@@ -180,6 +188,7 @@ impl RelayProcess {
                 .get(&self.host.world.names[&flow.address])
                 .copied()
                 >= token;
+
         let [is_open, counts_as_bound, is_detached] = [true, false, false].map(AtomicBool::new);
         let binds_nothing = self.host.world.binds_nothing;
         let socket = Arc::new(Socket {
@@ -306,6 +315,7 @@ impl RelayKernel for Host {
         else {
             return;
         };
+
         let flow = header.as_request();
         let socket = self
             .sockets
@@ -313,6 +323,7 @@ impl RelayKernel for Host {
             .iter()
             .find(|it| it.flow == flow && it.is_open())
             .cloned();
+
         match socket {
             Some(socket) if socket.is_bound() => process.read(model_packet(flow, true, ACK)),
             Some(socket) if socket.is_detached.load(Ordering::Relaxed) => self.send(flow, false),
@@ -366,7 +377,9 @@ impl RelayKernel for Host {
 
 impl RelayDialer for Host {
     fn connect(&self, to: NodeId) -> BoxFuture<'static, Option<RelayChannel>> {
-        let (world, from) = (Arc::clone(&self.world), self.node);
+        let world = Arc::clone(&self.world);
+        let from = self.node;
+
         async move {
             travel(&world.net, from, to).await;
             let processes = world.processes.lock().clone();
@@ -374,13 +387,15 @@ impl RelayDialer for Host {
                 .iter()
                 .filter_map(Weak::upgrade)
                 .find(|it| it.node == to && !it.is_retired())?;
-            let ((own, near), (far, accepted)) = (RelayChannel::pair(), RelayChannel::pair());
+            let (own, near) = RelayChannel::pair();
+            let (far, accepted) = RelayChannel::pair();
             let relay = listener.relay.clone();
             drop(spawn(listener.process, async move {
                 relay
                     .serve::<SimRuntime>(accepted, from, Some(SimRuntime::boot_now()))
                     .await;
             }));
+
             drop(spawn(
                 ProcessId::WORLD,
                 pump(Arc::clone(&world), [from, to], near.receiver, far.sender),

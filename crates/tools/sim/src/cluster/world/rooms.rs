@@ -1,4 +1,5 @@
-//! Clients that join rooms through the nodes. Uses the real session service and a model of the proxy.
+//! Clients that join rooms through the nodes. Uses the real session service and a model of the
+//! proxy.
 
 use super::gossip::{LogProposer, ProcessRuntime, SimGossip};
 use super::net::NetHandle;
@@ -54,8 +55,8 @@ pub(crate) struct Tunnel {
     since: TrueTime,
 }
 
-/// Returns the time after which every node knows an occupied room's upstream: the tunnel is reported,
-/// recorded and gossiped.
+/// Returns the time after which every node knows an occupied room's upstream: the tunnel is
+/// reported, recorded and gossiped.
 fn known_everywhere_after(keep_interval: Duration) -> TrueTime {
     nanos(LIVE_EVERY + 2 * keep_interval)
 }
@@ -82,7 +83,8 @@ impl Meetings {
         let quorum = QuorumLossTracker::watch(view.clone());
         let store: Arc<dyn PinStore> = match &self.redis {
             Some(redis) => {
-                let (quorum, room_log) = (quorum.clone(), self.room_log.clone());
+                let quorum = quorum.clone();
+                let room_log = self.room_log.clone();
                 Arc::new(SimStore::start(
                     end.node,
                     redis.clone(),
@@ -98,6 +100,7 @@ impl Meetings {
         };
         let mut options = SessionsOptions::new(end.node);
         (options.settle, options.keep_interval) = (self.settle, self.keep_interval);
+
         let spread = Arc::new(SimGossip(end.clone()));
         let sessions = Sessions::start_on(
             Arc::new(ProcessRuntime(process)),
@@ -112,6 +115,7 @@ impl Meetings {
             known_everywhere_after: known_everywhere_after(self.keep_interval),
             known: Arc::default(),
         };
+
         let sim_clients = SimClients {
             me: end.node,
             meetings: self.clone(),
@@ -225,10 +229,12 @@ impl SimClients {
     }
 
     fn report_tunnels(&self) {
-        // Only the check of a Redis that lost its data reads this record, which grows with every room.
+        // Only the check of a Redis that lost its data reads this record, which grows with every
+        // room.
         if self.meetings.redis.is_some() {
             self.rooms.note_known();
         }
+
         let live = self.rooms.live();
         let counts = live.keys().map(|room| (*room, 1)).collect();
         self.rooms.sessions.put_connections(NodeConnections {
@@ -252,6 +258,7 @@ impl SimClients {
                 .copied();
             leaves.map(|room| tunnels.remove(&room));
         }
+
         let state = self.raft.state();
         let Some(spec) = state.spec.clone() else {
             return;
@@ -259,6 +266,7 @@ impl SimClients {
         if !spec.node(self.me).is_some_and(|node| node.kind.serves()) {
             return;
         }
+
         let ip = self.random.usize(..spec.floating_ips.len());
         let room = self.some_room();
         let visit = Visit {
@@ -296,12 +304,14 @@ impl Visit {
         let stays = remembered
             .clone()
             .filter(|upstream| keeps_rooms(state, upstream));
+
         let upstream = match stays {
             Some(upstream) => upstream,
             None => {
                 let Some(proposal) = place_of_room(state, room, ip) else {
                     return;
                 };
+
                 let gone = self.quorum.since();
                 let placed = self.rooms.sessions.place(room, proposal, remembered).await;
                 let room_log = &self.meetings.room_log;
@@ -309,24 +319,29 @@ impl Visit {
                     room_log.count("rooms that were not placed");
                     return;
                 };
+
                 room_log.count(match placed.by {
                     PlacementSource::Memory => "rooms found in memory",
                     PlacementSource::Store => "rooms placed by the store",
                     PlacementSource::Peer => "rooms found at peers",
                     PlacementSource::Proposal => "rooms placed without the store",
                 });
+
                 if placed.by == PlacementSource::Proposal
                     && gone.is_some()
                     && self.quorum.since() == gone
                 {
-                    let (me, upstream) = (self.me, &placed.upstream);
+                    let me = self.me;
+                    let upstream = &placed.upstream;
                     room_log.broken(format!(
                         "{me} places {room} at {upstream} without a known quorum"
                     ));
                 }
+
                 placed.upstream
             }
         };
+
         if self.meetings.sight.is_healthy(&upstream) {
             let mut tunnels = self.rooms.tunnels();
             let tunnel = tunnels.entry(room).or_insert_with(|| Tunnel {
@@ -353,7 +368,8 @@ fn keeps_rooms(state: &State, upstream: &UpstreamName) -> bool {
     known && (state.verdict(upstream) != Verdict::Unhealthy || all_bad(state))
 }
 
-/// Returns the best upstream of the best site. For the same floating IP, every node picks the same one.
+/// Returns the best upstream of the best site. For the same floating IP, every node picks the same
+/// one.
 fn place_of_room(state: &State, room: RoomKey, ip: &FloatingIpSpec) -> Option<UpstreamName> {
     let spec = state.spec.as_ref()?;
     let all_bad = all_bad(state);
@@ -367,6 +383,7 @@ fn place_of_room(state: &State, room: RoomKey, ip: &FloatingIpSpec) -> Option<Up
         .into_iter()
         .filter(|verdict| *verdict != Verdict::Unhealthy || all_bad);
     let sites = state.site_preference(Some(ip));
+
     let tier = |verdict: Verdict, site: &SiteName| {
         let upstreams = spec
             .upstreams

@@ -1,6 +1,8 @@
-//! TCP connections that lose packets. A lost message arrives late, and holds back all later ones of its connection.
+//! TCP connections that lose packets. A lost message arrives late, and holds back all later ones of
+//! its connection.
 //!
-//! Each loss costs a whole retransmission timeout. A real kernel is quicker if a later packet reveals the loss.
+//! Each loss costs a whole retransmission timeout. A real kernel is quicker if a later packet
+//! reveals the loss.
 
 use crate::clock::{MS, TrueTime};
 use std::collections::BTreeMap;
@@ -8,7 +10,8 @@ use std::time::Duration;
 use twinsite_consensus::{ConnectionPair, RaftTrafficClass};
 use twinsite_model::NodeId;
 
-/// The least time by which the first retransmission timeout exceeds the round trip. Each further loss doubles the timeout.
+/// The least time by which the first retransmission timeout exceeds the round trip. Each further
+/// loss doubles the timeout.
 const TIMEOUT_MIN: TrueTime = 200 * MS;
 
 /// The kinds of calls that have connections of their own.
@@ -80,7 +83,8 @@ impl Streams {
         (now, delay): (TrueTime, TrueTime),
         random: &mut fastrand::Rng,
     ) -> TrueTime {
-        let (mut sent, mut timeout) = (now, TIMEOUT_MIN + 2 * delay);
+        let mut sent = now;
+        let mut timeout = TIMEOUT_MIN + 2 * delay;
         while random.u32(..1_000) < self.lost {
             (sent, timeout) = (sent + timeout, 2 * timeout);
         }

@@ -28,6 +28,7 @@ impl Ledger {
         else {
             return;
         };
+
         self.by_count.remove(&(own.len(), client));
         own.remove(&id);
         self.len -= 1;

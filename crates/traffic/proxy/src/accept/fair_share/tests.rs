@@ -20,9 +20,11 @@ fn is_revoked(permit: &SharePermit) -> bool {
         .is_some_and(|usage| usage.revoked.is_cancelled())
 }
 
-/// Lets these addresses open a tunnel in turn. Returns the positions of those that hold one in the end.
+/// Lets these addresses open a tunnel in turn. Returns the positions of those that hold one in the
+/// end.
 fn holders(addresses: impl Iterator<Item = String>) -> Vec<usize> {
-    let (share, mut held) = (Arc::<FairShare>::default(), BTreeMap::new());
+    let share = Arc::<FairShare>::default();
+    let mut held = BTreeMap::new();
     for (position, address) in addresses.enumerate() {
         let permit = apply(&share, ClientKey::of(address.parse().unwrap()), MAX);
         let permit =
@@ -30,6 +32,7 @@ fn holders(addresses: impl Iterator<Item = String>) -> Vec<usize> {
         held.extend(permit.map(|permit| (position, (permit.begin(Work::Tunnel), permit))));
         held.retain(|_, (_, permit)| !is_revoked(permit));
     }
+
     let positions = held.into_keys().collect();
     assert!(share.open() == 0 && share.dominant().is_none());
     positions
@@ -54,9 +57,8 @@ fn ordinary_clients_never_give_way() {
 
 #[test]
 fn one_silent_client_cannot_take_the_reserve_from_another() {
-    let (share, key) = (Arc::<FairShare>::default(), |host| {
-        ClientKey::of([10, 0, 0, host].into())
-    });
+    let share = Arc::<FairShare>::default();
+    let key = |host| ClientKey::of([10, 0, 0, host].into());
     let _school: Vec<_> = (0..MAX)
         .map(|_| apply(&share, key(1), MAX).unwrap())
         .collect();

@@ -22,7 +22,8 @@ const DECODING_FACTOR: usize = 6;
 pub(crate) struct StreamBuffers {
     account: Arc<MemoryAccount>,
     uploads: RefCell<Vec<Weak<RefCell<RequestStream>>>>,
-    /// Number and largest size of the response heads that may be unwritten. They outlive the tasks of their streams.
+    /// Number and largest size of the response heads that may be unwritten. They outlive the tasks
+    /// of their streams.
     heads: Cell<(usize, usize)>,
     /// Counts those heads, and the unread input.
     queued: RefCell<Charge>,
@@ -57,7 +58,8 @@ impl StreamBuffers {
 
     /// Returns the charge for a request's head, and for its copy on the way to an upstream.
     pub(super) fn request<B>(&self, request: &Request<B>) -> Charge {
-        let (uri, headers) = (request.uri(), request.headers());
+        let uri = request.uri();
+        let headers = request.headers();
         let target = uri
             .path_and_query()
             .map_or(0, |target| target.as_str().len());
@@ -90,22 +92,23 @@ impl StreamBuffers {
 
     /// Updates the charges after h2 has read and written all that it can.
     ///
-    /// h2 does not show the size of an unfinished head or of unread trailers, so they count with their limit.
+    /// h2 does not show the size of an unfinished head or of unread trailers, so they count with
+    /// their limit.
     pub(super) fn settle(&self, traffic: &TrafficReport, is_stalled: bool) {
         if !is_stalled {
             self.heads.set((0, 0));
         }
-        let ((count, largest), read, sent) = (
-            self.heads.get(),
-            traffic.read_bytes.replace(0),
-            traffic.heads.get(),
-        );
+
+        let (count, largest) = self.heads.get();
+        let read = traffic.read_bytes.replace(0);
+        let sent = traffic.heads.get();
         let head_bytes = DECODING_FACTOR * self.head_bytes_max;
         let mut bytes = count * largest + usize::from(sent.is_unfinished) * head_bytes;
         let uploads = &mut *self.uploads.borrow_mut();
         if !uploads.is_empty() {
             let unread = compact(uploads);
-            // Buffers have spare room, and frames that have just arrived keep the buffers of these reads.
+            // Buffers have spare room, and frames that have just arrived keep the buffers of these
+            // reads.
             bytes += if unread > 0 { 2 * unread + read } else { 0 };
             bytes += sent.trailers.min(uploads.len()) * head_bytes;
         }

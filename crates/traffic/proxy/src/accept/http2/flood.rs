@@ -1,7 +1,8 @@
-//! Rate-limits frames that are free for a client but cost the server work. Each connection has a budget that
-//! refills over time.
+//! Rate-limits frames that are free for a client but cost the server work. Each connection has a
+//! budget that refills over time.
 //!
-//! A connection that exceeds its budget is closed (CVE-2019-9512, -9514, -9515, -9518; CVE-2023-44487; CVE-2024-27316).
+//! A connection that exceeds its budget is closed (CVE-2019-9512, -9514, -9515, -9518;
+//! CVE-2023-44487; CVE-2024-27316).
 
 use super::resets::ResetScanner;
 use std::cell::Cell;
@@ -30,7 +31,8 @@ const CHEAP: u32 = 1;
 /// Allows a burst of 1,000 costly frames, then 100 per second.
 const CREDIT_MAX: u32 = 1_000 * COSTLY;
 const CREDIT_PER_SECOND: u32 = 100 * COSTLY;
-/// Number of response bytes that earn one cheap frame, because a reading client sends window updates.
+/// Number of response bytes that earn one cheap frame, because a reading client sends window
+/// updates.
 const BYTES_PER_CREDIT: usize = 1_024;
 
 /// The client sends frames that cause work without making requests.
@@ -49,7 +51,8 @@ pub(super) struct HeadProgress {
 
 impl HeadProgress {
     fn follow(&mut self, [.., kind, flags, s0, s1, s2, s3]: [u8; HEAD_BYTES]) {
-        // The payload of the last frame of a block is still to come, so a fragmented block counts until the next frame.
+        // The payload of the last frame of a block is still to come, so a fragmented block counts
+        // until the next frame.
         self.is_unfinished = kind == CONTINUATION || (kind == HEADERS && flags & END_HEADERS == 0);
         if kind == HEADERS {
             let stream = u32::from_be_bytes([s0 & 0x7f, s1, s2, s3]);
@@ -91,6 +94,7 @@ impl FrameBudget {
                 bytes = &bytes[skipped..];
                 continue;
             }
+
             let part = bytes.len().min(HEAD_BYTES - self.head_read);
             self.head[self.head_read..self.head_read + part].copy_from_slice(&bytes[..part]);
             self.head_read += part;
@@ -120,7 +124,8 @@ impl FrameBudget {
     }
 
     fn wrote(&mut self, bytes: usize) {
-        // Some clients acknowledge every write twice, however short it is: for the stream and for the connection.
+        // Some clients acknowledge every write twice, however short it is: for the stream and for
+        // the connection.
         let earned = (bytes / BYTES_PER_CREDIT).max(2 * usize::from(bytes > 0));
         self.credit = (self.credit + earned as u32 * CHEAP).min(CREDIT_MAX);
     }
@@ -128,7 +133,8 @@ impl FrameBudget {
 
 const fn cost(kind: u8, flags: u8, length: u32) -> u32 {
     match kind {
-        // Bodies and complete heads are free. An empty DATA frame is free only if it ends its stream.
+        // Bodies and complete heads are free. An empty DATA frame is free only if it ends its
+        // stream.
         DATA if length > 0 || flags & END_STREAM != 0 => 0,
         HEADERS if flags & END_HEADERS != 0 => 0,
         CONTINUATION if length >= 1_024 => CHEAP,
@@ -182,6 +188,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for FloodGuard<T> {
             metrics::counter!("twinsite_proxy_floods_total").increment(1);
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, error)));
         }
+
         this.report
             .read_bytes
             .set(this.report.read_bytes.get() + buf.filled().len() - before);

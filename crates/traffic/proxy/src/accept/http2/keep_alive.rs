@@ -62,8 +62,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_client_is_pinged_and_then_closed() {
-        let (mut keep_alive, has_read) = (KeepAlive::new(), Cell::new(false));
-        let (ping, close) = (Some(KeepAliveAction::Ping), Some(KeepAliveAction::Close));
+        let mut keep_alive = KeepAlive::new();
+        let has_read = Cell::new(false);
+        let ping = Some(KeepAliveAction::Ping);
+        let close = Some(KeepAliveAction::Close);
         let answered = [(false, None), (false, None), (false, ping), (true, None)];
         let unanswered = [
             (false, None),
@@ -71,6 +73,7 @@ mod tests {
             (false, Some(KeepAliveAction::Ping)),
             (false, close),
         ];
+
         for (reads, wanted) in answered.into_iter().chain(unanswered) {
             has_read.set(reads);
             keep_alive.timer.as_mut().reset(Instant::now());

@@ -1,7 +1,8 @@
 //! The body of an HTTP/2 request, with a backlog whose size is known.
 //!
-//! Each frame in h2's queue keeps the whole buffer into which it was read. A client could therefore hold megabytes
-//! with a few small frames. If the reader falls behind, the frames are copied together.
+//! Each frame in h2's queue keeps the whole buffer into which it was read. A client could therefore
+//! hold megabytes with a few small frames. If the reader falls behind, the frames are copied
+//! together.
 
 use bytes::Bytes;
 use h2::RecvStream;
@@ -54,17 +55,22 @@ impl RequestStream {
             };
             data
         };
-        drop(self.stream.flow_control().release_capacity(data.len())); // the next poll reports a broken stream
+
+        // the next poll reports a broken stream
+        drop(self.stream.flow_control().release_capacity(data.len()));
         Poll::Ready(Some(Ok(Frame::data(data))))
     }
 
-    /// Copies the queue, unless all of it has arrived since the last call. Returns the number of unread bytes.
+    /// Copies the queue, unless all of it has arrived since the last call. Returns the number of
+    /// unread bytes.
     pub(super) fn compact(&mut self) -> usize {
         let unread = self.stream.flow_control().used_capacity();
         if unread == 0 || std::mem::take(&mut self.is_fresh) {
             return unread;
         }
-        // h2 keeps one waker, which must stay the reader's. It repeats an error at the reader's own poll.
+
+        // h2 keeps one waker, which must stay the reader's. It repeats an error at the reader's own
+        // poll.
         let mut reader = Context::from_waker(&self.reader);
         while let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(&mut reader) {
             match self
@@ -76,6 +82,7 @@ impl RequestStream {
                 None => self.copied.push_back(data.to_vec()),
             }
         }
+
         unread
     }
 }

@@ -1,4 +1,5 @@
-//! Finds the requests that h2 rejects as malformed. It reports them only to the client, by a stream reset.
+//! Finds the requests that h2 rejects as malformed. It reports them only to the client, by a stream
+//! reset.
 
 const HEAD_BYTES: usize = 9;
 const RST_STREAM: u8 = 3;
@@ -15,7 +16,8 @@ pub(super) struct ResetScanner {
 }
 
 impl ResetScanner {
-    /// Consumes the next written bytes. Returns the number of resets with `PROTOCOL_ERROR` that end in them.
+    /// Consumes the next written bytes. Returns the number of resets with `PROTOCOL_ERROR` that end
+    /// in them.
     pub(super) fn scan(&mut self, mut bytes: &[u8]) -> u32 {
         let mut found = 0;
         loop {
@@ -24,6 +26,7 @@ impl ResetScanner {
             let Some((byte, rest)) = bytes[skipped..].split_first() else {
                 return found;
             };
+
             (self.frame[self.filled], bytes) = (*byte, rest);
             self.filled += 1;
             if self.filled == RESET_BYTES {

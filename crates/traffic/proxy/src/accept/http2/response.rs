@@ -19,7 +19,8 @@ use std::task::{Poll, ready};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
 
-/// Time between the refusal of an upload and the reset of its stream. Some clients discard a response that comes with a reset.
+/// Time between the refusal of an upload and the reset of its stream. Some clients discard a
+/// response that comes with a reset.
 const LINGER: Duration = Duration::from_secs(1);
 /// A request body up to this size is sent before any response can arrive.
 const SMALL_BODY_BYTES: u64 = 16 * 1024;
@@ -37,7 +38,8 @@ pub(super) fn respond(
     mut reply: SendResponse<Bytes>,
 ) -> impl Future<Output = Option<()>> {
     async move {
-        let (state, is_head) = (current_stream()?, request.method() == Method::HEAD);
+        let state = current_stream()?;
+        let is_head = request.method() == Method::HEAD;
         let _head = buffers.request(&request);
         let is_upload = !request.body().is_end_stream()
             && request
@@ -45,19 +47,22 @@ pub(super) fn respond(
                 .size_hint()
                 .exact()
                 .is_none_or(|length| length > SMALL_BODY_BYTES);
+
         let (mut body, mut stream, is_refused) = {
             let mut answer = pin!(answer(&core, &context, request));
             let answered = poll_fn(|cx| {
                 let polled = answer.as_mut().poll(cx);
                 for mut interim in state.take_interim() {
                     remove_connection_headers(interim.headers_mut());
-                    drop(reply.send_informational(interim)); // the final response reports a broken stream
+                    // the final response reports a broken stream
+                    drop(reply.send_informational(interim));
                 }
                 match polled {
                     Poll::Ready(answered) => Poll::Ready(answered.ok()),
                     Poll::Pending => reply.poll_reset(cx).map(|_| None),
                 }
             });
+
             let response = answered.await;
             let is_refused = response
                 .as_ref()
@@ -70,6 +75,7 @@ pub(super) fn respond(
             };
             (body, stream, is_refused)
         };
+
         if let Some(body) = &mut body
             && send_body(body, &mut stream, &buffers).await.is_err()
         {
@@ -106,6 +112,7 @@ fn send_head(
             .or_insert_with(|| length.into());
     }
     buffers.response_head(&head.headers);
+
     let ends = is_empty || is_head;
     let stream = reply
         .send_response(Response::from_parts(head, ()), ends)
@@ -123,6 +130,7 @@ fn remove_connection_headers(headers: &mut HeaderMap) {
         "transfer-encoding",
         "upgrade",
     ];
+
     if headers
         .keys()
         .any(|name| FORBIDDEN.contains(&name.as_str()))
@@ -171,9 +179,11 @@ fn send_body(
             if stream.poll_reset(cx).is_ready() {
                 return Poll::Ready(Err(StreamBroken));
             }
+
             while waiting.as_ref().is_some_and(|data| !data.is_empty()) && stream.capacity() == 0 {
                 ready!(stream.poll_capacity(cx)).ok_or(StreamBroken)??;
             }
+
             if let Some(data) = waiting.take() {
                 let ends = body.is_end_stream();
                 stream.send_data(data, ends)?;
@@ -181,12 +191,15 @@ fn send_body(
                     return Poll::Ready(Ok(()));
                 }
             }
+
             let Some(frame) = ready!(Pin::new(&mut *body).poll_frame(cx)) else {
                 return Poll::Ready(Ok(stream.send_data(Bytes::new(), true)?));
             };
+
             match frame.map_err(|_| StreamBroken)?.into_data() {
                 Ok(data) => {
-                    // A claim without data, or a larger one, would take the connection's window from other streams.
+                    // A claim without data, or a larger one, would take the connection's window
+                    // from other streams.
                     stream.reserve_capacity(usize::from(!data.is_empty()));
                     waiting = Some(buffers.response_data(data));
                 }

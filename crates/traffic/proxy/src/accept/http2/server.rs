@@ -1,6 +1,7 @@
 //! One HTTP/2 connection from a client: accepts streams, and pings a silent client.
 //!
-//! It uses h2 directly. hyper's server cannot send interim responses, and discards queued data when a body fails.
+//! It uses h2 directly. hyper's server cannot send interim responses, and discards queued data when
+//! a body fails.
 
 use super::flood::{FloodGuard, TrafficReport};
 use super::keep_alive::{KeepAlive, KeepAliveAction};
@@ -61,6 +62,7 @@ impl Http2Server {
             .max_pending_accept_reset_streams(RESETS_MAX)
             .max_header_list_size(head_bytes_max)
             .handshake(FloodGuard::new(io, Rc::clone(&traffic)));
+
         let state = ServerState::Handshake(Box::new(handshake));
         let buffers = StreamBuffers::new(&context.waiting.memory, head_bytes_max);
         Self {
@@ -93,6 +95,7 @@ impl Http2Server {
         if std::mem::take(&mut self.must_leave) {
             connection.graceful_shutdown();
         }
+
         while let Poll::Ready(action) = self.keep_alive.poll(cx, &self.traffic.has_read) {
             match (action, &mut *pings) {
                 (KeepAliveAction::Ping, Some(pings)) => {
@@ -104,11 +107,13 @@ impl Http2Server {
                 (KeepAliveAction::Close, _) => connection.abrupt_shutdown(Reason::NO_ERROR),
             }
         }
+
         while let Some((request, mut reply)) = ready!(connection.poll_accept(cx)).transpose()? {
             let Some(permit) = admit(&self.core, &self.context, request.headers(), &mut reply)
             else {
                 continue;
             };
+
             let request = ClientBody::wrap_http2(request, &self.buffers);
             let buffers = Rc::clone(&self.buffers);
             let stream = respond(
@@ -118,6 +123,7 @@ impl Http2Server {
                 request,
                 reply,
             );
+
             let stream = with_stall_timeout(stream);
             drop(tokio::task::spawn_local(async move {
                 let _work = permit.begin(Work::Request);
@@ -128,6 +134,7 @@ impl Http2Server {
                 }
             }));
         }
+
         Poll::Ready(Ok(()))
     }
 }

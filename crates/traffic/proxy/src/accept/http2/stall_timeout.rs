@@ -1,7 +1,7 @@
 //! Times out a client that stops reading one response.
 //!
-//! An HTTP/2 client can close the window of one stream and keep the connection alive. The body would never be
-//! polled again, and its upstream would wait indefinitely.
+//! An HTTP/2 client can close the window of one stream and keep the connection alive. The body
+//! would never be polled again, and its upstream would wait indefinitely.
 
 use http::Response;
 use std::cell::{Cell, RefCell};
@@ -12,7 +12,8 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// The state that a stream's task shares with its request: the stall timeout, and interim responses.
+/// The state that a stream's task shares with its request: the stall timeout, and interim
+/// responses.
 #[derive(Debug, Default)]
 pub(crate) struct StreamState {
     /// Time at which the last body frame was produced, if the body has not been polled since.
@@ -55,16 +56,19 @@ thread_local! {
     static CURRENT: RefCell<Option<Rc<StreamState>>> = const { RefCell::new(None) };
 }
 
-/// Returns the state of the stream that is being polled. `None` on HTTP/1.1, where the connection has the timeout.
+/// Returns the state of the stream that is being polled. `None` on HTTP/1.1, where the connection
+/// has the timeout.
 pub(crate) fn current_stream() -> Option<Rc<StreamState>> {
     CURRENT.with_borrow(Clone::clone)
 }
 
-/// Runs a future until it ends or its client stalls for too long. Dropping the unfinished future resets its stream.
+/// Runs a future until it ends or its client stalls for too long. Dropping the unfinished future
+/// resets its stream.
 pub(super) fn with_stall_timeout<F: Future>(future: F) -> impl Future<Output = ()> {
     // Boxed, because the runtime moves a task several times when it starts and ends.
     let mut future = Box::pin(future);
-    let (stream_timeout, mut timer) = (Rc::<StreamState>::default(), None::<Pin<Box<Sleep>>>);
+    let stream_timeout = Rc::<StreamState>::default();
+    let mut timer = None::<Pin<Box<Sleep>>>;
     poll_fn(move |cx| {
         CURRENT.set(Some(Rc::clone(&stream_timeout)));
         let polled = future.as_mut().poll(cx);
@@ -76,6 +80,7 @@ pub(super) fn with_stall_timeout<F: Future>(future: F) -> impl Future<Output = (
             timer = None;
             return Poll::Pending;
         };
+
         let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(over)));
         if timer.deadline() != over {
             timer.as_mut().reset(over);
@@ -106,6 +111,7 @@ mod tests {
                 Poll::<()>::Pending
             }))
         };
+
         let begun = Instant::now();
         timeout(Duration::from_secs(60), given(false))
             .await

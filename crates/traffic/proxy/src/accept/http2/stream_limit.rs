@@ -1,4 +1,5 @@
-//! Limits HTTP/2 requests per node. One connection may carry many, and each may need an upstream connection.
+//! Limits HTTP/2 requests per node. One connection may carry many, and each may need an upstream
+//! connection.
 
 use crate::accept::fair_share::{ClientKey, SharePermit};
 use crate::route::client_address::Origin;
@@ -27,6 +28,7 @@ pub(super) fn admit(
             .client,
         )
     });
+
     if permit.is_none() && context.group.holds() {
         let mut response = Response::new(());
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;

@@ -22,7 +22,11 @@ pub(super) enum CertificateError {
     Read { path: PathBuf, source: io::Error },
     #[error("{}: {problem}", path.display())]
     Content { path: PathBuf, problem: String },
-    #[error("{} is not the key of {}: name the chain and key of the same certificate", key.display(), chain.display())]
+    #[error(
+        "{} is not the key of {}: name the chain and key of the same certificate",
+        key.display(),
+        chain.display()
+    )]
     Mismatch { chain: PathBuf, key: PathBuf },
 }
 
@@ -65,6 +69,7 @@ impl LoadedCertificate {
                 "there is no certificate in it; write the whole chain as PEM".to_owned(),
             ));
         };
+
         let (hosts, [begins, expires]) =
             names_and_times(own).map_err(|problem| content(chain_path, problem))?;
         let pem = twinsite_connector::read_lenient_pem(key_path).map_err(|source| {
@@ -73,6 +78,7 @@ impl LoadedCertificate {
                 source,
             }
         })?;
+
         let key = PrivateKeyDer::from_pem_slice(&pem)
             .map_err(|error| content(key_path, key_problem(&pem, &error)))?;
         let has_key = |one: &CertificateDer<'static>| {
@@ -93,6 +99,7 @@ impl LoadedCertificate {
                     other => content(key_path, format!("the key cannot be used: {other}")),
                 }
             })?;
+
         Ok(Self {
             certified: Arc::new(certified),
             hosts,
@@ -121,6 +128,7 @@ fn names_and_times(certificate: &CertificateDer<'_>) -> Result<(Vec<String>, [i6
     let names = parsed
         .subject_alternative_name()
         .map_err(|error| format!("its subject alternative names are malformed: {error}"))?;
+
     // Browsers have ignored the subject's common name for years (RFC 9525 section 2).
     let hosts = names
         .iter()
@@ -153,6 +161,7 @@ impl Certificates {
             below: HashMap::new(),
             first: None,
         };
+
         for loaded in all {
             for name in &loaded.hosts {
                 let (names, name) = match name.strip_prefix("*.") {
@@ -163,6 +172,7 @@ impl Certificates {
                     .entry(name.to_owned())
                     .or_insert_with(|| Arc::clone(&loaded.certified));
             }
+
             by_name
                 .first
                 .get_or_insert_with(|| Arc::clone(&loaded.certified));
@@ -170,7 +180,8 @@ impl Certificates {
         by_name
     }
 
-    /// Returns the certificate for a lower-case name. A `*` matches one label (RFC 9525 section 6.3).
+    /// Returns the certificate for a lower-case name. A `*` matches one label (RFC 9525 section
+    /// 6.3).
     fn of(&self, name: &str) -> Option<&Arc<CertifiedKey>> {
         self.exact
             .get(name)
@@ -178,7 +189,8 @@ impl Certificates {
     }
 }
 
-/// Returns the certificate for a name from the first set that has one, or else the first certificate.
+/// Returns the certificate for a name from the first set that has one, or else the first
+/// certificate.
 fn select(sets: &[Certificates], name: Option<&str>) -> Option<Arc<CertifiedKey>> {
     let name = name.map(|name| name.trim_end_matches('.').to_ascii_lowercase());
     let named = name.and_then(|name| sets.iter().find_map(|set| set.of(&name)));
@@ -187,7 +199,8 @@ fn select(sets: &[Certificates], name: Option<&str>) -> Option<Arc<CertifiedKey>
         .cloned()
 }
 
-/// The active certificates. They are replaced as a whole, so a handshake sees either the old or the new ones.
+/// The active certificates. They are replaced as a whole, so a handshake sees either the old or the
+/// new ones.
 #[derive(Default)]
 pub(super) struct Resolver {
     sets: ArcSwapOption<Vec<Certificates>>,
@@ -236,7 +249,8 @@ impl ResolvesServerCert for Resolver {
             .alpn()
             .is_some_and(|protocols| protocols.eq([ACME_TLS]))
         {
-            let (name, challenges) = (hello.server_name()?, self.challenges.load());
+            let name = hello.server_name()?;
+            let challenges = self.challenges.load();
             let found = challenges
                 .by_host
                 .iter()
@@ -288,6 +302,7 @@ pub(super) mod tests {
             .unwrap(),
             loaded(&written(&folder, "two", &["*.example.net", "Example.NET"])).unwrap(),
         ];
+
         let certificates = [Certificates::new(all.iter())];
         for (name, expected) in [
             (Some("meet.example.org"), 0),
@@ -326,16 +341,15 @@ pub(super) mod tests {
     #[test]
     fn a_joined_chain_keeps_its_intermediate_or_is_refused() {
         let folder = tempfile::tempdir().unwrap();
-        let (own, issuer) = (
-            written(&folder, "own", &["a.example"]),
-            written(&folder, "issuer", &["b.example"]),
-        );
+        let own = written(&folder, "own", &["a.example"]);
+        let issuer = written(&folder, "issuer", &["b.example"]);
         let [first, second] =
             [&own.chain, &issuer.chain].map(|path| fs::read_to_string(path).unwrap());
         for joint in ["", "\n\u{feff}", "\n "] {
             fs::write(&own.chain, [first.trim_end(), &second].join(joint)).unwrap();
             assert_eq!(loaded(&own).unwrap().certified.cert.len(), 2, "{joint:?}");
         }
+
         fs::write(
             &own.chain,
             first + &second.replace(" CERTIFICATE", " TRUSTED CERTIFICATE"),
@@ -352,20 +366,17 @@ pub(super) mod tests {
     #[test]
     fn a_reversed_chain_and_an_encrypted_key_are_named() {
         let folder = tempfile::tempdir().unwrap();
-        let (own, issuer) = (
-            written(&folder, "own", &["a.example"]),
-            written(&folder, "issuer", &["b.example"]),
-        );
-        let (read, error) = (
-            |path| fs::read_to_string(path).unwrap(),
-            || loaded(&own).unwrap_err().to_string(),
-        );
+        let own = written(&folder, "own", &["a.example"]);
+        let issuer = written(&folder, "issuer", &["b.example"]);
+        let read = |path| fs::read_to_string(path).unwrap();
+        let error = || loaded(&own).unwrap_err().to_string();
         fs::write(&own.chain, read(&issuer.chain) + &read(&own.chain)).unwrap();
         assert!(
             error().contains("own.pem: the certificates are in the wrong order"),
             "{}",
             error()
         );
+
         let key = read(&own.key);
         for encrypted in [
             key.replace(" PRIVATE", " ENCRYPTED PRIVATE"),
@@ -383,27 +394,28 @@ pub(super) mod tests {
     #[test]
     fn errors_name_the_unusable_file() {
         let folder = tempfile::tempdir().unwrap();
-        let (one, two) = (
-            written(&folder, "one", &["a.example"]),
-            written(&folder, "two", &["b.example"]),
-        );
+        let one = written(&folder, "one", &["a.example"]);
+        let two = written(&folder, "two", &["b.example"]);
         let error = |spec: CertificateSpec| loaded(&spec).unwrap_err().to_string();
         let wrong = CertificateSpec {
             key: two.key.clone(),
             ..one.clone()
         };
         assert!(error(wrong).contains("two.key is not the key of "));
+
         let missing = CertificateSpec {
             chain: folder.path().join("none.pem"),
             ..one.clone()
         };
         assert!(error(missing).contains("none.pem: No such file"));
+
         let swapped = CertificateSpec {
             chain: one.key.clone(),
             key: one.chain.clone(),
             ..one.clone()
         };
         assert!(error(swapped).contains("one.key: there is no certificate in it"));
+
         fs::write(
             &one.chain,
             "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",

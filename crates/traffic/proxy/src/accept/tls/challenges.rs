@@ -1,5 +1,5 @@
-//! Responses to the challenges of a certificate authority: `http-01` (RFC 8555 section 8.3) and `tls-alpn-01`
-//! (RFC 8737). They are replicated, so every node gives the same response.
+//! Responses to the challenges of a certificate authority: `http-01` (RFC 8555 section 8.3) and
+//! `tls-alpn-01` (RFC 8737). They are replicated, so every node gives the same response.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
@@ -36,8 +36,8 @@ impl Challenges {
         )
     }
 
-    /// Returns the response to an `http-01` request. Unknown tokens take the routes, so that an ACME client
-    /// behind the proxy keeps working.
+    /// Returns the response to an `http-01` request. Unknown tokens take the routes, so that an
+    /// ACME client behind the proxy keeps working.
     pub(crate) fn http_response(&self, path: &str) -> Option<Response<Bytes>> {
         let is_asked = |challenge: &&ChallengeResponse| {
             challenge.kind == ChallengeKind::Http
@@ -63,10 +63,15 @@ impl Challenges {
         let generate = |challenge: &ChallengeResponse| match certificate(challenge, provider) {
             Ok(certificate) => Some((challenge.host.clone(), Arc::new(certificate))),
             Err(error) => {
-                tracing::warn!(host = challenge.host, %error, "challenge certificate could not be generated");
+                tracing::warn!(
+                    host = challenge.host,
+                    %error,
+                    "challenge certificate could not be generated"
+                );
                 None
             }
         };
+
         self.0
             .iter()
             .filter(|challenge| challenge.kind == ChallengeKind::TlsAlpn)

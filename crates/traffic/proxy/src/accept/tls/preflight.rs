@@ -6,8 +6,8 @@ use std::time::Duration;
 use twinsite_model::WallTime;
 use twinsite_model::spec::CertificateSpec;
 
-/// A certificate that expires within this time should already have been renewed. Let's Encrypt certificates
-/// are renewed 30 days before they expire.
+/// A certificate that expires within this time should already have been renewed. Let's Encrypt
+/// certificates are renewed 30 days before they expire.
 const ENDS_SOON: Duration = Duration::from_hours(14 * 24);
 
 /// A problem with a certificate.
@@ -33,7 +33,8 @@ pub fn check_certificates(certificates: &[CertificateSpec]) -> Vec<CertificateFi
     certificates.iter().filter_map(finding).collect()
 }
 
-/// Returns why a certificate is not valid at `now`, or `None` if it is valid. All times are in seconds since 1970.
+/// Returns why a certificate is not valid at `now`, or `None` if it is valid. All times are in
+/// seconds since 1970.
 pub(super) fn validity_problem(name: &str, begins: i64, expires: i64, now: i64) -> Option<String> {
     let date = |seconds: i64| {
         WallTime(
@@ -42,6 +43,7 @@ pub(super) fn validity_problem(name: &str, begins: i64, expires: i64, now: i64) 
                 .saturating_mul(1_000),
         )
     };
+
     if now >= expires {
         Some(format!(
             "certificate `{name}` has ended: renew it (it was good until {})",
@@ -50,7 +52,8 @@ pub(super) fn validity_problem(name: &str, begins: i64, expires: i64, now: i64) 
     } else if now < begins {
         let begins = date(begins);
         Some(format!(
-            "certificate `{name}` is not valid until {begins}: check the clock of this host (`timedatectl`)"
+            "certificate `{name}` is not valid until {begins}: check the clock of this host \
+             (`timedatectl`)"
         ))
     } else {
         None
@@ -85,6 +88,7 @@ mod tests {
             ..good.clone()
         };
         assert_eq!(check_certificates(std::slice::from_ref(&good)), []);
+
         let found = check_certificates(&[missing, good]);
         assert!(
             matches!(&found[..], [CertificateFinding::Unusable(what)] if what.contains("none.pem")),
@@ -98,6 +102,7 @@ mod tests {
         assert!(
             matches!(of_times("meet", 0, 3 * 86_400, 0), Some(CertificateFinding::EndsSoon(what)) if what.contains("3 days"))
         );
+
         for now in [4, 9] {
             assert!(
                 matches!(

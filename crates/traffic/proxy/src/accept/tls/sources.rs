@@ -27,6 +27,7 @@ impl CertificateSources {
         let Some(spec) = &state.spec else {
             return Self::default();
         };
+
         let wanted = spec.acme_certificates();
         let mut records: Vec<_> = state.acme.certificates.iter().collect();
         records.sort_by_key(|(hosts, _)| !wanted.contains(hosts));
@@ -35,6 +36,7 @@ impl CertificateSources {
                 .issued()
                 .map(|issued| AutomaticSource::Issued(HostNames::clone(hosts), issued.clone()))
         });
+
         let mut automatic: Vec<_> = issued.collect();
         let has_none = |hosts| {
             state
@@ -43,6 +45,7 @@ impl CertificateSources {
                 .get(hosts)
                 .is_none_or(|record| record.current.is_none())
         };
+
         if wanted.iter().any(has_none) {
             let earlier = state
                 .earlier_specs
@@ -57,6 +60,7 @@ impl CertificateSources {
                 }
             }
         }
+
         let available = records
             .iter()
             .filter(|(hosts, record)| wanted.contains(hosts) && !record.is_key_lost);

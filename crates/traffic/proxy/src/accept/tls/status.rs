@@ -22,13 +22,15 @@ impl CertificatesState {
             .all(|certificate| certificate.expires.is_some())
     }
 
-    /// Returns the reason why no client can be served now; `None` if some can. One valid certificate among
-    /// several serves some clients, which is better than none.
+    /// Returns the reason why no client can be served now; `None` if some can. One valid
+    /// certificate among several serves some clients, which is better than none.
     pub fn unusable_reason(&self, now: WallTime) -> Option<String> {
-        // While the cluster awaits a certificate, some node must own the address, or no challenge could succeed.
+        // While the cluster awaits a certificate, some node must own the address, or no challenge
+        // could succeed.
         if self.is_complete() && self.available_until.is_some_and(|until| until <= now) {
             return None;
         }
+
         let now = i64::try_from(now.0 / 1_000).unwrap_or(i64::MAX);
         let not_read = || "none was read yet".to_owned();
         let mut reasons = Vec::new();
@@ -41,6 +43,7 @@ impl CertificatesState {
                 None => certificate.problem.clone().unwrap_or_else(not_read),
             });
         }
+
         Some(reasons.into_iter().next().unwrap_or_else(not_read))
     }
 }

@@ -1,5 +1,5 @@
-//! Session tickets under keys that all nodes share, so that a client can resume its TLS session with any
-//! owner of the address.
+//! Session tickets under keys that all nodes share, so that a client can resume its TLS session
+//! with any owner of the address.
 //!
 //! See RFC 8446 section 2.2, and RFC 5077 section 4 for the ticket format.
 
@@ -113,8 +113,8 @@ impl ProducesTickets for Tickets {
             .min(604_800)
     }
 
-    /// A ticket is key name, nonce, ciphertext and tag. The 96-bit nonce is random, so one key may issue 2^32
-    /// tickets (NIST SP 800-38D 8.3).
+    /// A ticket is key name, nonce, ciphertext and tag. The 96-bit nonce is random, so one key may
+    /// issue 2^32 tickets (NIST SP 800-38D 8.3).
     fn encrypt(&self, plain: &[u8]) -> Option<Vec<u8>> {
         let keys = self.keys.load();
         let key = keys.keys.first()?;
@@ -132,6 +132,7 @@ impl ProducesTickets for Tickets {
         if ticket.len() > TICKET_BYTES_MAX {
             return None;
         }
+
         let (name, rest) = ticket.split_at_checked(NAME_BYTES)?;
         let (nonce, hidden) = rest.split_at_checked(NONCE_LEN)?;
         let keys = self.keys.load();

@@ -1,4 +1,5 @@
-//! Reloads certificates when their files change. If a new file is unusable, the previous certificate stays active.
+//! Reloads certificates when their files change. If a new file is unusable, the previous
+//! certificate stays active.
 
 use super::certificates::{CertificateError, Certificates, LoadedCertificate, Resolver};
 use super::sources::{AutomaticSource, CertificateSources};
@@ -34,7 +35,8 @@ impl CertificateWatcher {
         provider: Arc<CryptoProvider>,
         key_directory: PathBuf,
     ) -> io::Result<Self> {
-        loads(FAILED).increment(0); // Prometheus sees no increase in a series that has just appeared
+        // Prometheus sees no increase in a series that has just appeared
+        loads(FAILED).increment(0);
         let (sender, inbox) = channel();
         let work = CertificateLoader::new(resolver, provider, key_directory);
         let state = Arc::clone(&work.state);
@@ -148,8 +150,10 @@ impl CertificateLoader {
             .loaded
             .extract_if(.., |name, _| named(specs, name).is_none())
         {
-            expiry_gauge(&name).set(f64::NAN); // a series cannot be removed, and this value raises no alert
+            // a series cannot be removed, and this value raises no alert
+            expiry_gauge(&name).set(f64::NAN);
         }
+
         self.problems.retain(|name, _| named(specs, name).is_some());
         let mut known = std::mem::take(&mut self.automatic);
         for source in sources.automatic {
@@ -160,6 +164,7 @@ impl CertificateLoader {
             self.automatic
                 .push(kept.unwrap_or((source, Err(String::new()))));
         }
+
         self.available_until = sources.available_until;
         self.reload_changed();
         self.load_automatic();
@@ -167,13 +172,15 @@ impl CertificateLoader {
     }
 
     fn poll_files(&mut self) {
-        let (has_files, has_keys) = (self.reload_changed(), self.load_automatic());
+        let has_files = self.reload_changed();
+        let has_keys = self.load_automatic();
         if has_files || has_keys || self.validity != self.current_validity() {
             self.publish();
         }
     }
 
-    /// Loads the automatic certificates whose keys were missing, and returns whether one has arrived.
+    /// Loads the automatic certificates whose keys were missing, and returns whether one has
+    /// arrived.
     fn load_automatic(&mut self) -> bool {
         let mut changed = false;
         for (source, result) in self
@@ -186,10 +193,8 @@ impl CertificateLoader {
                     LoadedCertificate::read(spec, &self.provider).map_err(|error| error.to_string())
                 }
                 AutomaticSource::Issued(hosts, issued) => {
-                    let (name, key) = (
-                        hosts.to_string(),
-                        self.key_directory.join(issued.key.file_name()),
-                    );
+                    let name = hosts.to_string();
+                    let key = self.key_directory.join(issued.key.file_name());
                     LoadedCertificate::with_chain(
                         issued.chain.as_bytes(),
                         Path::new(&name),
@@ -197,7 +202,10 @@ impl CertificateLoader {
                         &self.provider,
                     )
                     .map_err(|error| {
-                        format!("the key of certificate `{name}` has not arrived from another node: {error}")
+                        format!(
+                            "the key of certificate `{name}` has not arrived from another node: \
+                             {error}"
+                        )
                     })
                 }
             };
@@ -262,8 +270,14 @@ impl CertificateLoader {
                 if self.problems.get(&name) == Some(&problem) {
                     return false; // already logged
                 }
+
                 let former = self.loaded.contains_key(&name);
-                tracing::warn!(certificate = %name, %error, "certificate cannot be used{}", if former { "; the previous one stays in use" } else { "" });
+                tracing::warn!(
+                    certificate = %name,
+                    %error,
+                    "certificate cannot be used{}",
+                    if former { "; the previous one stays in use" } else { "" }
+                );
                 loads(FAILED).increment(1);
                 self.problems.insert(name, problem);
                 true
@@ -280,6 +294,7 @@ impl CertificateLoader {
             Certificates::new(self.automatic().filter(|loaded| loaded.is_valid(now))),
             Certificates::new(self.files().chain(self.automatic())),
         ]);
+
         let state = |name: String, loaded: Option<&LoadedCertificate>, problem: Option<&String>| {
             CertificateState {
                 name,
@@ -291,6 +306,7 @@ impl CertificateLoader {
                 problem: problem.cloned(),
             }
         };
+
         let files = self.specs.iter().map(|spec| &spec.name);
         let files = files.map(|name| {
             state(
@@ -299,6 +315,7 @@ impl CertificateLoader {
                 self.problems.get(name),
             )
         });
+
         let automatic = self.automatic.iter().map(|(source, result)| {
             let name = match source {
                 AutomaticSource::Issued(hosts, _) => hosts.to_string(),

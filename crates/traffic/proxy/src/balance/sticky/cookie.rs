@@ -1,4 +1,5 @@
-//! The affinity cookie. Its value is a list of hashes, separated by dots: one for each group of upstreams behind a host name.
+//! The affinity cookie. Its value is a list of hashes, separated by dots: one for each group of
+//! upstreams behind a host name.
 
 use http::{HeaderMap, HeaderValue, header};
 use std::fmt;
@@ -45,7 +46,8 @@ pub(super) struct AffinityCookie {
 }
 
 impl AffinityCookie {
-    /// Reads the cookie of a request. Invalid entries are ignored, and other cookies may contain any bytes.
+    /// Reads the cookie of a request. Invalid entries are ignored, and other cookies may contain
+    /// any bytes.
     pub(super) fn read(name: &'static str, scheme: Scheme, headers: &HeaderMap) -> Self {
         let lines = headers.get_all(header::COOKIE).iter();
         let mut pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
@@ -58,6 +60,7 @@ impl AffinityCookie {
             .unwrap_or_default()
             .split(|byte| *byte == b'.')
             .take(ENTRIES_MAX);
+
         Self {
             name,
             scheme,
@@ -69,7 +72,8 @@ impl AffinityCookie {
         self.entries.iter().copied()
     }
 
-    /// The `Set-Cookie` value that puts `new` in place of the route's entries. `None` if the client already has it.
+    /// The `Set-Cookie` value that puts `new` in place of the route's entries. `None` if the client
+    /// already has it.
     pub(super) fn replacing(
         &self,
         new: Entry,
@@ -78,6 +82,7 @@ impl AffinityCookie {
         if self.entries().find(|entry| is_of_route(*entry)) == Some(new) {
             return None;
         }
+
         let others = self
             .entries()
             .filter(|entry| *entry != new && !is_of_route(*entry));
@@ -86,7 +91,9 @@ impl AffinityCookie {
             .take(ENTRIES_MAX)
             .map(|entry| entry.to_string())
             .collect();
-        // An identity provider may return by a cross-site POST. Browsers accept `SameSite=None` only with `Secure`.
+
+        // An identity provider may return by a cross-site POST. Browsers accept `SameSite=None`
+        // only with `Secure`.
         let scope = if self.scheme == Scheme::Https {
             "Secure; SameSite=None"
         } else {

@@ -1,4 +1,5 @@
-//! Socket.IO sessions by `sid`. A node learns them from handshake responses, and asks its peers for unknown ones.
+//! Socket.IO sessions by `sid`. A node learns them from handshake responses, and asks its peers for
+//! unknown ones.
 
 use crate::balance::rooms::RoomDirectory;
 use parking_lot::{Mutex, MutexGuard};
@@ -147,7 +148,8 @@ mod tests {
 
     #[test]
     fn the_table_forgets_the_oldest_sessions() {
-        let (table, upstream) = (SidTable::default(), UpstreamName::new("one").unwrap());
+        let table = SidTable::default();
+        let upstream = UpstreamName::new("one").unwrap();
         let key = |number: usize| RoomKey((number as u128).to_le_bytes());
         (0..=2 * SESSIONS_KEPT).for_each(|number| table.insert(key(number), upstream.clone()));
         assert_eq!(

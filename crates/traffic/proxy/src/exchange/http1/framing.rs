@@ -110,12 +110,13 @@ impl Framing {
         }
     }
 
-    /// Whether the buffer completes the body. Consumes a terminator that has already arrived, so that the end
-    /// is reported with the last data.
+    /// Whether the buffer completes the body. Consumes a terminator that has already arrived, so
+    /// that the end is reported with the last data.
     pub(super) fn is_over(&mut self, read: &mut Bytes) -> bool {
         if matches!(self, Self::Length(0)) {
             *self = Self::Ended;
         }
+
         let rest: &[u8] = match self {
             Self::Chunk(0) => b"\r\n0\r\n\r\n",
             _ => return *self == Self::Ended,
@@ -156,6 +157,7 @@ fn size(read: &mut Bytes) -> Result<Option<u64>, ProtocolViolation> {
     if !read[0].is_ascii_hexdigit() {
         return Err(ProtocolViolation::Chunk);
     }
+
     match httparse::parse_chunk_size(read) {
         Ok(httparse::Status::Complete((length, size)))
             if length <= LINE_MAX && has_only_crlf(&read[..length]) =>
@@ -168,7 +170,8 @@ fn size(read: &mut Bytes) -> Result<Option<u64>, ProtocolViolation> {
     }
 }
 
-/// Whether every line ends with CRLF. Some parsers accept a bare line feed, and would see a different chunk after it.
+/// Whether every line ends with CRLF. Some parsers accept a bare line feed, and would see a
+/// different chunk after it.
 fn has_only_crlf(read: &[u8]) -> bool {
     let mut before = 0;
     read.iter()
@@ -184,6 +187,7 @@ fn trailers(read: &mut Bytes) -> Result<Option<HeaderMap>, ProtocolViolation> {
         Ok(httparse::Status::Partial) if read.len() < LINE_MAX => return Ok(None),
         _ => return Err(ProtocolViolation::Chunk),
     };
+
     let mut map = HeaderMap::new();
     for line in lines {
         let name =
@@ -202,13 +206,17 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Decodes a body that arrives in pieces of this size. Returns its data, the number of trailers and the leftover bytes.
+    /// Decodes a body that arrives in pieces of this size. Returns its data, the number of trailers
+    /// and the leftover bytes.
     fn body(
         mut framing: Framing,
         sent: &[u8],
         at_a_time: usize,
     ) -> Result<(Vec<u8>, usize, Vec<u8>), ProtocolViolation> {
-        let (mut data, mut trailers, mut read) = (Vec::new(), 0, Bytes::new());
+        let mut data = Vec::new();
+        let mut trailers = 0;
+        let mut read = Bytes::new();
+
         let mut pieces = sent.chunks(at_a_time.max(1));
         loop {
             match framing.next(&mut read)? {
@@ -235,7 +243,19 @@ mod tests {
 
     #[test]
     fn the_body_end_is_found_for_any_read_size() {
-        let chunked = b"4\r\nWiki\r\n6;name=\"a;b\"\r\npedia \r\nE\r\nin \r\n\r\nchunks.\r\n0\r\nX-Sum: 1\r\n\r\nHTTP/1.1";
+        let chunked = b"4\r\n\
+             Wiki\r\n\
+             6;name=\"a;b\"\r\n\
+             pedia \r\n\
+             E\r\n\
+             in \r\n\
+             \r\n\
+             chunks.\r\n\
+             0\r\n\
+             X-Sum: 1\r\n\
+             \r\n\
+             HTTP/1.1";
+
         for at_a_time in [1, 2, 3, 7, 1_000] {
             let whole = Ok((
                 b"Wikipedia in \r\n\r\nchunks.".to_vec(),
@@ -243,6 +263,7 @@ mod tests {
                 b"HTTP/1.1".to_vec(),
             ));
             assert_eq!(body(Framing::Size, chunked, at_a_time), whole);
+
             let counted = Ok((b"Wiki".to_vec(), 0, b"pedia".to_vec()));
             assert_eq!(body(Framing::Length(4), b"Wikipedia", at_a_time), counted);
             assert_eq!(
@@ -250,6 +271,7 @@ mod tests {
                 Ok((b"Wiki".to_vec(), 0, Vec::new()))
             );
         }
+
         assert_eq!(
             body(Framing::Length(0), b"x", 1),
             Ok((Vec::new(), 0, b"x".to_vec()))
@@ -312,6 +334,7 @@ mod tests {
                 );
             }
         }
+
         let endless = [&b"4;"[..], &[b'x'; 2 * LINE_MAX]].concat();
         assert_eq!(
             body(Framing::Size, &endless, 1_000),
@@ -328,10 +351,8 @@ mod tests {
             Ok(BodyItem::Data(Bytes::from_static(b"Wiki")))
         );
         assert!(framing.is_over(&mut read) && read.is_empty());
-        let (mut framing, mut read) = (
-            Framing::Chunk(0),
-            Bytes::from_static(b"\r\n0\r\nX-Sum: 1\r\n\r\n"),
-        );
+        let mut framing = Framing::Chunk(0);
+        let mut read = Bytes::from_static(b"\r\n0\r\nX-Sum: 1\r\n\r\n");
         assert!(!framing.is_over(&mut read), "trailers come first");
     }
 

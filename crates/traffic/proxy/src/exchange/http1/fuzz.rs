@@ -1,7 +1,7 @@
 //! Differential fuzzing of damaged responses against hyper's client.
 //!
-//! A response that is accepted here must mean the same to hyper. Any disagreement about where a response ends
-//! would allow response smuggling.
+//! A response that is accepted here must mean the same to hyper. Any disagreement about where a
+//! response ends would allow response smuggling.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -30,7 +30,9 @@ fn ours(sent: &[u8]) -> Option<ParsedResponse> {
             break head;
         }
     };
-    let (mut framing, mut body): (Framing, Vec<u8>) = (head.framing, Vec::new());
+
+    let mut framing: Framing = head.framing;
+    let mut body: Vec<u8> = Vec::new();
     loop {
         match framing.next(&mut read).ok()? {
             BodyItem::Data(data) => body.extend_from_slice(&data),
@@ -57,6 +59,7 @@ async fn theirs(sent: &[u8]) -> Option<ParsedResponse> {
             there.write_all(sent).await.ok()?;
             there.shutdown().await.ok()
         };
+
         let (answered, _sent) = tokio::join!(answered, server);
         let (parts, body) = answered.ok()?.into_parts();
         Some((
@@ -77,12 +80,14 @@ pub fn check_response(sent: &[u8]) {
     if status == StatusCode::SWITCHING_PROTOCOLS {
         return;
     }
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();
     let Some((their_status, their_headers, their_body)) = runtime.block_on(theirs(sent)) else {
         panic!("hyper refuses {:?}", String::from_utf8_lossy(sent))
     };
+
     assert_eq!((status, body), (their_status, their_body));
     for (name, value) in &headers {
         assert!(
@@ -101,12 +106,36 @@ mod tests {
     use proptest::prelude::*;
 
     const ANSWERS: [&str; 6] = [
-        "HTTP/1.1 200 OK\r\nContent-Length: 5\r\nSet-Cookie: a=1\r\nConnection: keep-alive\r\n\r\nhello",
-        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5;a=b\r\nhello\r\nc\r\n and more of\r\n0\r\nX-Sum: 7\r\n\r\n",
+        "HTTP/1.1 200 OK\r\n\
+         Content-Length: 5\r\n\
+         Set-Cookie: a=1\r\n\
+         Connection: keep-alive\r\n\
+         \r\n\
+         hello",
+        "HTTP/1.1 200 OK\r\n\
+         Transfer-Encoding: chunked\r\n\
+         \r\n\
+         5;a=b\r\n\
+         hello\r\n\
+         c\r\n and more of\r\n\
+         0\r\n\
+         X-Sum: 7\r\n\
+         \r\n",
         "HTTP/1.0 404 Not Found\r\nServer: old\r\n\r\nnothing here",
-        "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 204 No Content\r\nETag: \"x\"\r\n\r\n",
+        "HTTP/1.1 103 Early Hints\r\n\
+         Link: </a>\r\n\
+         \r\n\
+         HTTP/1.1 204 No Content\r\n\
+         ETag: \"x\"\r\n\
+         \r\n",
         "HTTP/1.1 304 Not Modified\r\nContent-Length: 5\r\n\r\n",
-        "HTTP/1.1 500 Oh\r\nContent-Length: 2\r\nContent-Length: 2\r\nKeep-Alive: timeout=5\r\nConnection: close\r\n\r\nno",
+        "HTTP/1.1 500 Oh\r\n\
+         Content-Length: 2\r\n\
+         Content-Length: 2\r\n\
+         Keep-Alive: timeout=5\r\n\
+         Connection: close\r\n\
+         \r\n\
+         no",
     ];
 
     proptest! {

@@ -68,15 +68,18 @@ fn parse<'a>(
         Err(httparse::Error::HeaderValue) => return Err(ProtocolViolation::HeaderValue),
         Err(_) => return Err(ProtocolViolation::Head),
     };
+
     let status = parsed
         .code
         .and_then(|code| StatusCode::from_u16(code).ok())
         .ok_or(ProtocolViolation::Head)?;
+
     let version = if parsed.version == Some(1) {
         Version::HTTP_11
     } else {
         Version::HTTP_10
     };
+
     let mut framing_headers = FramingHeaders::default();
     let mut headers = HeaderMap::with_capacity(parsed.headers.len());
     for line in &*parsed.headers {
@@ -90,14 +93,18 @@ fn parse<'a>(
             headers.append(name, value);
         }
     }
+
     for name in &framing_headers.named {
         headers.remove(name);
     }
+
     let framing = framing_headers.framing(status, version, asked_for_head)?;
     if framing_headers.is_chunked || framing_headers.is_unclear {
-        // Only a response without a body gets here with a length. It is not forwarded (RFC 9112 section 6.3).
+        // Only a response without a body gets here with a length. It is not forwarded (RFC 9112
+        // section 6.3).
         headers.remove(CONTENT_LENGTH);
     }
+
     let keeps_alive = framing != Framing::Close && framing_headers.keeps_alive(version);
     let mut response = Response::new(());
     (*response.status_mut(), *response.headers_mut()) = (status, headers);
@@ -108,6 +115,7 @@ fn parse<'a>(
     {
         response.extensions_mut().insert(reason);
     }
+
     Ok(Some((
         length,
         Head {
@@ -134,7 +142,8 @@ struct FramingHeaders {
 }
 
 impl FramingHeaders {
-    /// Records framing and connection information from a header. Returns whether to forward the header.
+    /// Records framing and connection information from a header. Returns whether to forward the
+    /// header.
     fn is_for_clients(&mut self, name: &HeaderName, value: &HeaderValue) -> bool {
         match name.as_str() {
             "content-length" => {
@@ -165,7 +174,8 @@ impl FramingHeaders {
         false
     }
 
-    /// Applies RFC 9112 section 6.3 strictly: a response that other parsers might frame differently is rejected.
+    /// Applies RFC 9112 section 6.3 strictly: a response that other parsers might frame differently
+    /// is rejected.
     fn framing(
         &self,
         status: StatusCode,
@@ -176,6 +186,7 @@ impl FramingHeaders {
         if has_none || asked_for_head || status.is_informational() {
             return Ok(Framing::Ended);
         }
+
         match (self.is_chunked, self.length) {
             _ if self.is_unclear => Err(ProtocolViolation::Length),
             (true, Some(_)) => Err(ProtocolViolation::Length),
@@ -231,10 +242,19 @@ mod tests {
     #[test]
     fn hop_by_hop_headers_are_not_forwarded() {
         let head = whole(
-            "HTTP/1.1 200 Fine\r\nConnection: Keep-Alive, X-Own\r\nKeep-Alive: timeout=5\r\nX-Own: 1\r\nContent-Length: 2\r\n\
-             Content-Length: 2\r\nX-Twinsite-Token: 9.9\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2\r\n\r\n",
+            "HTTP/1.1 200 Fine\r\n\
+             Connection: Keep-Alive, X-Own\r\n\
+             Keep-Alive: timeout=5\r\n\
+             X-Own: 1\r\n\
+             Content-Length: 2\r\n\
+             Content-Length: 2\r\n\
+             X-Twinsite-Token: 9.9\r\n\
+             Set-Cookie: a=1\r\n\
+             Set-Cookie: b=2\r\n\
+             \r\n",
         );
         assert_eq!((head.framing, head.keeps_alive), (Framing::Length(2), true));
+
         let headers = head.response.headers();
         assert_eq!(
             headers.get_all("set-cookie").iter().collect::<Vec<_>>(),
@@ -244,6 +264,7 @@ mod tests {
             (headers.len(), &headers["content-length"]),
             (3, &HeaderValue::from_static("2"))
         );
+
         assert_eq!(
             head.response
                 .extensions()
@@ -267,6 +288,7 @@ mod tests {
         assert_eq!(framing("200", ""), Ok(Framing::Close));
         assert_eq!(framing("304", "Content-Length: 9\r\n"), Ok(Framing::Ended));
         assert_eq!(framing("204", ""), Ok(Framing::Ended));
+
         for unclear in [
             "Content-Length: 2\r\nContent-Length: 3\r\n",
             "Content-Length: 2\r\nTransfer-Encoding: chunked\r\n",
@@ -317,12 +339,14 @@ mod tests {
         for end in 1..text.len() {
             assert!(matches!(head(&text[..end]), Ok(None)), "{end}");
         }
+
         for wrong in ["HTTP/2 200 OK\r\n", "hello\r\n", "HTTP/1.1 099 OK\r\n\r\n"] {
             assert!(
                 matches!(head(wrong), Err(ProtocolViolation::Head)),
                 "{wrong}"
             );
         }
+
         let many = "A: 1\r\n".repeat(HEADERS_MAX + 1);
         let long = format!("A: {}\r\n", "x".repeat(BYTES_MAX));
         for (large, violation) in [

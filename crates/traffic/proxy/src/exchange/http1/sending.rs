@@ -15,7 +15,8 @@ use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 use twinsite_connector::Stream;
 
-/// Body parts up to this size are copied into the head buffer, because one write buffer is cheaper than two.
+/// Body parts up to this size are copied into the head buffer, because one write buffer is cheaper
+/// than two.
 const SMALL: usize = 2 * 1024;
 /// Size of a usual head. A new buffer would otherwise grow to it in seven steps.
 const HEAD_USUAL: usize = 1_000;
@@ -52,7 +53,8 @@ pub(super) struct RequestWriter {
     body: Option<RequestBody>,
     upload: Option<Upload>,
     is_chunked: bool,
-    /// The body data that was copied into `head`. Kept until the first write, so that it can be returned.
+    /// The body data that was copied into `head`. Kept until the first write, so that it can be
+    /// returned.
     taken: Bytes,
     has_begun: bool,
     unflushed: bool,
@@ -74,14 +76,17 @@ impl RequestWriter {
         ] {
             head.extend_from_slice(part.as_bytes());
         }
+
         let mut line = |name: &HeaderName, value: &HeaderValue| {
             for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"] {
                 head.extend_from_slice(part);
             }
         };
         request.headers.each(&mut line);
+
         let body = body.filter(|body| !body.is_end_stream());
         let length = body.as_ref().map(|body| body.size_hint().exact());
+
         // Writing to memory cannot fail.
         let _written = match length {
             None if expects_body(request.method) => head.write_all(b"content-length: 0\r\n\r\n"),
@@ -122,10 +127,8 @@ impl RequestWriter {
 
     /// Returns the body of a request that was not sent.
     pub(super) fn take_back(&mut self) -> Option<RequestBody> {
-        let (data, taken) = (
-            std::mem::take(&mut self.data),
-            std::mem::take(&mut self.taken),
-        );
+        let data = std::mem::take(&mut self.data);
+        let taken = std::mem::take(&mut self.taken);
         let mut body = self.body.take()?;
         body.put_back(if taken.is_empty() { data } else { taken });
         Some(body)
@@ -147,6 +150,7 @@ impl RequestWriter {
                     SendError::Body(error)
                 })?;
             }
+
             if self.is_broken {
                 return Poll::Ready(Ok(()));
             }
@@ -163,6 +167,7 @@ impl RequestWriter {
                     Poll::Ready(Ok(()))
                 };
             }
+
             match ready!(self.write(cx, stream)) {
                 Ok(count) => self.wrote(count),
                 Err(_) if !self.has_begun => return Poll::Ready(Err(SendError::Unsent)),
@@ -179,6 +184,7 @@ impl RequestWriter {
         let Some(body) = &mut self.body else {
             return Ok(());
         };
+
         let (data, is_last) = loop {
             let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx) else {
                 return Ok(());
@@ -192,10 +198,12 @@ impl RequestWriter {
                 break (data, body.is_end_stream());
             }
         };
+
         if self.written == self.head.len() {
             self.head.clear();
             self.written = 0;
         }
+
         if self.is_chunked && !data.is_empty() {
             // Writing to memory cannot fail.
             let _written = write!(self.head, "{:x}\r\n", data.len());
@@ -206,6 +214,7 @@ impl RequestWriter {
             (true, true, true) => b"0\r\n\r\n",
             _ => b"",
         };
+
         if data.len() <= SMALL {
             self.head.extend_from_slice(&data);
             self.head.extend_from_slice(std::mem::take(&mut self.tail));
@@ -213,6 +222,7 @@ impl RequestWriter {
         } else {
             self.data = data;
         }
+
         if is_last && self.has_begun {
             self.body = None;
         }
@@ -238,6 +248,7 @@ impl RequestWriter {
         if self.body.as_ref().is_some_and(Body::is_end_stream) {
             self.body = None;
         }
+
         let of_head = count.min(self.head.len() - self.written);
         self.written += of_head;
         let of_data = (count - of_head).min(self.data.len());
@@ -249,7 +260,8 @@ impl RequestWriter {
     }
 }
 
-/// Whether this method usually has a body. A request without one then sends `content-length: 0` (RFC 9110 section 8.6).
+/// Whether this method usually has a body. A request without one then sends `content-length: 0`
+/// (RFC 9110 section 8.6).
 fn expects_body(method: &Method) -> bool {
     [Method::POST, Method::PUT, Method::PATCH].contains(method)
 }

@@ -1,7 +1,7 @@
 //! One core's outcomes of the current second, in a hash table of fixed size.
 //!
-//! Counting takes no lock, allocation or clock read. A client that finds no free slot is left out for this second,
-//! regardless of its outcomes, so the sample keeps their shares.
+//! Counting takes no lock, allocation or clock read. A client that finds no free slot is left out
+//! for this second, regardless of its outcomes, so the sample keeps their shares.
 
 use super::{Outcome, OutcomeCounts, OutcomeKey, OutcomeMonitor, OutcomeSample, OutcomeScope};
 use std::cell::RefCell;
@@ -10,7 +10,8 @@ use std::net::IpAddr;
 use std::rc::Rc;
 
 const SLOTS: usize = 1_024;
-/// Number of slots at which the clients of one scope begin their search. A busy route thus leaves room for the others.
+/// Number of slots at which the clients of one scope begin their search. A busy route thus leaves
+/// room for the others.
 const SLOTS_OF_SCOPE: u64 = 32;
 /// Number of slots that one search examines.
 const SEARCH_LENGTH: usize = 4;
@@ -53,7 +54,9 @@ impl OutcomeCounters {
         {
             self.failures[failure].increment(1);
         }
-        let (mut slots, first) = (self.slots.borrow_mut(), first_slot(key));
+
+        let mut slots = self.slots.borrow_mut();
+        let first = first_slot(key);
         for index in first..first + SEARCH_LENGTH {
             let (known, counts) =
                 slots[index % SLOTS].get_or_insert_with(|| (key, OutcomeCounts::default()));
@@ -80,7 +83,8 @@ impl OutcomeCounters {
     fn take_sample(&self) -> OutcomeSample {
         let mut served = OutcomeCounts::default();
         served[Outcome::Served] = 1;
-        let (tunnels, mut slots) = (self.tunnels.borrow(), self.slots.borrow_mut());
+        let tunnels = self.tunnels.borrow();
+        let mut slots = self.slots.borrow_mut();
         let clients = tunnels.keys().take(TUNNEL_CLIENTS_MAX);
         let open = clients.map(|client| {
             (
@@ -142,6 +146,7 @@ mod tests {
         for outcome in [Outcome::Late, Outcome::Served, Outcome::Late] {
             counters.record(key(2, 5), outcome);
         }
+
         let sample = counters.take_sample();
         assert!((32..=36).contains(&sample.len()), "{}", sample.len());
         let (_, quiet) = sample

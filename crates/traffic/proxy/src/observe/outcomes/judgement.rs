@@ -1,4 +1,5 @@
-//! Decides from the outcomes of the last seconds in which scopes clients fail. It reads no clock: each sample is a second.
+//! Decides from the outcomes of the last seconds in which scopes clients fail. It reads no clock:
+//! each sample is a second.
 //!
 //! Shares are taken over clients, so that a client with many requests weighs no more than another.
 
@@ -18,7 +19,8 @@ const SPAN_MIN: u32 = 10;
 const FAULT_SHARE: usize = 3;
 /// The same number for the end of a fault.
 const RECOVERY_SHARE: usize = 6;
-/// Unanswered requests are failures only if they outnumber the responses by this factor. Otherwise they are long polls.
+/// Unanswered requests are failures only if they outnumber the responses by this factor. Otherwise
+/// they are long polls.
 const SILENCE_FACTOR: u32 = 4;
 /// A route with this many prompt responses in a row is not meant for long polls.
 const PROMPT_RESPONSES_MIN: i64 = 10;
@@ -38,7 +40,8 @@ pub(super) struct OutcomeJudge {
     seconds: VecDeque<OutcomeSample>,
     /// The oldest fault comes first.
     failing: Vec<FailingScope>,
-    /// The prompt responses of each scope, less its unanswered requests. A scope that was prompt once stays so.
+    /// The prompt responses of each scope, less its unanswered requests. A scope that was prompt
+    /// once stays so.
     prompt_responses: BTreeMap<OutcomeScope, i64>,
 }
 
@@ -80,6 +83,7 @@ impl OutcomeJudge {
                 sample.retain(|(key, counts)| key.scope != ended.scope || counts.failures() == 0);
             }
         }
+
         let served = served_clients(&scopes);
         for (scope, clients) in &scopes {
             let is_new = || self.failing.iter().all(|fault| fault.scope != *scope);
@@ -94,10 +98,12 @@ impl OutcomeJudge {
                 }));
             }
         }
+
         self.failing.first().copied()
     }
 
-    /// Returns the scopes whose unanswered requests are failures, and learns which scopes are prompt.
+    /// Returns the scopes whose unanswered requests are failures, and learns which scopes are
+    /// prompt.
     ///
     /// A route that has never been prompt may be slow by nature, so only its timeouts count.
     fn silent_scopes(&mut self) -> BTreeSet<OutcomeScope> {
@@ -113,6 +119,7 @@ impl OutcomeJudge {
                 } + i64::from(counts[Outcome::Served]);
             }
         }
+
         let mut scopes = totals(&self.seconds);
         scopes.retain(|scope, counts| {
             counts[Outcome::Unanswered] / SILENCE_FACTOR >= counts.responses()
@@ -128,6 +135,7 @@ impl OutcomeJudge {
                 if !silent.contains(&key.scope) {
                     counts[Outcome::Unanswered] = 0;
                 }
+
                 let history = scopes
                     .entry(key.scope)
                     .or_default()
@@ -202,6 +210,7 @@ fn is_failing(scope: OutcomeScope, clients: &Clients, served: &BTreeSet<IpAddr>)
     let Some((worst, _)) = failing.last().copied() else {
         return false;
     };
+
     let mut others = clients
         .values()
         .filter(|history| is_served(history.window, FAULT_SHARE))
@@ -213,13 +222,17 @@ fn is_failing(scope: OutcomeScope, clients: &Clients, served: &BTreeSet<IpAddr>)
             .filter(|client| !clients.contains_key(client))
             .count();
     }
+
     if failing.len() * FAULT_SHARE < failing.len() + others {
         return false;
     }
-    // One client may fail on purpose. While another is served, the remaining clients must show the fault.
+
+    // One client may fail on purpose. While another is served, the remaining clients must show the
+    // fault.
     if others > 0 || served.iter().any(|client| client != worst) {
         failing.pop();
     }
+
     let seconds = failing
         .iter()
         .fold(0, |seconds, (_, history)| seconds | history.failed_seconds);
@@ -235,7 +248,8 @@ fn has_recovered(clients: &Clients) -> bool {
             .filter(|history| test(history.recent, RECOVERY_SHARE))
             .count()
     };
-    let (served, failing) = (count(is_served), count(fails));
+    let served = count(is_served);
+    let failing = count(fails);
     served > 0 && (failing <= 1 || failing * RECOVERY_SHARE < failing + served)
 }
 

@@ -14,7 +14,8 @@ const SAMPLE_MAX: usize = 2_048;
 /// The outcomes of all cores.
 #[derive(Debug, Default)]
 pub(crate) struct OutcomeMonitor {
-    /// The samples since the last review. Cores never wait for a review, because it locks this only briefly.
+    /// The samples since the last review. Cores never wait for a review, because it locks this only
+    /// briefly.
     inbox: Mutex<OutcomeSample>,
     nodes: Mutex<BTreeSet<IpAddr>>,
     judge: Mutex<OutcomeJudge>,
@@ -48,6 +49,7 @@ impl OutcomeMonitor {
         let nodes = self.nodes.lock();
         sample.retain(|(key, _)| !nodes.contains(&key.client));
         drop(nodes);
+
         let routes: BTreeMap<_, _> = table.routes.iter().map(|route| (route.id, route)).collect();
         let tcp_route = |id| table.tcp_routes.iter().find(|route| route.id == id);
         let mut judge = self.judge.lock();
@@ -78,15 +80,16 @@ fn describe(
                 .to_owned(),
         );
     };
+
     if let Some(route) = table.tcp_routes.iter().find(|known| known.id == route) {
-        let (name, upstream) = (
-            &route.spec.name,
-            &table.selected(&route.selection, upstream?)?.name,
-        );
+        let name = &route.spec.name;
+        let upstream = &table.selected(&route.selection, upstream?)?.name;
         return Some(format!(
-            "connections of route {name} do not reach upstream {upstream}; check its `address` and its firewall"
+            "connections of route {name} do not reach upstream {upstream}; check its `address` \
+             and its firewall"
         ));
     }
+
     let route = routes.get(&route)?;
     let name = &route.name;
     let Some(upstream) = upstream else {
@@ -99,6 +102,7 @@ fn describe(
             "requests of route {name} fail on this node, before any upstream; {remedy}"
         ));
     };
+
     let upstream = &table.of_route_by_id(route, upstream)?.name;
     let symptom = match fault.cause {
         Outcome::ErrorStatus => "get 5xx responses from",
@@ -106,6 +110,7 @@ fn describe(
         Outcome::Unavailable => "cannot be forwarded to",
         Outcome::Served | Outcome::Unanswered => "get no response from",
     };
+
     let is_slow = matches!(fault.cause, Outcome::Late | Outcome::Unanswered);
     let other = if is_slow {
         "; if the route is meant to be slow, raise its response_timeout"
@@ -113,6 +118,7 @@ fn describe(
         ""
     };
     Some(format!(
-        "requests of route {name} {symptom} upstream {upstream}; read its log, then repair or drain it{other}"
+        "requests of route {name} {symptom} upstream {upstream}; read its log, then repair or \
+         drain it{other}"
     ))
 }

@@ -43,6 +43,7 @@ impl FileBody {
         if self.left == 0 {
             return Poll::Ready(None);
         }
+
         let mut data = Bytes::new();
         match &mut self.source {
             FileSource::Selected(body) => {
@@ -55,11 +56,13 @@ impl FileBody {
                 ready!(read_some(cx, file, &mut data, None, None))?;
             }
         }
+
         if data.is_empty() {
             return Poll::Ready(Some(Err(io::Error::other(
                 "the file shrank while it was being sent",
             ))));
         }
+
         data.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
         self.left -= data.len() as u64;
         Poll::Ready(Some(Ok(Frame::data(data))))

@@ -24,7 +24,8 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// Denies the node's own files: those at or below a private path, and copies such as `access.log.1`.
+    /// Denies the node's own files: those at or below a private path, and copies such as
+    /// `access.log.1`.
     pub(super) fn unless_private(self, private: &[PathBuf]) -> io::Result<Self> {
         let covers = |own: &PathBuf| match self
             .path
@@ -55,8 +56,9 @@ pub(crate) fn real_paths(paths: &[PathBuf]) -> Vec<PathBuf> {
 
 /// Finds a decoded path below a root that has no symbolic link. It blocks.
 ///
-/// A link that leads out of the root counts as absent. So does a device or a pipe, which could block indefinitely.
-/// A file that not all users may reach from the root and read is denied. Otherwise a route could publish the node's keys and credentials.
+/// A link that leads out of the root counts as absent. So does a device or a pipe, which could
+/// block indefinitely. A file that not all users may reach from the root and read is denied.
+/// Otherwise a route could publish the node's keys and credentials.
 pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
     let path = real_root
         .join(path.trim_start_matches('/'))
@@ -69,6 +71,7 @@ pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
     if kind.is_file() && metadata.mode() & READ_BY_ALL == 0 {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
+
     for directory in path
         .ancestors()
         .skip(usize::from(kind.is_file()))
@@ -78,6 +81,7 @@ pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
     }
+
     let has_http_date = (0..253_402_300_800).contains(&metadata.mtime());
     Ok(Entry {
         path,
@@ -87,10 +91,12 @@ pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
     })
 }
 
-/// Returns `None` for an absent path. A condition publishes no content, so the permissions of the file do not matter.
+/// Returns `None` for an absent path. A condition publishes no content, so the permissions of the
+/// file do not matter.
 fn is_directory(root: &Path, path: &str) -> Option<bool> {
     use io::ErrorKind::{InvalidFilename, InvalidInput, NotADirectory, NotFound};
     static LOG: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::new);
+
     let path = root.join(path.trim_start_matches('/'));
     let metadata = path.canonicalize().and_then(|real| {
         if real.starts_with(root.canonicalize()?) {
@@ -99,9 +105,19 @@ fn is_directory(root: &Path, path: &str) -> Option<bool> {
             Err(io::Error::other("a link leads out of the root"))
         }
     });
+
     let metadata = metadata.inspect_err(|error| {
-        if !matches!(error.kind(), NotFound | NotADirectory | InvalidFilename | InvalidInput) && LOG.should_log() {
-            tracing::warn!(?path, %error, "a route cannot test whether a file exists, and takes it for absent; put it below the root, and let the node's user enter its directories");
+        if !matches!(
+            error.kind(),
+            NotFound | NotADirectory | InvalidFilename | InvalidInput
+        ) && LOG.should_log()
+        {
+            tracing::warn!(
+                ?path,
+                %error,
+                "a route cannot test whether a file exists, and takes it for absent; put it \
+                 below the root, and let the node's user enter its directories"
+            );
         }
     });
     metadata.ok().map(|metadata| metadata.is_dir())
@@ -112,7 +128,8 @@ type Query = (PathBuf, String);
 
 /// The files that the routing of one request has asked for.
 ///
-/// Routing cannot wait for the disk. It takes an unknown file for absent, and is repeated once that file is known.
+/// Routing cannot wait for the disk. It takes an unknown file for absent, and is repeated once that
+/// file is known.
 #[derive(Default)]
 pub(crate) struct FileLookups {
     /// Whether each path is a directory; `None` if it is absent.

@@ -1,7 +1,7 @@
 //! Runs the password checks of a node.
 //!
-//! A check is slow on purpose. So the node runs one at a time, remembers each result, and takes the clients with the
-//! fewest recent failures first.
+//! A check is slow on purpose. So the node runs one at a time, remembers each result, and takes the
+//! clients with the fewest recent failures first.
 
 use super::{Key, Login};
 use crate::accept::fair_share::ClientKey;
@@ -12,7 +12,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Maximum wait for a check. It suffices for a class that logs in together, at Caddy's default cost.
+/// Maximum wait for a check. It suffices for a class that logs in together, at Caddy's default
+/// cost.
 const WAIT_MAX: Duration = Duration::from_mins(1);
 /// Minimum number of results of each kind that a node remembers. The maximum is twice as many.
 const RESULTS_KEPT: usize = 50_000;
@@ -116,8 +117,10 @@ impl PasswordChecker {
             if queue.rejected.contains(&key) {
                 return Some(false);
             }
+
             queue.arrivals += 1;
-            let (login, arrival) = (Arc::new(login), queue.arrivals);
+            let login = Arc::new(login);
+            let arrival = queue.arrivals;
             let new = || Check {
                 login,
                 client,
@@ -130,14 +133,17 @@ impl PasswordChecker {
                 .or_insert_with(new)
                 .result
                 .subscribe();
+
             if !std::mem::replace(&mut queue.is_running, true) {
                 let this = Arc::clone(self);
                 drop(tokio::task::spawn_blocking(move || {
                     while this.run_next().is_some() {}
                 }));
             }
+
             result
         };
+
         let mut waiter = Waiter {
             queue: &self.queue,
             key,
@@ -158,6 +164,7 @@ impl PasswordChecker {
             checks(if is_right { "right" } else { "wrong" }).increment(1);
             is_right
         };
+
         let mut queue = self.queue.lock();
         if is_right {
             self.accepted.write().insert(login.key());
@@ -168,6 +175,7 @@ impl PasswordChecker {
                 .failures
                 .insert(client, (count.saturating_add(1), Instant::now()));
         }
+
         if let Some(check) = queue.waiting.remove(&key) {
             check.result.send_replace(Some(is_right));
         }
@@ -190,6 +198,7 @@ impl PasswordChecker {
             return None;
         }
         recent.sort_unstable();
+
         let named: Vec<_> = recent
             .iter()
             .take(NAMED_MAX)
@@ -208,7 +217,8 @@ impl PasswordChecker {
 }
 
 impl Queue {
-    /// Returns the oldest check of the clients with the fewest failures. If there is none, the run ends.
+    /// Returns the oldest check of the clients with the fewest failures. If there is none, the run
+    /// ends.
     fn next(&mut self) -> Option<(Key, ClientKey, Arc<Login>)> {
         self.failures
             .retain(|_, (_, at)| at.elapsed() < FAILURES_LAST);
@@ -260,12 +270,14 @@ mod tests {
                 );
             }
         }
+
         assert!(
             checker
                 .describe_guessing()
                 .unwrap()
                 .contains("from 10.0.0.1;")
         );
+
         // The test takes the place of the thread that runs the checks.
         checker.queue.lock().is_running = true;
         let mut waiting = [(1, "a"), (1, "b"), (2, "U*U"), (3, "U*U")]
@@ -276,6 +288,7 @@ mod tests {
                 .map(|check| futures_util::FutureExt::now_or_never(check).flatten())
         };
         assert_eq!(finished(), [None; 4]);
+
         checker.run_next();
         assert_eq!(finished(), [None, None, Some(true), Some(true)]);
         assert!(

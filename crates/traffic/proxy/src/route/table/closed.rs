@@ -6,11 +6,13 @@ use crate::route::path_readings::{Aliases, has_segment, other_targets, with_path
 use crate::route::rewrite::encode_path;
 
 impl RoutingTable {
-    /// Whether the route at this index may forward a path with a dot segment. Servers differ in whether and when they
-    /// resolve those, so no reading may leave the route's paths, or enter closed ones.
+    /// Whether the route at this index may forward a path with a dot segment. Servers differ in
+    /// whether and when they resolve those, so no reading may leave the route's paths, or enter
+    /// closed ones.
     #[cold]
     pub(crate) fn passes_dots(&self, place: usize, facts: &MatchInput<'_>) -> bool {
-        let (own, leads_up) = (&self.routes[place], has_segment(facts.uri.path(), &[".."]));
+        let own = &self.routes[place];
+        let leads_up = has_segment(facts.uri.path(), &[".."]);
         let mut of_host = self
             .routes
             .iter()
@@ -26,7 +28,8 @@ impl RoutingTable {
 
     /// Returns an earlier closed route that matches another reading of the request's path.
     pub(super) fn closed_before(&self, place: usize, facts: &MatchInput<'_>) -> Option<usize> {
-        let (earlier, own) = (&self.routes[..place], &self.routes[place]);
+        let earlier = &self.routes[..place];
+        let own = &self.routes[place];
         if !earlier.iter().any(|route| route.is_closed) {
             return None;
         }
@@ -34,6 +37,7 @@ impl RoutingTable {
             facts.memo.is_unanswerable.set(true);
             return None;
         };
+
         let captures = facts.memo.captures.take();
         let closed = targets.iter().find_map(|target| {
             let facts = facts.with_uri(target);
@@ -61,6 +65,7 @@ fn closed_alias(earlier: &[Route], own: &Route, facts: &MatchInput<'_>) -> Optio
     {
         return None;
     }
+
     let aliases = Aliases::of(
         facts.normal_path(),
         own.files.as_ref().map(|files| &files.spec),
@@ -72,6 +77,7 @@ fn closed_alias(earlier: &[Route], own: &Route, facts: &MatchInput<'_>) -> Optio
         }
         target
     };
+
     let takes = |route: &Route, alias: &MatchInput<'_>| {
         route.is_for(facts.host.name(), alias.uri.path(), facts, alias)
     };
@@ -82,12 +88,15 @@ fn closed_alias(earlier: &[Route], own: &Route, facts: &MatchInput<'_>) -> Optio
         .stems
         .iter()
         .flat_map(|stem| aliases.endings.iter().map(move |ending| (*stem, &**ending)));
+
     names.find_map(|(stem, ending)| {
         let is_own = facts.normal_path().strip_prefix(stem) == Some(ending);
         if is_own || !(stem.starts_with('/') || ending.starts_with('/')) {
             return None;
         }
-        // `*/` and `*.html` close an ending after any name. With that ending added, they would close every path.
+
+        // `*/` and `*.html` close an ending after any name. With that ending added, they would
+        // close every path.
         let closes_ending = |route: &Route| {
             let other = if stem.is_empty() {
                 "/-".to_owned()
@@ -100,6 +109,7 @@ fn closed_alias(earlier: &[Route], own: &Route, facts: &MatchInput<'_>) -> Optio
         };
         let uri = target(stem, ending)?;
         let alias = facts.with_uri(&uri);
+
         // The last test leaves the groups of `path_regex` for the route.
         earlier.iter().position(|route| {
             route.closes_paths

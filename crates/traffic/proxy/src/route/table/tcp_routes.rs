@@ -49,6 +49,7 @@ impl TcpRoute {
                 .iter()
                 .any(|pattern| pattern.matches(name))
         };
+
         // An authority validates the names for which the nodes themselves need a certificate.
         let is_validation = self.spec.tls == Some(TlsMode::Terminate) && offers(ACME_TLS);
         (self.server_names.is_empty() || hello.server_name.as_ref().is_some_and(has_name))

@@ -1,11 +1,13 @@
-//! The upstreams of a route, grouped by verdict and site. Routes with the same upstreams share one set.
+//! The upstreams of a route, grouped by verdict and site. Routes with the same upstreams share one
+//! set.
 
 use super::Upstream;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use twinsite_model::{SiteName, Verdict};
 
-/// An ordered set of upstreams, as indices into the table. A copy shares the tiers that it does not change.
+/// An ordered set of upstreams, as indices into the table. A copy shares the tiers that it does not
+/// change.
 #[derive(Debug, Clone)]
 pub(super) struct UpstreamSet {
     /// Position of each member in the route's list.
@@ -52,6 +54,7 @@ impl UpstreamSet {
         };
         let former = self.tier_mut(from, &upstream.site);
         former.remove(find(former));
+
         let new = self.tier_mut(to, &upstream.site);
         new.insert(find(new), upstream.index);
         self.tiers.retain(|_, by_site| {

@@ -1,4 +1,5 @@
-//! Derives a routing table from the replicated state: completely for a new specification, and otherwise from the differences.
+//! Derives a routing table from the replicated state: completely for a new specification, and
+//! otherwise from the differences.
 
 use super::tiers::UpstreamSet;
 use super::{Route, RoutingTable, Selection, TcpRoute, Upstream};
@@ -50,6 +51,7 @@ impl RoutingTable {
             ),
             None => self.with_verdicts(state),
         };
+
         let is_rebuilt = new_spec.is_some();
         if is_rebuilt || !before.floating_ips.ptr_eq(&state.floating_ips) {
             let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
@@ -59,6 +61,7 @@ impl RoutingTable {
                     .collect(),
             );
         }
+
         let affects_tls =
             is_rebuilt || before.acme != state.acme || before.ticket_keys != state.ticket_keys;
         if affects_tls {
@@ -71,6 +74,7 @@ impl RoutingTable {
                 .map(|key| key.secret.clone())
                 .collect();
         }
+
         table.state = Arc::new(state.clone());
         TableUpdate {
             table,
@@ -81,27 +85,29 @@ impl RoutingTable {
     }
 
     fn with_verdicts(&self, state: &State) -> (Self, BTreeSet<usize>) {
-        let (mut table, mut affected) = (self.clone(), BTreeSet::new());
+        let mut table = self.clone();
+        let mut affected = BTreeSet::new();
         let before = &*self.state;
         let names = changed_keys(&before.verdicts, &state.verdicts)
             .chain(changed_keys(&before.drains, &state.drains));
         for upstream in names.filter_map(|name| self.upstream(name)) {
-            let (from, to) = (
-                before.verdict(&upstream.name),
-                state.verdict(&upstream.name),
-            );
+            let from = before.verdict(&upstream.name);
+            let to = state.verdict(&upstream.name);
             if from == to || !affected.insert(upstream.index) {
                 continue;
             }
+
             if to == Verdict::Unhealthy {
                 table.unhealthy.insert(upstream.index, ());
             } else {
                 table.unhealthy.remove(&upstream.index);
             }
+
             for set in &upstream.sets {
                 Arc::make_mut(&mut table.sets[*set]).change_verdict(upstream, from, to);
             }
         }
+
         for (_, new) in self
             .sets
             .iter()
@@ -110,6 +116,7 @@ impl RoutingTable {
         {
             affected.extend(new.members());
         }
+
         (table, affected)
     }
 
@@ -138,16 +145,21 @@ impl RoutingTable {
                 .unwrap_or_default(),
             tally: stats.upstreams.of(of.name.as_str(), stats.cores),
         };
+
         let mut upstreams: Vec<_> = spec.upstreams.iter().enumerate().map(upstream).collect();
         let index: BTreeMap<_, _> = upstreams
             .iter()
             .map(|it| (it.name.clone(), it.index))
             .collect();
+
         let verdicts: Vec<_> = upstreams
             .iter()
             .map(|upstream| state.verdict(&upstream.name))
             .collect();
-        let (mut sets, mut set_numbers) = (Vec::new(), BTreeMap::new());
+
+        let mut sets = Vec::new();
+        let mut set_numbers = BTreeMap::new();
+
         let mut selection = |names: &Vec<UpstreamName>, balance| {
             let set = *set_numbers.entry(names.clone()).or_insert_with(|| {
                 let members: Vec<usize> = if names.is_empty() {
@@ -166,6 +178,7 @@ impl RoutingTable {
                 sets.push(Arc::new(UpstreamSet::new(&members, &upstreams, &verdicts)));
                 sets.len() - 1
             });
+
             Selection {
                 set,
                 balance,
@@ -173,6 +186,7 @@ impl RoutingTable {
                 is_primary_only: false,
             }
         };
+
         let tally = |name: &RouteName| stats.routes.of(name.as_str(), stats.cores);
         let route =
             |of: &RouteSpec| Route::new(of, selection(&of.upstreams, of.balance), tally(&of.name));
@@ -188,13 +202,16 @@ impl RoutingTable {
             .chain(routes.iter().map(|route| &route.name));
         let route_names: BTreeSet<_> = route_names.map(RouteName::as_str).collect();
         stats.routes.keep(|name| route_names.contains(name));
+
         let upstream_names: BTreeSet<_> = upstreams
             .iter()
             .map(|upstream| upstream.name.as_str())
             .collect();
         stats.upstreams.keep(|name| upstream_names.contains(name));
+
         let silence_min = routes.iter().map(|route| route.body_idle_timeout).min();
         let unhealthy = (0..upstreams.len()).filter(|index| verdicts[*index] == Verdict::Unhealthy);
+
         Self {
             unhealthy: unhealthy.map(|index| (index, ())).collect(),
             by_id: Arc::new(
@@ -242,6 +259,7 @@ mod tests {
         let upstream =
             |n| UpstreamSpec::new(name(n), spec.sites[n % 2].name.clone(), format!("m{n}:80"));
         spec.upstreams = (0..upstreams).map(upstream).collect();
+
         let route = |(number, members): (usize, &&[usize])| RouteSpec {
             upstreams: members.iter().copied().map(name).collect(),
             ..RouteSpec::new(format!("r{number}").parse().unwrap())
@@ -279,6 +297,7 @@ mod tests {
             2,
             "routes with the same upstreams share a set"
         );
+
         set_verdict(&mut state, 8, Verdict::Unhealthy);
         let update = before.updated(&state, &TableStats::default());
         assert_eq!(

@@ -17,7 +17,8 @@ async fn echoing() -> TestProxy {
     TestProxy::new(&[("one", upstream("one").await)]).await
 }
 
-/// Sends an HTTP/2 `GET` with `host` and without `:authority`. Returns the body; `None` after a reset.
+/// Sends an HTTP/2 `GET` with `host` and without `:authority`. Returns the body; `None` after a
+/// reset.
 async fn get_http2(bench: &mut TestProxy, path: &str) -> Option<String> {
     let certificate = Certificate::new("meet", HOST);
     let mut stream = connected(bench, &certificate).await;
@@ -28,6 +29,7 @@ async fn get_http2(bench: &mut TestProxy, path: &str) -> Option<String> {
         b"\x00\x04host\x01x",
     ]
     .concat();
+
     let request = [
         PREFACE,
         &frame(SETTINGS, 0, 0, &[]),
@@ -35,12 +37,14 @@ async fn get_http2(bench: &mut TestProxy, path: &str) -> Option<String> {
     ]
     .concat();
     stream.write_all(&request).await.unwrap();
+
     loop {
         let mut header = [0; 9];
         timeout(SOON, stream.read_exact(&mut header))
             .await
             .unwrap()
             .unwrap();
+
         let mut payload = vec![0; usize::from(u16::from_be_bytes([header[1], header[2]]))];
         stream.read_exact(&mut payload).await.unwrap();
         match header[3] {
@@ -72,6 +76,7 @@ async fn raw_characters_pass_in_targets_and_bodies_stay_unchanged() {
         &(post + &get(r#"/web/?f={"a":"<#f00>"}"#)),
     )
     .await;
+
     for wanted in [
         "POST /web/%3C%60%3E HTTP/1.1",
         body,
@@ -88,6 +93,7 @@ async fn rejected_requests_are_counted_and_logged() {
         .unwrap();
     let mut bench = echoing().await;
     bench.change(|spec, _| spec.proxy.head_bytes_max = 100_000);
+
     let cases = [
         (get("/web/ a"), 400),
         (get(&format!("/{}", "x".repeat(66_000))), 414),
@@ -98,6 +104,7 @@ async fn rejected_requests_are_counted_and_logged() {
         ("GET /web/ HTTP/1.1\r\n\r\n".to_owned(), 400),
         (get("/nowhere"), 404),
     ];
+
     for (number, (request, status)) in cases.iter().enumerate() {
         assert!(
             ask(bench.own, request)
@@ -111,9 +118,11 @@ async fn rejected_requests_are_counted_and_logged() {
             "{line}"
         );
     }
+
     assert_eq!(get_http2(&mut bench, "/web/?a=\"").await, None);
     let line = &bench.access_log(cases.len() + 1).await[cases.len()];
     assert!(line["status"] == 400 && line["version"] == "2", "{line}");
+
     let text = recorder.render();
     // Under `cargo test`, other tests add to the same counters.
     for (status, least) in [(400, 2), (414, 1), (431, 1)] {
@@ -216,6 +225,7 @@ async fn forwarding_headers_with_underscores_are_dropped() {
         "x_forwarded-host",
         "X_Real_IP",
     ];
+
     let lines = names.map(|name| format!("{name}: forged\r\n")).concat();
     let answer = ask(
         echoing().await.own,
@@ -260,6 +270,7 @@ async fn an_empty_path_is_a_slash_only_in_absolute_targets() {
         answer.contains("GET /?x=1 HTTP/1.1\r\nhost: a\r\n"),
         "{answer}"
     );
+
     assert!(
         ask(bench.own, &get("?x=1"))
             .await
@@ -306,6 +317,7 @@ async fn only_the_head_limit_restricts_large_response_heads() {
             .await
             .contains("larger than proxy.head_bytes_max")
     );
+
     bench.change(|spec, _| spec.proxy.head_bytes_max = 262_144);
     assert_eq!(
         ask(bench.own, &get("/web/"))
@@ -340,6 +352,7 @@ async fn the_head_limit_applies_to_http2_upstreams() {
         }
     })
     .await;
+
     for (limit, wanted) in [
         (65_536, "HTTP/1.1 200 "),
         (20_000, "larger than proxy.head_bytes_max"),
@@ -360,6 +373,7 @@ async fn rejected_responses_cause_one_warning() {
     tracing_subscriber::fmt()
         .with_writer(Arc::new(log.reopen().unwrap()))
         .init();
+
     let mut bench = proxy_for("HTTP/1.1 200 OK\r\nnonsense\r\n\r\n").await;
     bench.change(|spec, _| spec.upstreams[0].name = name("garbled"));
     for _ in 0..3 {
@@ -369,6 +383,7 @@ async fn rejected_responses_cause_one_warning() {
                 .starts_with("HTTP/1.1 502 ")
         );
     }
+
     let text = std::fs::read_to_string(log.path()).unwrap();
     let warnings = text
         .lines()

@@ -11,8 +11,13 @@ use twinsite_model::spec::ProxySpec;
 use twinsite_test_support::until;
 
 const MAX: u32 = 32;
-pub(crate) const UPGRADE: &str = "GET /rooms/?roomId=r HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
-                       Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+pub(crate) const UPGRADE: &str = "GET /rooms/?roomId=r HTTP/1.1\r\n\
+     Host: a\r\n\
+     Connection: upgrade\r\n\
+     Upgrade: websocket\r\n\
+     Sec-WebSocket-Version: 13\r\n\
+     Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
+     \r\n";
 
 /// Connects from `127.0.0.HOST`, and sends a text.
 pub(crate) async fn send(host: u8, to: SocketAddr, text: &str) -> TcpStream {
@@ -41,6 +46,7 @@ async fn proxy(change: impl FnOnce(&mut ProxySpec)) -> TestProxy {
             _ => serve("one", stream).await,
         }
     });
+
     TestProxy::with(&[("one", upstream.await)], |spec| {
         (spec.proxy.connections_max, spec.proxy.idle_per_upstream_max) = (MAX, 0);
         change(&mut spec.proxy);
@@ -58,10 +64,12 @@ async fn the_largest_client_gives_way_in_every_state() {
         "PUT /web/ HTTP/1.1\r\nHost: a\r\n\r\n",
         UPGRADE,
     ] {
-        let (proxy, mut open) = (proxy(|_| ()).await, Vec::new());
+        let proxy = proxy(|_| ()).await;
+        let mut open = Vec::new();
         for _ in 0..MAX {
             open.push(send(2, proxy.floating, text).await);
         }
+
         let is_full = || proxy.proxy.load().connections == MAX;
         until("the node is full", || {
             is_full() && (text != UPGRADE || proxy.proxy.load().tunnels == MAX)
@@ -72,6 +80,7 @@ async fn the_largest_client_gives_way_in_every_state() {
             None,
             "one address may use all the room"
         );
+
         for to in [proxy.floating, proxy.own] {
             assert_eq!(status(&mut send(2, to, &get("/web/")).await).await, "503");
             let mut other = send(3, to, UPGRADE).await;
@@ -79,6 +88,7 @@ async fn the_largest_client_gives_way_in_every_state() {
             open.push(other);
             until("one connection has given way", is_full).await;
         }
+
         assert!(
             proxy
                 .proxy
@@ -91,7 +101,8 @@ async fn the_largest_client_gives_way_in_every_state() {
 
 #[tokio::test]
 async fn calls_give_way_neither_to_silent_connections_nor_to_probes() {
-    let (proxy, mut open) = (proxy(|_| ()).await, Vec::new());
+    let proxy = proxy(|_| ()).await;
+    let mut open = Vec::new();
     for _ in 0..MAX {
         open.push(send(2, proxy.floating, UPGRADE).await);
     }
@@ -118,6 +129,7 @@ async fn a_proxy_in_front_counts_by_its_clients() {
             }
         })
         .await;
+
         let mut open = Vec::new();
         for client in (0..MAX).map(|_| "192.0.2.1").chain(["192.0.2.2"]) {
             let text = if has_header {
@@ -129,6 +141,7 @@ async fn a_proxy_in_front_counts_by_its_clients() {
             assert_eq!(status(&mut stream).await, "101");
             open.push(stream);
         }
+
         assert!(
             proxy
                 .proxy
@@ -156,6 +169,7 @@ async fn the_client_with_the_most_http2_requests_gives_way() {
             .status(),
         503
     );
+
     assert_eq!(
         small
             .send_request(request(Method::GET, "/web/", ""))

@@ -32,12 +32,12 @@ async fn every_request_arrives(mut front: Command, at: SocketAddr, folder: &Path
         std::net::TcpStream::connect(at).is_ok()
     })
     .await;
+
     // The large body exceeds the HTTP/2 window.
-    let (large, cookie) = (
-        "0123456789".repeat(150_000),
-        format!("a={}; b=2", "c".repeat(3_000)),
-    );
+    let large = "0123456789".repeat(150_000);
+    let cookie = format!("a={}; b=2", "c".repeat(3_000));
     std::fs::write(folder.join("large"), &large).unwrap();
+
     for (method, target, body) in [
         ("GET", "/web/", ""),
         ("GET", "/web/a%20b/%C3%A4?x=1&y=%22", ""),
@@ -59,6 +59,7 @@ async fn every_request_arrives(mut front: Command, at: SocketAddr, folder: &Path
             "--cookie",
             &cookie,
         ]);
+
         curl.args([
             "--header",
             &format!("Host: {HOST}"),
@@ -68,6 +69,7 @@ async fn every_request_arrives(mut front: Command, at: SocketAddr, folder: &Path
         if !body.is_empty() {
             curl.args(["--data-binary", if body == large { "@large" } else { body }]);
         }
+
         let url = format!("http://{at}{target}");
         let output = curl.args([&url, &url, &url]).output().await.unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
@@ -97,17 +99,20 @@ async fn haproxy_reaches_the_proxy_by_http2() {
         let Some(mut haproxy) = program("haproxy") else {
             return;
         };
-        let (certificate, folder) = (Certificate::new("meet", HOST), tempfile::tempdir().unwrap());
+
+        let certificate = Certificate::new("meet", HOST);
+        let folder = tempfile::tempdir().unwrap();
         let mut bench = behind(forwarding.is_empty()).await;
         bench.enable_tls(&[&certificate]).await;
-        let (at, to, file) = (
-            reserved_address(),
-            bench.floating,
-            folder.path().join("haproxy.cfg"),
-        );
+
+        let at = reserved_address();
+        let to = bench.floating;
+        let file = folder.path().join("haproxy.cfg");
         let configuration = format!(
-            "global\n maxconn 100\nlisten front\n mode http\n bind {at}\n {forwarding}\n timeout connect 30s\n \
-             timeout client 30s\n timeout server 30s\n server node {to} ssl verify none alpn h2 {server_option}\n"
+            "global\n maxconn 100\n\
+             listen front\n mode http\n bind {at}\n {forwarding}\n timeout connect 30s\n timeout \
+             client 30s\n timeout server 30s\n server node {to} ssl verify none alpn h2 \
+             {server_option}\n"
         );
         std::fs::write(&file, configuration).unwrap();
         haproxy.arg("-db").arg("-f").arg(file);
@@ -131,13 +136,14 @@ async fn through_nginx(at: SocketAddr, modules: &str, server: &str) {
 
 #[tokio::test]
 async fn nginx_reaches_the_proxy_by_http1() {
-    let (bench, at) = (behind(false).await, reserved_address());
+    let bench = behind(false).await;
+    let at = reserved_address();
     let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path {kind};"));
     let server = format!(
-        "http {{ access_log off; client_max_body_size 0; {} upstream node {{ server {}; keepalive 4; }} \
-         server {{ listen {at}; location / {{ proxy_pass http://node; proxy_http_version 1.1; \
-         proxy_set_header Connection ''; proxy_set_header Host $host; \
+        "http {{ access_log off; client_max_body_size 0; {} upstream node {{ server {}; \
+         keepalive 4; }} server {{ listen {at}; location / {{ proxy_pass http://node; \
+         proxy_http_version 1.1; proxy_set_header Connection ''; proxy_set_header Host $host; \
          proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for; }} }} }}",
         paths.concat(),
         bench.floating
@@ -148,7 +154,8 @@ async fn nginx_reaches_the_proxy_by_http1() {
 #[tokio::test]
 async fn nginx_reaches_the_proxy_with_the_proxy_protocol() {
     if let Some(module) = twinsite_test_support::require_file(STREAM_MODULE) {
-        let (bench, at) = (behind(true).await, reserved_address());
+        let bench = behind(true).await;
+        let at = reserved_address();
         let server = format!(
             "stream {{ server {{ listen {at}; proxy_pass {}; proxy_protocol on; }} }}",
             bench.floating

@@ -1,6 +1,7 @@
 //! Ambiguous requests and request smuggling. The upstream accepts only strict RFC 9112.
 //!
-//! For any client input, the upstream must receive only clean requests, and no more of them than the client gets responses.
+//! For any client input, the upstream must receive only clean requests, and no more of them than
+//! the client gets responses.
 
 use crate::fixture::{SOON, TestProxy, scripted};
 use parking_lot::Mutex;
@@ -28,6 +29,7 @@ async fn strict_server(got: Arc<Mutex<ReceivedRequests>>) -> SocketAddr {
                     Ok(None) => return,
                     Err(violation) => return got.lock().violations.push(violation),
                 }
+
                 if stream
                     .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
                     .await
@@ -51,17 +53,22 @@ async fn strict_request(stream: &mut TcpStream) -> Result<Option<(String, Vec<u8
             Err(_) => return Err(format!("half a head: {:?}", String::from_utf8_lossy(&head))),
         }
     }
+
     let text = String::from_utf8(head).map_err(|error| format!("not text: {error}"))?;
     let clean = text.replace("\r\n", "");
     if clean.contains(['\r', '\n', '\0']) {
         return Err(format!("control characters: {text:?}"));
     }
+
     let mut lines = text.trim_end_matches("\r\n").split("\r\n");
     let first: Vec<_> = lines.next().unwrap_or_default().split(' ').collect();
     if first.len() != 3 || first[2] != "HTTP/1.1" || !first[1].starts_with('/') {
         return Err(format!("request line: {first:?}"));
     }
-    let (mut lengths, mut codings, mut hosts) = (Vec::new(), Vec::new(), 0);
+
+    let mut lengths = Vec::new();
+    let mut codings = Vec::new();
+    let mut hosts = 0;
     for line in lines {
         let Some((name, value)) = line.split_once(':') else {
             return Err(format!("line: {line:?}"));
@@ -69,6 +76,7 @@ async fn strict_request(stream: &mut TcpStream) -> Result<Option<(String, Vec<u8
         if name.is_empty() || name.contains([' ', '\t']) {
             return Err(format!("name: {name:?}"));
         }
+
         match name.to_ascii_lowercase().as_str() {
             "content-length" => lengths.push(value.trim().to_owned()),
             "transfer-encoding" => codings.push(value.trim().to_ascii_lowercase()),
@@ -76,11 +84,13 @@ async fn strict_request(stream: &mut TcpStream) -> Result<Option<(String, Vec<u8
             _ => {}
         }
     }
+
     if hosts != 1 || lengths.len() + codings.len() > 1 {
         return Err(format!(
             "{hosts} hosts, lengths {lengths:?}, codings {codings:?}"
         ));
     }
+
     let mut body = Vec::new();
     if let Some(length) = lengths.first() {
         if !length.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -91,20 +101,24 @@ async fn strict_request(stream: &mut TcpStream) -> Result<Option<(String, Vec<u8
             return Ok(None);
         }
     }
+
     if let Some(coding) = codings.first() {
         if coding != "chunked" {
             return Err(format!("coding {coding:?}"));
         }
+
         loop {
             let Ok(size) = line(stream).await else {
                 return Ok(None);
             };
+
             let count =
                 usize::from_str_radix(&size, 16).map_err(|_| format!("chunk size {size:?}"))?;
             let mut chunk = vec![0; count];
             if stream.read_exact(&mut chunk).await.is_err() {
                 return Ok(None);
             }
+
             body.extend(chunk);
             let Ok(end) = line(stream).await else {
                 return Ok(None);
@@ -117,6 +131,7 @@ async fn strict_request(stream: &mut TcpStream) -> Result<Option<(String, Vec<u8
             }
         }
     }
+
     Ok(Some((text, body)))
 }
 
@@ -238,6 +253,7 @@ async fn ambiguous_requests_are_rejected_and_the_connection_closed() {
             b"CONNECT meet.example.org:443 HTTP/1.1\r\nHost: meet.example.org:443\r\n\r\n".to_vec(),
         ),
     ];
+
     for (what, raw) in cases {
         // Any bytes parsed as a second request would get a response too.
         let answers = send_raw(bench.own, &[&raw[..], HIDDEN.as_bytes()].concat()).await;
@@ -255,6 +271,7 @@ async fn ambiguous_requests_are_rejected_and_the_connection_closed() {
 async fn malformed_bodies_never_become_requests() {
     let (bench, got) = bench().await;
     let chunked = |body: &str| request("Transfer-Encoding: chunked\r\n", body);
+
     for (what, raw) in [
         ("a signed chunk size", chunked("+5\r\nhello\r\n0\r\n\r\n")),
         ("an empty chunk size", chunked("\r\nhello\r\n0\r\n\r\n")),
@@ -296,6 +313,7 @@ async fn malformed_bodies_never_become_requests() {
 async fn unambiguous_requests_are_normalised() {
     let (bench, got) = bench().await;
     let close = "Connection: close\r\n";
+
     for (what, raw, body) in [
         // RFC 9112 section 6.1: the transfer coding wins, and the length is not forwarded.
         (
@@ -308,30 +326,45 @@ async fn unambiguous_requests_are_normalised() {
         ),
         (
             "the same length twice",
-            request(&format!("Content-Length: 5\r\nContent-Length: 5\r\n{close}"), "hello"),
+            request(
+                &format!("Content-Length: 5\r\nContent-Length: 5\r\n{close}"),
+                "hello",
+            ),
             "hello",
         ),
         (
             "an extension of a chunk",
-            request(&format!("Transfer-Encoding: chunked\r\n{close}"), "5;a=b\r\nhello\r\n0\r\n\r\n"),
+            request(
+                &format!("Transfer-Encoding: chunked\r\n{close}"),
+                "5;a=b\r\nhello\r\n0\r\n\r\n",
+            ),
             "hello",
         ),
         (
             "lines that end with LF",
-            b"POST /web/ HTTP/1.1\nHost: meet.example.org\nConnection: close\nContent-Length: 5\n\nhello"
+            b"POST /web/ HTTP/1.1\n\
+             Host: meet.example.org\n\
+             Connection: close\n\
+             Content-Length: 5\n\n\
+             hello"
                 .to_vec(),
             "hello",
         ),
         (
             "an absolute target",
-            b"GET http://meet.example.org/web/ HTTP/1.1\r\nHost: other.example\r\nConnection: close\r\n\r\n"
+            b"GET http://meet.example.org/web/ HTTP/1.1\r\n\
+             Host: other.example\r\n\
+             Connection: close\r\n\
+             \r\n"
                 .to_vec(),
             "",
         ),
         (
             "a header that the client calls its connection's",
             request(
-                "Connection: close, X-Forwarded-For, Host, X-Secret\r\nX-Secret: 1\r\nX-Forwarded-For: 9.9.9.9\r\n",
+                "Connection: close, X-Forwarded-For, Host, X-Secret\r\n\
+                 X-Secret: 1\r\n\
+                 X-Forwarded-For: 9.9.9.9\r\n",
                 "",
             ),
             "",
@@ -339,31 +372,47 @@ async fn unambiguous_requests_are_normalised() {
         (
             "an upgrade to HTTP/2",
             request(
-                "Connection: Upgrade, HTTP2-Settings, close\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQAAP__\r\n",
+                "Connection: Upgrade, HTTP2-Settings, close\r\n\
+                 Upgrade: h2c\r\n\
+                 HTTP2-Settings: AAMAAABkAAQAAP__\r\n",
                 "",
             ),
             "",
         ),
         (
             "an upgrade with a body",
-            request("Upgrade: websocket\r\nConnection: Upgrade\r\nContent-Length: 5\r\n", "hello"),
+            request(
+                "Upgrade: websocket\r\nConnection: Upgrade\r\nContent-Length: 5\r\n",
+                "hello",
+            ),
             "hello",
         ),
     ] {
         let mut stream = TcpStream::connect(bench.own).await.unwrap();
         stream.write_all(&raw).await.unwrap();
         let mut answer = vec![0; 4_096];
-        let count = timeout(SOON, stream.read(&mut answer)).await.unwrap().unwrap();
+        let count = timeout(SOON, stream.read(&mut answer))
+            .await
+            .unwrap()
+            .unwrap();
         let answer = String::from_utf8_lossy(&answer[..count]).into_owned();
         let got = std::mem::take(&mut *got.lock());
         assert_eq!(got.violations, Vec::<String>::new(), "{what}");
         assert!(answer.starts_with("HTTP/1.1 200 "), "{what}: {answer}");
         assert_eq!(got.requests.len(), 1, "{what}");
+
         let (head, came) = &got.requests[0];
         assert_eq!(String::from_utf8_lossy(came), body, "{what}");
         let head = head.to_ascii_lowercase();
-        assert!(head.contains("host: meet.example.org\r\n"), "{what}: {head}");
-        assert!(head.contains("x-forwarded-for: 127.0.0.1\r\n"), "{what}: {head}");
+        assert!(
+            head.contains("host: meet.example.org\r\n"),
+            "{what}: {head}"
+        );
+        assert!(
+            head.contains("x-forwarded-for: 127.0.0.1\r\n"),
+            "{what}: {head}"
+        );
+
         for hop in ["upgrade:", "http2-settings:", "x-secret:"] {
             assert!(!head.contains(hop), "{what}: {head}");
         }
@@ -374,8 +423,14 @@ async fn unambiguous_requests_are_normalised() {
 #[tokio::test]
 async fn the_proxy_parses_bytes_after_a_refused_upgrade() {
     let (bench, got) = bench().await;
-    let upgrade = "GET /web/ HTTP/1.1\r\nHost: meet.example.org\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
-                   Sec-WebSocket-Version: 777\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+    let upgrade = "GET /web/ HTTP/1.1\r\n\
+         Host: meet.example.org\r\n\
+         Upgrade: websocket\r\n\
+         Connection: Upgrade\r\n\
+         Sec-WebSocket-Version: 777\r\n\
+         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
+         \r\n";
+
     let smuggled = "GET /nowhere HTTP/1.1\r\nHost: meet.example.org\r\nConnection: close\r\n\r\n";
     let answers = send_raw(bench.own, format!("{upgrade}{smuggled}").as_bytes()).await;
     let got = std::mem::take(&mut *got.lock());
@@ -391,6 +446,7 @@ async fn the_proxy_parses_bytes_after_a_refused_upgrade() {
 async fn oversized_requests_are_rejected() {
     let (bench, got) = bench().await;
     let long = "x".repeat(100_000);
+
     let many = "X-A: b\r\n".repeat(2_000);
     for (what, raw, expected) in [
         (

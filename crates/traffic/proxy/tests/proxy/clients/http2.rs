@@ -88,6 +88,7 @@ async fn many_requests_on_one_connection() {
             whole(response).await
         }
     });
+
     for (number, answer) in futures_util::future::join_all(answers)
         .await
         .into_iter()
@@ -103,6 +104,7 @@ async fn many_requests_on_one_connection() {
         assert!(answer.contains("via: 2.0 twinsite\r\n"), "{answer}");
         assert!(answer.ends_with("a body"), "{answer}");
     }
+
     // A response from the proxy itself.
     let mut sender = sender;
     let response = sender
@@ -139,9 +141,11 @@ async fn the_connection_limit_also_limits_streams() {
     let mut ask = || tokio::spawn(sender.send_request(request(Method::GET, "/web/", "")));
     let under_way = [ask(), ask(), ask()];
     until("three are under way", || bench.proxy.load().requests == 3).await;
+
     let refused = timeout(SOON, ask()).await.unwrap().unwrap().unwrap();
     assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert_eq!(refused.headers()["retry-after"], "1");
+
     go.send_replace(true);
     for answer in under_way {
         assert_eq!(
@@ -166,6 +170,7 @@ async fn a_drain_shuts_a_connection_down_gracefully() {
     })
     .await;
     bench.proxy.drain_floating(&public());
+
     // The client gets GOAWAY before the response, and the response still arrives.
     let gone = async {
         while sender
@@ -178,6 +183,7 @@ async fn a_drain_shuts_a_connection_down_gracefully() {
     };
     timeout(SOON, gone).await.unwrap();
     go.send_replace(true);
+
     let response = timeout(SOON, under_way).await.unwrap().unwrap().unwrap();
     assert_eq!(whole(response).await, "late");
     until("no connection is open any more", || {
@@ -201,6 +207,7 @@ async fn a_flooding_client_is_disconnected() {
             .write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat())
             .await
             .unwrap();
+
         let (mut from, mut to) = tokio::io::split(stream);
         let reads = tokio::spawn(async move {
             let mut sink = vec![0; 64 * 1024];
@@ -211,6 +218,7 @@ async fn a_flooding_client_is_disconnected() {
         timeout(SOON, floods).await.unwrap();
         timeout(SOON, reads).await.unwrap().unwrap();
     }
+
     until("their places are free again", || {
         bench.proxy.load().connections == 0
     })
@@ -225,17 +233,22 @@ async fn a_stalled_stream_releases_its_upstream() {
     })
     .await;
     let mut stream = connected(&mut bench, &certificate).await;
+
     // SETTINGS_INITIAL_WINDOW_SIZE (4) is zero, so no body data may be sent.
     let no_window = frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]);
-    // `:method GET`, `:scheme https`, `:path /web/`, `:authority x`, by the static table and literals (RFC 7541).
+
+    // `:method GET`, `:scheme https`, `:path /web/`, `:authority x`, by the static table and
+    // literals (RFC 7541).
     let mut head = vec![0x82, 0x87, 0x04, 5];
     head.extend(b"/web/");
     head.extend([0x01, 1, b'x']);
+
     let request = frame(HEADERS, 0x05, 1, &head);
     stream
         .write_all(&[PREFACE, &no_window, &request].concat())
         .await
         .unwrap();
+
     let mut read = [0; 9];
     let reset = async {
         loop {

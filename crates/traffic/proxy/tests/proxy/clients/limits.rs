@@ -16,6 +16,7 @@ async fn tunnels_count_towards_the_connection_limit() {
         assert!(socket.next().await.unwrap().is_ok());
         tunnels.push(socket);
     }
+
     let mut kept = TcpStream::connect(bench.own).await.unwrap();
     kept.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n")
         .await
@@ -25,6 +26,7 @@ async fn tunnels_count_towards_the_connection_limit() {
         (bench.proxy.load().connections, bench.proxy.load().tunnels),
         (3, 2)
     );
+
     for to in [bench.floating, bench.own] {
         let answer = ask(to, &get("/web/")).await;
         assert!(
@@ -36,6 +38,7 @@ async fn tunnels_count_towards_the_connection_limit() {
             "{answer}"
         );
     }
+
     drop(tunnels);
     until("the tunnels are forgotten", || {
         bench.proxy.load().connections == 1
@@ -60,6 +63,7 @@ async fn idle_connections_close_when_the_node_is_nearly_full() {
         spec.proxy.head_timeout.0 = std::time::Duration::from_secs(4);
     })
     .await;
+
     let mut kept = Vec::new();
     for _ in 0..7 {
         let mut stream = TcpStream::connect(bench.own).await.unwrap();
@@ -74,24 +78,27 @@ async fn idle_connections_close_when_the_node_is_nearly_full() {
         );
         kept.push(stream);
     }
+
     let last = "GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n";
     let answer = ask(bench.own, last).await;
     assert!(
         answer.contains("connection: close\r\n"),
         "the last place is for one request: {answer}"
     );
+
     until("it is free again", || bench.proxy.load().connections == 7).await;
     let mut tunnel = websocket(bench.own, "/rooms/?roomId=r").await;
     assert!(tunnel.next().await.unwrap().is_ok());
     assert_eq!(bench.proxy.load().connections, 8);
+
     until("one that is idle made room", || {
         bench.proxy.load().connections < 8
     })
     .await;
 }
 
-/// The kernel assigns by hash. Without rebalancing, half of all new connections would go to the busy core
-/// even after the other has emptied.
+/// The kernel assigns by hash. Without rebalancing, half of all new connections would go to the
+/// busy core even after the other has emptied.
 #[tokio::test]
 async fn connections_are_spread_over_the_cores() {
     let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
@@ -108,10 +115,12 @@ async fn connections_are_spread_over_the_cores() {
     while open.len() < 40 {
         open.push(enter().await);
     }
+
     let on_first =
         |open: &[(String, TcpStream)]| open.iter().filter(|(core, _)| core == "proxy-0").count();
     let first = on_first(&open);
     assert!((17..=23).contains(&first), "{first} of 40");
+
     open.retain(|(core, _)| core != "proxy-0");
     until("they are gone", || {
         bench.proxy.load().connections as usize == open.len()
@@ -120,6 +129,7 @@ async fn connections_are_spread_over_the_cores() {
     while open.len() < 40 {
         open.push(enter().await);
     }
+
     let first = on_first(&open);
     assert!(
         (17..=23).contains(&first),
@@ -137,6 +147,7 @@ async fn workers_run_at_a_lower_priority() {
     };
     let usual = nice_of(&std::fs::read_to_string("/proc/thread-self/stat").unwrap());
     let _bench = TestProxy::new(&[("one", upstream("one").await)]).await;
+
     // The first thread of this process is named after its program, `proxy-` and a hash.
     let is_core = |stat: &String| {
         let number = stat
@@ -150,6 +161,7 @@ async fn workers_run_at_a_lower_priority() {
             .filter_map(|thread| std::fs::read_to_string(thread.unwrap().path().join("stat")).ok());
         stats.filter(is_core).map(|stat| nice_of(&stat)).collect()
     };
+
     let nicer = (usual + 5).min(19);
     until("every core is nicer", || {
         !cores().is_empty() && cores().iter().all(|nice| *nice == nicer)

@@ -17,7 +17,8 @@ use twinsite_test_support::until;
 
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
 
-/// Starts a proxy with the lowest limit, 64 MiB. Its upstream reads only heads, and sends endless text for a GET.
+/// Starts a proxy with the lowest limit, 64 MiB. Its upstream reads only heads, and sends endless
+/// text for a GET.
 async fn proxy() -> TestProxy {
     let upstream = scripted(async |mut stream: TcpStream| {
         let head = read_until(&mut stream, b"\r\n\r\n").await;
@@ -32,6 +33,7 @@ async fn proxy() -> TestProxy {
         }
         drop(stream.read_u8().await);
     });
+
     TestProxy::with(
         &[("one", upstream.await), ("full", reserved_address())],
         |spec| {
@@ -41,6 +43,7 @@ async fn proxy() -> TestProxy {
                 (route.upstreams, route.compress) =
                     (vec!["one".parse().unwrap()], vec![Compression::Zstd]);
             }
+
             for route in [
                 &format!(
                     "name = 'many'\npath = '/many'\nrespond.body = '{}'",
@@ -73,7 +76,8 @@ fn request(path: &str) -> Request<()> {
 
 /// Repeats a misuse until the proxy names the client. Each round must hold about this many KiB.
 async fn assert_limited<T>(kib: usize, misuse: impl AsyncFn(SocketAddr) -> T) {
-    let (proxy, mut open) = (proxy().await, Vec::new());
+    let proxy = proxy().await;
+    let mut open = Vec::new();
     for round in 0..96 * 1_024 / kib {
         if proxy.proxy.overload().is_some() {
             assert!(
@@ -84,6 +88,7 @@ async fn assert_limited<T>(kib: usize, misuse: impl AsyncFn(SocketAddr) -> T) {
         }
         open.push(timeout(SOON, misuse(proxy.own)).await.unwrap());
     }
+
     until("the limit is reached", || proxy.proxy.overload().is_some()).await;
     assert!(
         proxy
@@ -100,7 +105,8 @@ async fn assert_limited<T>(kib: usize, misuse: impl AsyncFn(SocketAddr) -> T) {
 async fn finished_but_unread_http2_responses_are_limited() {
     let path = format!("/many?{}", "a".repeat(100));
     assert_limited(5_500, async |to| {
-        let (mut client, mut open) = (http2(to, 1).await, Vec::new());
+        let mut client = http2(to, 1).await;
+        let mut open = Vec::new();
         for _ in 0..100 {
             let Ok((response, _)) = client.send_request(request(&path), true) else {
                 break;
@@ -138,6 +144,7 @@ async fn an_upload_that_had_to_wait_arrives_whole() {
     upload
         .headers_mut()
         .insert("content-length", text.len().into());
+
     let mut client = http2(proxy.own, 1 << 20).await;
     let (response, mut body) = client.send_request(upload, false).unwrap();
     for part in text.as_bytes().chunks(3_000) {
@@ -150,12 +157,11 @@ async fn an_upload_that_had_to_wait_arrives_whole() {
             .await
             .unwrap();
     }
+
     body.send_data(Bytes::new(), true).unwrap();
     drop(occupant);
-    let (mut echo, mut all) = (
-        timeout(SOON, response).await.unwrap().unwrap().into_body(),
-        Vec::new(),
-    );
+    let mut echo = timeout(SOON, response).await.unwrap().unwrap().into_body();
+    let mut all = Vec::new();
     while let Some(data) = echo.data().await {
         all.extend(data.unwrap());
     }
@@ -171,11 +177,13 @@ async fn large_heads_are_limited() {
 #[tokio::test]
 async fn unread_responses_and_tunnels_slow_their_client_down_and_stay_open() {
     for text in [&get("/web/"), UPGRADE] {
-        let (proxy, mut open) = (proxy().await, Vec::new());
+        let proxy = proxy().await;
+        let mut open = Vec::new();
         for _ in 0..400 {
             open.push(send(2, proxy.own, text).await);
             read_until(open.last_mut().unwrap(), b"\r\n\r\n").await;
         }
+
         let mut data = vec![0; 600_000];
         for stream in open.iter_mut().step_by(10) {
             timeout(SOON, stream.read_exact(&mut data))
@@ -183,6 +191,7 @@ async fn unread_responses_and_tunnels_slow_their_client_down_and_stay_open() {
                 .unwrap()
                 .unwrap();
         }
+
         assert_eq!(
             (proxy.proxy.overload(), proxy.proxy.load().connections),
             (None, 400)
@@ -200,6 +209,7 @@ async fn a_finished_upload_counts_only_with_the_buffer_that_remains() {
         "POST /web/ HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n{}!",
         "a".repeat(99_999)
     );
+
     let mut idle = Vec::new();
     for _ in 0..300 {
         let mut stream = tokio::io::BufReader::new(send(2, proxy.own, &upload).await);
@@ -208,6 +218,7 @@ async fn a_finished_upload_counts_only_with_the_buffer_that_remains() {
             .unwrap();
         idle.push(stream);
     }
+
     assert_eq!(
         (proxy.proxy.overload(), proxy.proxy.load().connections),
         (None, 300)
@@ -216,7 +227,8 @@ async fn a_finished_upload_counts_only_with_the_buffer_that_remains() {
 
 #[tokio::test]
 async fn compression_pauses_while_a_client_holds_much_memory() {
-    let (proxy, mut open) = (proxy().await, Vec::new());
+    let proxy = proxy().await;
+    let mut open = Vec::new();
     let text = get("/web/quiet").replace("Host:", "Accept-Encoding: zstd\r\nHost:");
     let mut is_compressed = async |host| {
         let mut stream = send(host, proxy.own, &text).await;
@@ -228,11 +240,13 @@ async fn compression_pauses_while_a_client_holds_much_memory() {
         assert_eq!(is_compressed(2).await, number < 9, "{number}");
     }
     assert!(is_compressed(3).await);
+
     open.clear();
     until("the connections are closed", || {
         proxy.proxy.load().connections == 0
     })
     .await;
+
     let head = read_until(&mut send(2, proxy.own, &text).await, b"\r\n\r\n").await;
     assert!(String::from_utf8(head).unwrap().contains("zstd"));
     assert_eq!(proxy.proxy.overload(), None);
@@ -241,6 +255,7 @@ async fn compression_pauses_while_a_client_holds_much_memory() {
 #[tokio::test]
 async fn unread_responses_block_no_other_from_an_http2_upstream() {
     const UNREAD: usize = 20;
+
     let upstream = scripted(async |stream: TcpStream| {
         let mut connection = h2::server::handshake(stream).await.unwrap();
         while let Some(Ok((_, mut reply))) = connection.accept().await {
@@ -254,8 +269,10 @@ async fn unread_responses_block_no_other_from_an_http2_upstream() {
         spec.upstreams[0].protocol = UpstreamProtocol::H2c;
     })
     .await;
+
     // One client connection, because each core has its own connections to upstreams.
-    let (mut client, mut bodies) = (http2(proxy.own, 65_535).await, Vec::new());
+    let mut client = http2(proxy.own, 65_535).await;
+    let mut bodies = Vec::new();
     let reading = async {
         for _ in 0..=UNREAD {
             bodies.push(
@@ -268,6 +285,7 @@ async fn unread_responses_block_no_other_from_an_http2_upstream() {
                     .into_body(),
             );
         }
+
         while let Some(data) = bodies[UNREAD].data().await {
             bodies[UNREAD]
                 .flow_control()

@@ -62,7 +62,8 @@ impl Certificate {
         }
     }
 
-    /// Returns a client configuration that trusts only this certificate and offers these ALPN protocols.
+    /// Returns a client configuration that trusts only this certificate and offers these ALPN
+    /// protocols.
     pub(crate) fn trusted(&self, protocols: &[&[u8]]) -> Arc<ClientConfig> {
         let mut config = self.client(rustls::DEFAULT_VERSIONS);
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
@@ -97,6 +98,7 @@ impl TestProxy {
         self.change(|spec, _| {
             (spec.certificates, spec.floating_ips[0].tls_ports) = (specs, vec![port]);
         });
+
         let proxy = self.proxy.clone();
         until("certificates", || {
             let state = proxy.certificates();
@@ -200,6 +202,7 @@ async fn the_key_exchange_is_post_quantum_and_no_ticket_allows_early_data() {
     };
     bench.change(|_, state| state.ticket_keys = [key].into());
     bench.enable_tls(&[&certificate]).await;
+
     let mut config = certificate.client(&[&rustls::version::TLS13]);
     config.enable_early_data = true;
     let config = Arc::new(config);
@@ -211,6 +214,7 @@ async fn the_key_exchange_is_post_quantum_and_no_ticket_allows_early_data() {
         .unwrap()
         .name();
     assert_eq!(group, rustls::NamedGroup::X25519MLKEM768);
+
     exchange(&mut stream, "/web/").await; // tickets come after the handshake
     let resumed = tls_handshake(bench.floating, &config, HOST).await.unwrap();
     assert_eq!(
@@ -222,18 +226,19 @@ async fn the_key_exchange_is_post_quantum_and_no_ticket_allows_early_data() {
 
 #[tokio::test]
 async fn each_name_is_given_its_certificate() {
-    let (one, two) = (
-        Certificate::new("one", "one.example"),
-        Certificate::new("two", "two.example"),
-    );
+    let one = Certificate::new("one", "one.example");
+    let two = Certificate::new("two", "two.example");
     let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     bench.enable_tls(&[&one, &two]).await;
-    let (trusts_one, trusts_two) = (one.trusted(&[]), two.trusted(&[]));
+
+    let trusts_one = one.trusted(&[]);
+    let trusts_two = two.trusted(&[]);
     assert!(
         tls_handshake(bench.floating, &trusts_one, "one.example")
             .await
             .is_ok()
     );
+
     assert!(
         tls_handshake(bench.floating, &trusts_two, "two.example")
             .await
@@ -270,6 +275,7 @@ async fn a_renewed_certificate_applies_without_closing_connections() {
             tokio::time::Instant::now() < deadline,
             "the new one is not given"
         );
+
         socket.send(Message::text("still there?")).await.unwrap();
         assert!(
             timeout(SOON, socket.next())
@@ -309,8 +315,10 @@ async fn a_session_is_resumed_with_another_node() {
         bench.enable_tls(&[&certificate]).await;
         nodes.push(bench);
     }
+
     let config = certificate.trusted(&[]);
     let mut kinds = Vec::new();
+
     // A full handshake with the first node. Then each node gets the ticket of the previous one.
     for node in [0, 1, 2, 0] {
         let mut stream = tls_handshake(nodes[node].floating, &config, HOST)
@@ -319,8 +327,10 @@ async fn a_session_is_resumed_with_another_node() {
         kinds.push(stream.get_ref().1.handshake_kind().unwrap());
         exchange(&mut stream, "/web/").await; // tickets come after the handshake
     }
+
     let full = |kind: &HandshakeKind| *kind != HandshakeKind::Resumed;
     let was_full: Vec<_> = kinds.iter().map(full).collect();
+
     // The first node lacks the key that the third uses for its tickets.
     assert_eq!(was_full, [true, false, false, true], "{kinds:?}");
 }
@@ -333,6 +343,7 @@ async fn no_tls_bytes_are_sent_without_the_lease() {
     let config = certificate.trusted(&[]);
     let mut stream = tls_handshake(bench.floating, &config, HOST).await.unwrap();
     bench.authority.holds.store(false, Ordering::Relaxed);
+
     let request = format!("GET /web/ HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
@@ -349,6 +360,7 @@ async fn a_client_without_a_handshake_is_disconnected() {
     let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     bench.enable_tls(&[&certificate]).await;
     bench.change(|spec, _| spec.proxy.head_timeout.0 = Duration::from_millis(300));
+
     for payload in [
         &b""[..],
         b"\x16\x03\x01",
@@ -364,6 +376,7 @@ async fn a_client_without_a_handshake_is_disconnected() {
         );
         assert!(!answer.starts_with(b"HTTP"), "{answer:?}");
     }
+
     until("its places are free again", || {
         bench.proxy.load().connections == 0
     })

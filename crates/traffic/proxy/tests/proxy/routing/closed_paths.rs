@@ -3,18 +3,15 @@
 use super::files::serving;
 use crate::fixture::{TestProxy, ask, get};
 
-const ROUTES: &str = "\
-    { name = 'a', hosts = ['intern.example.org'], respond.status = 403 }, \
-    { name = 'b', match.headers.Host = 'staff.example.org', respond.status = 403 }, \
-    { name = 'c', path = '/mgmt/admin/*', normalize_path = true, respond.status = 403 }, \
-    { name = 'd', path = '/app/private/*', respond.status = 403 }, \
-    { name = 'e', match.paths = ['/admin/*'], respond.status = 403 }, \
-    { name = 'f', match.path_regex = '^/a/metrics$', respond.status = 403 }, \
-    { name = 'g', path = '/caf%c3%a9', respond.status = 403 }, \
-    { name = 'management', path = '/mgmt/*', strip_prefix = '/mgmt', rewrite = [{ to = '/v2{path}' }] }, \
-    { name = 'application', path = '/app*', strip_prefix = '/app', files.root = ROOT }, \
-    { name = 'static', path = '/docs/*', files.root = ROOT }, \
-    { name = 'rest' }";
+const ROUTES: &str = "{ name = 'a', hosts = ['intern.example.org'], respond.status = 403 }, { name = 'b', \
+     match.headers.Host = 'staff.example.org', respond.status = 403 }, { name = 'c', path = \
+     '/mgmt/admin/*', normalize_path = true, respond.status = 403 }, { name = 'd', path = \
+     '/app/private/*', respond.status = 403 }, { name = 'e', match.paths = ['/admin/*'], \
+     respond.status = 403 }, { name = 'f', match.path_regex = '^/a/metrics$', respond.status = \
+     403 }, { name = 'g', path = '/caf%c3%a9', respond.status = 403 }, { name = 'management', \
+     path = '/mgmt/*', strip_prefix = '/mgmt', rewrite = [{ to = '/v2{path}' }] }, { name = \
+     'application', path = '/app*', strip_prefix = '/app', files.root = ROOT }, { name = \
+     'static', path = '/docs/*', files.root = ROOT }, { name = 'rest' }";
 
 async fn status(proxy: &TestProxy, path: &str) -> String {
     ask(proxy.own, &get(path)).await[9..12].to_owned()
@@ -108,6 +105,7 @@ fn spelling(clean: &str, random: &mut fastrand::Rng) -> String {
         "/x%2f.%2E/",
         "/x/..;/",
     ];
+
     let mut path = random
         .choice(["/", "/", "/", "//", "/docs/../", "/mgmt/%2e%2e/"])
         .unwrap()
@@ -120,6 +118,7 @@ fn spelling(clean: &str, random: &mut fastrand::Rng) -> String {
             _ => path.push(byte.into()),
         }
     }
+
     path
 }
 
@@ -160,6 +159,7 @@ async fn a_final_slash_or_a_leading_host_opens_no_closed_path() {
     ] {
         assert_eq!(status(&proxy, path).await, "403", "{path}");
     }
+
     for path in ["/admins", "/a/metrics/b", "/x/admin/users", "//x", "/"] {
         assert_eq!(status(&proxy, path).await, "200", "{path}");
     }
@@ -177,8 +177,9 @@ async fn a_closed_file_is_closed_under_each_of_its_names() {
         ("/digits", ["/digits.txt", "/digits.txt.gz"]),
     ] {
         let (proxy, _folder) = serving(&format!(
-            "{{ name = 'closed', path = '{closed}', respond.status = 403 }}, \
-             {{ name = 'open', files = {{ root = ROOT, try_files = ['{{path}}', '{{path}}.txt', '{{path}}.html', '{{path}}/index.html'] }} }}"
+            "{{ name = 'closed', path = '{closed}', respond.status = 403 }}, {{ name = 'open', \
+             files = {{ root = ROOT, try_files = ['{{path}}', '{{path}}.txt', '{{path}}.html', \
+             '{{path}}/index.html'] }} }}"
         ))
         .await;
         for path in paths {
@@ -191,13 +192,14 @@ async fn a_closed_file_is_closed_under_each_of_its_names() {
 #[tokio::test]
 async fn exceptions_endings_and_redirects_stay_open() {
     let (proxy, _folder) = serving(
-        "{ name = 'a', path = '/api/*', match.not = [{ paths = ['/api/health'] }], respond.status = 403 }, \
-         { name = 'b', match.paths = ['*/', '*.html', '/board/*', '/rooms/*/*'], respond.status = 403 }, \
-         { name = 'redirect', path = '/board', redirect.to = '/board/' }, \
-         { name = 'static', path = '/digits.txt', files.root = ROOT }, \
-         { name = 'rest' }",
+        "{ name = 'a', path = '/api/*', match.not = [{ paths = ['/api/health'] }], \
+         respond.status = 403 }, { name = 'b', match.paths = ['*/', '*.html', '/board/*', \
+         '/rooms/*/*'], respond.status = 403 }, { name = 'redirect', path = '/board', \
+         redirect.to = '/board/' }, { name = 'static', path = '/digits.txt', files.root = ROOT \
+         }, { name = 'rest' }",
     )
     .await;
+
     for (path, expected) in [
         ("/api/health", "200"),
         ("/api", "403"),
@@ -215,12 +217,19 @@ async fn dots_pass_where_no_reading_leaves_the_route_or_reaches_a_closed_path() 
     let proxy = TestProxy::with(&[("one", crate::fixture::upstream("one").await)], |spec| {
         let routes = [
             "name = 'api'\nhosts = ['parts']\npath = '/api/*'",
-            "name = 'closed'\nhosts = ['closed']\nmatch.not = [{ paths = ['/api/*'] }]\nrespond.status = 403",
+            "name = 'closed'\n\
+             hosts = ['closed']\n\
+             match.not = [{ paths = ['/api/*'] }]\n\
+             respond.status = 403",
             "name = 'all'",
         ];
-        spec.routes = routes.iter().map(|route| toml::from_str(route).unwrap()).collect();
+        spec.routes = routes
+            .iter()
+            .map(|route| toml::from_str(route).unwrap())
+            .collect();
     })
     .await;
+
     for (host, statuses) in [
         ("whole", ["200"; 3]),
         ("parts", ["200", "200", "400"]),
@@ -260,7 +269,9 @@ async fn wildcards_count_towards_the_limit_and_an_ordinary_cookie_passes() {
             .collect();
     })
     .await;
-    let (ordinary, long) = ("beta".repeat(1_000), "beta".repeat(15_000));
+
+    let ordinary = "beta".repeat(1_000);
+    let long = "beta".repeat(15_000);
     for (path, cookie, status) in [
         ("", &*ordinary, "200"),
         ("", "gAMMA99=1", "403"),
@@ -283,16 +294,22 @@ async fn wildcards_count_towards_the_limit_and_an_ordinary_cookie_passes() {
 #[tokio::test]
 async fn a_flag_file_counts_whoever_may_read_it() {
     use std::os::unix::fs::PermissionsExt;
+
     let folder = tempfile::tempdir().unwrap();
     let proxy = TestProxy::with(&[("one", crate::fixture::upstream("one").await)], |spec| {
         let flag = format!(
-            "name = 'flag'\nmatch.file = {{ root = {:?}, try_files = ['/on'] }}\nrespond.status = 503",
+            "name = 'flag'\n\
+             match.file = {{ root = {:?}, try_files = ['/on'] }}\n\
+             respond.status = 503",
             folder.path().to_str().unwrap()
         );
-        spec.routes = [&flag, "name = 'all'"].map(|route| toml::from_str(route).unwrap()).into();
+        spec.routes = [&flag, "name = 'all'"]
+            .map(|route| toml::from_str(route).unwrap())
+            .into();
     })
     .await;
     assert_eq!(&ask(proxy.own, &get("/")).await[9..12], "200");
+
     std::fs::File::create(folder.path().join("on"))
         .unwrap()
         .set_permissions(PermissionsExt::from_mode(0o600))

@@ -12,6 +12,7 @@ async fn only_a_browser_gets_the_page_that_reloads_itself() {
         page.starts_with("HTTP/1.1 502 ") && page.contains("http-equiv=\"refresh\""),
         "{page}"
     );
+
     for other in [get("/web/"), view.replace("GET", "POST")] {
         assert!(
             ask(proxy.own, &other)
@@ -27,13 +28,17 @@ async fn a_route_replaces_its_errors() {
     for name in ["404.html", "503.html"] {
         std::fs::write(folder.path().join(name), name).unwrap();
     }
-    let routes = "{ name = 'a', path = '/text', error_pages = [{ on = ['404'] }, { status = 503, body = '{status} {reason}', headers.Retry-After = '10' }] }, \
-                  { name = 'b', path = '/maintenance', respond.status = 503, PAGES }, \
-                  { name = 'c', path = '/missing', files.root = 'ROOT', PAGES }, { name = 'd', PAGES }";
+
+    let routes = "{ name = 'a', path = '/text', error_pages = [{ on = ['404'] }, { status = 503, body = \
+         '{status} {reason}', headers.Retry-After = '10' }] }, { name = 'b', path = \
+         '/maintenance', respond.status = 503, PAGES }, { name = 'c', path = '/missing', \
+         files.root = 'ROOT', PAGES }, { name = 'd', PAGES }";
+
     let routes = routes
         .replace("PAGES", "error_pages = [{ file = 'ROOT/{status}.html' }]")
         .replace("ROOT", folder.path().to_str().unwrap());
     let proxy = with_routes(&[("one", reserved_address())], &routes).await;
+
     for (path, status, body, name, value) in [
         ("/text", "503", "502 Bad Gateway", "retry-after", "10"),
         (

@@ -13,7 +13,8 @@ use tokio::net::TcpStream;
 /// Size of a file that no socket buffer holds.
 const LARGE: u64 = 256 << 20;
 
-/// Starts a proxy with these routes. `ROOT` in them stands for a link to the directory `site`, beside which lies a secret.
+/// Starts a proxy with these routes. `ROOT` in them stands for a link to the directory `site`,
+/// beside which lies a secret.
 pub(crate) async fn serving(routes: &str) -> (TestProxy, TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let long = "text ".repeat(400);
@@ -33,6 +34,7 @@ pub(crate) async fn serving(routes: &str) -> (TestProxy, TempDir) {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
+
     for (link, target) in [
         ("current", "site"),
         ("site/out", "../secret"),
@@ -42,10 +44,12 @@ pub(crate) async fn serving(routes: &str) -> (TestProxy, TempDir) {
     ] {
         symlink(target, folder.path().join(link)).unwrap();
     }
+
     fs::File::create(folder.path().join("site/large.bin"))
         .unwrap()
         .set_len(LARGE)
         .unwrap();
+
     let routes = routes.replace("ROOT", &format!("'{}/current'", folder.path().display()));
     (
         with_routes(&[("one", upstream("one").await)], &routes).await,
@@ -54,7 +58,11 @@ pub(crate) async fn serving(routes: &str) -> (TestProxy, TempDir) {
 }
 
 async fn plain() -> (TestProxy, TempDir) {
-    serving("{ name = 'files', files = { root = ROOT, precompressed = ['br', 'gzip'], hide = ['.git', '/priv*'] } }").await
+    serving(
+        "{ name = 'files', files = { root = ROOT, precompressed = ['br', 'gzip'], hide = \
+         ['.git', '/priv*'] } }",
+    )
+    .await
 }
 
 async fn with_header(proxy: &TestProxy, path: &str, lines: &str) -> String {
@@ -81,6 +89,7 @@ async fn no_path_or_link_leaves_the_root() {
         0,
     )
     .unwrap();
+
     let absolute = format!("/{}/secret", folder.path().display());
     for path in [
         "/../secret",
@@ -95,6 +104,7 @@ async fn no_path_or_link_leaves_the_root() {
             "{path}"
         );
     }
+
     for path in [
         &absolute,
         "/out",
@@ -109,6 +119,7 @@ async fn no_path_or_link_leaves_the_root() {
             "{path}"
         );
     }
+
     assert_eq!(
         status_and_body(&ask(proxy.own, &get("/a%00")).await),
         ("400", "")
@@ -134,6 +145,7 @@ async fn a_directory_redirects_to_its_own_host() {
             "{path}"
         );
     }
+
     assert_eq!(
         status_and_body(&ask(proxy.own, &get("/docs/")).await),
         ("200", "docs")
@@ -144,10 +156,9 @@ async fn a_directory_redirects_to_its_own_host() {
 async fn ranges_and_validators_follow_the_file() {
     let (proxy, folder) = plain().await;
     let whole = ask(proxy.own, &get("/digits.txt")).await;
-    let (etag, modified) = (
-        header(&whole, "etag")[0],
-        header(&whole, "last-modified")[0],
-    );
+    let etag = header(&whole, "etag")[0];
+
+    let modified = header(&whole, "last-modified")[0];
     for (lines, expected) in [
         ("Range: bytes=2-4".to_owned(), ("206", "234")),
         ("Range: bytes=-2".to_owned(), ("206", "89")),
@@ -170,6 +181,7 @@ async fn ranges_and_validators_follow_the_file() {
             "{lines}"
         );
     }
+
     let head = ask(proxy.own, &get("/digits.txt").replace("GET", "HEAD")).await;
     assert_eq!(
         (status_and_body(&head), header(&head, "content-length")),
@@ -179,6 +191,7 @@ async fn ranges_and_validators_follow_the_file() {
         status_and_body(&ask(proxy.own, &get("/digits.txt").replace("GET", "PUT")).await).0,
         "405"
     );
+
     fs::write(folder.path().join("site/digits.txt"), "new").unwrap();
     assert_eq!(
         status_and_body(
@@ -222,11 +235,13 @@ async fn an_application_gets_edits_compression_and_the_access_log() {
         (status_and_body(&fallback), header(&fallback, "x-file")),
         (("200", "home"), vec!["/index.html"])
     );
+
     let logged = &proxy.access_log(1).await[0];
     assert_eq!(
         (&logged["route"], &logged["status"], &logged["bytes_out"]),
         (&"app".into(), &200.into(), &4.into())
     );
+
     let compressed = with_header(&proxy, "/long.txt", "Accept-Encoding: gzip").await;
     assert_eq!(header(&compressed, "content-encoding"), ["gzip"]);
     let again = format!(
@@ -241,12 +256,14 @@ async fn an_application_gets_edits_compression_and_the_access_log() {
 
 #[tokio::test]
 async fn a_request_without_a_file_reaches_the_upstream_with_its_body() {
-    let routes = "{ name = 'files', match.file = { root = ROOT, try_files = ['{path}'] }, files.root = ROOT }, { name = 'rest' }";
+    let routes = "{ name = 'files', match.file = { root = ROOT, try_files = ['{path}'] }, files.root = \
+         ROOT }, { name = 'rest' }";
     let (proxy, _folder) = serving(routes).await;
     assert_eq!(
         status_and_body(&ask(proxy.own, &get("/app.js")).await),
         ("200", "plain")
     );
+
     let answer = ask(
         proxy.own,
         "POST /out HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 2\r\n\r\nhi",
@@ -258,7 +275,8 @@ async fn a_request_without_a_file_reaches_the_upstream_with_its_body() {
     );
 }
 
-/// Begins the download of the large file, calls `meanwhile`, and returns the number of bytes that arrive.
+/// Begins the download of the large file, calls `meanwhile`, and returns the number of bytes that
+/// arrive.
 async fn download(proxy: &TestProxy, meanwhile: impl FnOnce()) -> u64 {
     let mut stream = TcpStream::connect(proxy.floating).await.unwrap();
     stream
@@ -267,13 +285,16 @@ async fn download(proxy: &TestProxy, meanwhile: impl FnOnce()) -> u64 {
         .unwrap();
     read_until(&mut stream, b"\r\n\r\n").await;
     meanwhile();
-    let (mut buffer, mut count) = (vec![0; 1 << 16], 0);
+
+    let mut buffer = vec![0; 1 << 16];
+    let mut count = 0;
     while let Ok(read @ 1..) = tokio::time::timeout(SOON, stream.read(&mut buffer))
         .await
         .unwrap()
     {
         count += read as u64;
     }
+
     count
 }
 
@@ -288,6 +309,7 @@ async fn a_download_ends_with_the_lease_or_with_its_file() {
         .await
             < LARGE / 2
     );
+
     proxy.authority.holds.store(true, Ordering::Relaxed);
     assert!(
         download(&proxy, || fs::write(
@@ -298,6 +320,7 @@ async fn a_download_ends_with_the_lease_or_with_its_file() {
         .await
             < LARGE / 2
     );
+
     let log = proxy.access_log(2).await;
     assert!(
         log.iter().any(|line| line["error"]
@@ -312,6 +335,7 @@ async fn files_are_served_by_http_2() {
     let Some(mut curl) = crate::programs::curl() else {
         return;
     };
+
     let (mut proxy, _folder) = plain().await;
     let certificate = Certificate::new("meet", HOST);
     proxy.enable_tls(&[&certificate]).await;
@@ -361,6 +385,7 @@ async fn closed_directories_and_other_names_of_hidden_files_are_not_served() {
     ] {
         symlink(target, site.join(link)).unwrap();
     }
+
     for (path, status) in [
         ("/private/a.txt", "403"),
         ("/a.txt", "403"),
@@ -388,6 +413,7 @@ async fn the_access_log_and_its_copies_are_never_served() {
         proxy.log.path().file_name().unwrap().display()
     ))
     .unwrap();
+
     for (file, status) in [
         (&proxy.log, "403"),
         (&copy, "403"),
@@ -411,6 +437,7 @@ async fn odd_times_and_ranges_get_the_whole_file() {
         .unwrap()
         .set_modified(std::time::UNIX_EPOCH - SOON)
         .unwrap();
+
     for (path, range, wanted) in [
         ("/app.js", "0-0", ("200", "plain")),
         ("/digits.txt", "-999", ("206", "0123456789")),

@@ -4,7 +4,8 @@ use crate::fixture::{TestProxy, ask, upstream};
 
 #[tokio::test]
 async fn the_route_and_the_upstream_see_the_same_host() {
-    let (one, two) = (upstream("one").await, upstream("two").await);
+    let one = upstream("one").await;
+    let two = upstream("two").await;
     let bench = TestProxy::with(&[("one", one), ("two", two)], |spec| {
         let mut other = spec.routes[1].clone();
         spec.routes[1].hosts = vec!["a.example.org".to_owned()];
@@ -14,6 +15,7 @@ async fn the_route_and_the_upstream_see_the_same_host() {
         spec.routes.push(other);
     })
     .await;
+
     let send_request = async |target: &str, hosts: &[&str]| {
         let hosts: Vec<_> = hosts
             .iter()
@@ -27,6 +29,7 @@ async fn the_route_and_the_upstream_see_the_same_host() {
         .await
         .to_lowercase()
     };
+
     for (target, host, place, seen) in [
         ("/web/", "a.example.org", "one", "a.example.org"),
         ("/web/", "b.example.org:8080", "two", "b.example.org:8080"),
@@ -65,6 +68,7 @@ async fn the_route_and_the_upstream_see_the_same_host() {
         assert_eq!(answer.matches("\r\nhost: ").count(), 1, "{answer}");
         assert!(!answer.contains("secret"), "{answer}");
     }
+
     for (target, hosts) in [
         ("/web/", &["a.example.org", "b.example.org"][..]),
         ("/web/", &["a.example.org", "a.example.org"]),

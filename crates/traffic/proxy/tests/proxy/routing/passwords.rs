@@ -10,8 +10,8 @@ async fn only_the_right_password_opens_a_path_in_any_spelling() {
     // The hash of `U*U` from `crypt(3)`.
     let hash = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
     let (proxy, _folder) = serving(&format!(
-        "{{ name = 'closed', path = '/private/keys/*', respond.status = 403 }}, \
-         {{ name = 'staff', path = '/private/*', basic_auth.users.anna = '{hash}', files.root = ROOT }}, \
+        "{{ name = 'closed', path = '/private/keys/*', respond.status = 403 }}, {{ name = \
+         'staff', path = '/private/*', basic_auth.users.anna = '{hash}', files.root = ROOT }}, \
          {{ name = 'public', files.root = ROOT }}"
     ))
     .await;
@@ -20,6 +20,7 @@ async fn only_the_right_password_opens_a_path_in_any_spelling() {
         header(&refused, "www-authenticate"),
         ["Basic realm=\"restricted\""]
     );
+
     for (path, login, status) in [
         ("/private/a.txt", "anna:U*V", "401"),
         ("/private/a.txt", "ben:U*U", "401"),

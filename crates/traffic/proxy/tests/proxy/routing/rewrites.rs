@@ -8,8 +8,8 @@ use tokio::io::AsyncWriteExt;
 
 #[tokio::test]
 async fn only_a_normalised_route_ignores_case() {
-    let routes = "{ name = 'closed', path = '/metrics', normalize_path = true, respond.status = 404 }, \
-                  { name = 'literal', path = '/status', respond.status = 404 }, { name = 'rest' }";
+    let routes = "{ name = 'closed', path = '/metrics', normalize_path = true, respond.status = 404 }, { \
+         name = 'literal', path = '/status', respond.status = 404 }, { name = 'rest' }";
     let proxy = with_routes(&[("one", upstream("one").await)], routes).await;
     for path in ["/metrics", "/METRICS", "/%6Detrics", "//metrics"] {
         assert!(
@@ -19,6 +19,7 @@ async fn only_a_normalised_route_ignores_case() {
             "{path}"
         );
     }
+
     assert!(
         ask(proxy.own, &get("//STATUS"))
             .await
@@ -28,14 +29,13 @@ async fn only_a_normalised_route_ignores_case() {
 
 #[tokio::test]
 async fn the_upstream_gets_the_rewritten_target() {
-    let routes = "{ name = 'api', path = '/api/*', strip_prefix = '/api', rewrite = [{ to = '/v2/{query.to}{path}' }], \
-                  request_headers.set = { X-Was = '{original_uri}', X-Is = '{path}' } }";
+    let routes = "{ name = 'api', path = '/api/*', strip_prefix = '/api', rewrite = [{ to = \
+         '/v2/{query.to}{path}' }], request_headers.set = { X-Was = '{original_uri}', X-Is = \
+         '{path}' } }";
     let proxy = with_routes(&[("one", upstream("one").await)], routes).await;
     let answer = ask(proxy.own, &get("/api/a?to=%20HTTP/1.1%0d%0aX:%20y")).await;
-    let (path, query) = (
-        "/v2/%20HTTP/1.1%0D%0AX:%20y/a",
-        "?to=%20HTTP/1.1%0d%0aX:%20y",
-    );
+    let path = "/v2/%20HTTP/1.1%0D%0AX:%20y/a";
+    let query = "?to=%20HTTP/1.1%0d%0aX:%20y";
     assert!(
         answer.contains(&format!("one\nGET {path}{query} HTTP/1.1\r\n")),
         "{answer}"
@@ -45,6 +45,7 @@ async fn the_upstream_gets_the_rewritten_target() {
             && answer.contains(&format!("x-is: {path}\r\n")),
         "{answer}"
     );
+
     assert!(
         ask(proxy.own, &get("/api/a?to=.."))
             .await
@@ -80,7 +81,8 @@ async fn each_condition_selects_its_requests() {
             "/a/c",
         ),
         (
-            "header_regex.Host = '^meet', client_ips = ['127.0.0.0/8'], not = [{ remote_ips = ['127.0.0.0/8'], paths = ['/b'] }]",
+            "header_regex.Host = '^meet', client_ips = ['127.0.0.0/8'], not = [{ remote_ips = \
+             ['127.0.0.0/8'], paths = ['/b'] }]",
             "/a",
             "/b",
         ),
@@ -139,8 +141,10 @@ async fn a_captured_group_stays_a_path() {
 async fn headers_name_the_upstream_of_the_last_attempt() {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let (dead, live) = (socket.local_addr().unwrap(), upstream("live").await);
-    let routes = "{ name = 'a', balance = 'first', request_headers.set.Host = '{upstream}', response_headers.set.X-By = 'at {upstream}' }";
+    let dead = socket.local_addr().unwrap();
+    let live = upstream("live").await;
+    let routes = "{ name = 'a', balance = 'first', request_headers.set.Host = '{upstream}', \
+         response_headers.set.X-By = 'at {upstream}' }";
     let proxy = with_routes(&[("dead", dead), ("live", live)], routes).await;
     let answer = ask(proxy.own, &get("/")).await;
     assert!(
@@ -173,7 +177,8 @@ async fn a_hash_key_replaces_the_address() {
 
 #[tokio::test]
 async fn a_route_has_its_own_body_limit() {
-    let routes = "{ name = 'small', path = '/small', body_bytes_max = 3 }, { name = 'any', body_bytes_max = 0 }";
+    let routes = "{ name = 'small', path = '/small', body_bytes_max = 3 }, { name = 'any', \
+         body_bytes_max = 0 }";
     let proxy = with_routes(&[("one", upstream("one").await)], routes).await;
     for (path, length, status) in [
         ("/small", 3, "200"),
@@ -181,7 +186,11 @@ async fn a_route_has_its_own_body_limit() {
         ("/any", 2_000, "200"),
     ] {
         let head = format!(
-            "POST {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
+            "POST {path} HTTP/1.1\r\n\
+             Host: x\r\n\
+             Connection: close\r\n\
+             Content-Length: {length}\r\n\
+             \r\n"
         );
         assert_eq!(
             &ask(proxy.own, &(head + &"x".repeat(length))).await[9..12],
@@ -201,6 +210,7 @@ async fn a_bad_status_or_a_slow_response_ejects() {
             .await
             .unwrap();
     });
+
     let upstreams = [("sick", sick.await), ("well", upstream("well").await)];
     for (keys, third) in [
         ("eject_status = ['5xx']", "200"),

@@ -41,8 +41,10 @@ pub(crate) fn header<'a>(answer: &'a str, name: &str) -> Vec<&'a str> {
 
 #[tokio::test]
 async fn http_is_redirected_to_https() {
-    let written = "name = \"to-tls\"\nmatch.scheme = \"http\"\nredirect.to = \"https://{host}{uri}\"\n\
-                   response_headers.set.Cache-Control = \"no-store\"\n";
+    let written = "name = \"to-tls\"\n\
+         match.scheme = \"http\"\n\
+         redirect.to = \"https://{host}{uri}\"\n\
+         response_headers.set.Cache-Control = \"no-store\"\n";
     let bench = with_route(&[("one", upstream("one").await)], written).await;
     let answer = ask(
         bench.own,
@@ -68,6 +70,7 @@ async fn a_route_can_respond_directly() {
             "{method} /robots.txt HTTP/1.1\r\nHost: x\r\nX-Say: <b>\r\nConnection: close\r\n\r\n"
         )
     };
+
     let answer = ask(bench.own, &request("GET")).await;
     assert!(
         answer.starts_with("HTTP/1.1 203 ") && answer.ends_with("\r\n\r\nGET /robots.txt <b>"),
@@ -78,11 +81,13 @@ async fn a_route_can_respond_directly() {
         ["text/plain; charset=utf-8"]
     );
     assert_eq!(header(&answer, "x-content-type-options"), ["nosniff"]);
+
     let head = ask(bench.own, &request("HEAD")).await;
     assert!(
         head.starts_with("HTTP/1.1 203 ") && head.ends_with("\r\n\r\n"),
         "{head}"
     );
+
     let other = ask(bench.own, &request("DELETE")).await;
     assert!(
         other.starts_with("HTTP/1.1 404 "),
@@ -92,12 +97,15 @@ async fn a_route_can_respond_directly() {
 
 #[tokio::test]
 async fn headers_are_changed_in_both_directions() {
-    let written = "name = \"edited\"\npath = \"/web/*\"\n\
-                   request_headers.remove = [\"X-Secret\"]\n\
-                   request_headers.set = { X-Forwarded-For = \"{remote_ip}, 192.0.2.1\", X-Via = \"{scheme} {port}\" }\n\
-                   response_headers.remove = [\"Server\"]\n\
-                   response_headers.set = { Cache-Control = \"public, max-age=31536000, immutable\" }\n\
-                   response_headers.add = { X-Served = \"{host}\" }\n";
+    let written = "name = \"edited\"\n\
+         path = \"/web/*\"\n\
+         request_headers.remove = [\"X-Secret\"]\n\
+         request_headers.set = { X-Forwarded-For = \"{remote_ip}, 192.0.2.1\", X-Via = \
+         \"{scheme} {port}\" }\n\
+         response_headers.remove = [\"Server\"]\n\
+         response_headers.set = { Cache-Control = \"public, max-age=31536000, immutable\" }\n\
+         response_headers.add = { X-Served = \"{host}\" }\n";
+
     let bench = with_route(&[("one", upstream("one").await)], written).await;
     let request =
         "GET /web/x HTTP/1.1\r\nHost: meet.example.org\r\nX-Secret: 1\r\nConnection: close\r\n\r\n";
@@ -107,6 +115,7 @@ async fn headers_are_changed_in_both_directions() {
         lower.contains("x-forwarded-for: 127.0.0.1, 192.0.2.1\r\n"),
         "{answer}"
     );
+
     assert!(
         lower.contains(&format!("x-via: http {}\r\n", bench.own.port())),
         "{answer}"
@@ -117,6 +126,7 @@ async fn headers_are_changed_in_both_directions() {
         ["public, max-age=31536000, immutable"]
     );
     assert_eq!(header(&answer, "x-served"), ["meet.example.org"]);
+
     // The route's edits also apply to the node's own error responses.
     let nobody = reserved_address();
     let alone = with_route(&[("one", nobody)], written).await;
@@ -127,8 +137,11 @@ async fn headers_are_changed_in_both_directions() {
 
 #[tokio::test]
 async fn request_and_response_share_one_request_id() {
-    let written = "name = \"numbered\"\npath = \"/web/*\"\nrequest_headers.set.X-Request-Id = \"{request_id}\"\n\
-                   response_headers.set.X-Answer-To = \"{request_id}\"\n";
+    let written = "name = \"numbered\"\n\
+         path = \"/web/*\"\n\
+         request_headers.set.X-Request-Id = \"{request_id}\"\n\
+         response_headers.set.X-Answer-To = \"{request_id}\"\n";
+
     let bench = with_route(&[("one", upstream("one").await)], written).await;
     let mut numbers = BTreeSet::new();
     for _ in 0..3 {
@@ -138,10 +151,12 @@ async fn request_and_response_share_one_request_id() {
         let [number] = header(&answer, "x-answer-to")[..] else {
             panic!("{answer}")
         };
+
         assert!(
             number.len() == 32 && number.bytes().all(|digit| digit.is_ascii_hexdigit()),
             "{answer}"
         );
+
         let (_, seen) = answer.split_once("\r\n\r\n").unwrap();
         assert!(
             seen.to_lowercase()
@@ -198,12 +213,14 @@ async fn text_is_compressed_if_the_client_accepts_it() {
         "name = \"small\"\ncompress = [\"zstd\", \"gzip\"]\n",
     )
     .await;
+
     let fetch = async |accepts: &str| {
         let mut stream = TcpStream::connect(bench.own).await.unwrap();
         let request = format!("GET / HTTP/1.0\r\nHost: x\r\nAccept-Encoding: {accepts}\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut all = Vec::new();
         stream.read_to_end(&mut all).await.unwrap();
+
         let end = all
             .windows(4)
             .position(|window| window == b"\r\n\r\n")
@@ -220,6 +237,7 @@ async fn text_is_compressed_if_the_client_accepts_it() {
         (vec!["gzip"], vec!["W/\"1\""]),
         "{head}"
     );
+
     let mut plain = String::new();
     flate2::read::GzDecoder::new(&body[..])
         .read_to_string(&mut plain)
@@ -229,12 +247,14 @@ async fn text_is_compressed_if_the_client_accepts_it() {
         "{} bytes",
         body.len()
     );
+
     let (head, body) = fetch("zstd;q=1, gzip;q=0.5").await;
     assert_eq!(header(&head, "content-encoding"), ["zstd"], "{head}");
     assert_eq!(
         zstd::stream::decode_all(&body[..]).unwrap(),
         text.as_bytes()
     );
+
     let (head, body) = fetch("identity").await;
     assert!(
         header(&head, "content-encoding").is_empty() && body == text.as_bytes(),
@@ -262,6 +282,7 @@ async fn a_compressed_response_is_streamed() {
         }
     })
     .await;
+
     let bench = with_route(&[("one", at)], "name = \"small\"\ncompress = [\"gzip\"]\n").await;
     let mut stream = TcpStream::connect(bench.own).await.unwrap();
     stream
@@ -269,7 +290,9 @@ async fn a_compressed_response_is_streamed() {
         .await
         .unwrap();
     read_until(&mut stream, b"\r\n\r\n").await;
-    let (mut decoder, mut chunk) = (flate2::write::GzDecoder::new(Vec::new()), [0; 1_024]);
+
+    let mut decoder = flate2::write::GzDecoder::new(Vec::new());
+    let mut chunk = [0; 1_024];
     while decoder.get_ref().as_slice() != b"first " {
         let count = tokio::time::timeout(SOON, stream.read(&mut chunk))
             .await
@@ -279,6 +302,7 @@ async fn a_compressed_response_is_streamed() {
         decoder.write_all(&chunk[..count]).unwrap();
         decoder.flush().unwrap();
     }
+
     sender.send_replace(true);
     let mut rest = Vec::new();
     stream.read_to_end(&mut rest).await.unwrap();
@@ -329,11 +353,13 @@ async fn a_value_stays_in_its_part_of_a_redirect() {
 async fn the_work_for_a_long_target_is_limited() {
     let route = |n| {
         format!(
-            "{{ name = 'a{n}', match.path_regex = '/old/(.*)x{n}?$', respond.status = 403 }}, {{ name = 'b{n}', match.query.a = '{n}' }}, "
+            "{{ name = 'a{n}', match.path_regex = '/old/(.*)x{n}?$', respond.status = 403 }}, \
+             {{ name = 'b{n}', match.query.a = '{n}' }}, "
         )
     };
     let routes = (0..9).cycle().take(100).map(route).collect::<String>()
-        + "{ name = 'rest', rewrite = [{ regex = '/new/(.)', replace = '/' }], respond.status = 204 }";
+        + "{ name = 'rest', rewrite = [{ regex = '/new/(.)', replace = '/' }], respond.status \
+             = 204 }";
     let proxy = with_routes(&[("one", upstream("one").await)], &routes).await;
     for (start, length, status) in [
         ("/", 60_000, "204"),

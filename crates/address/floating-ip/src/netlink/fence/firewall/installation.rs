@@ -43,11 +43,13 @@ impl Firewall {
             }
             made => made?,
         }
+
         if self.verify()? {
             Ok(())
         } else {
             Err(io::Error::other(
-                "the rules are missing right after their creation: check whether another program removes them",
+                "the rules are missing right after their creation: check whether another \
+                 program removes them",
             ))
         }
     }
@@ -63,16 +65,19 @@ impl Firewall {
                 None => {
                     batch.extend(self.replace_table(table));
                     if self.placement.is_shared() {
-                        rule_set.begin_period(); // the other addresses of this table lose their rules
+                        // the other addresses of this table lose their rules
+                        rule_set.begin_period();
                     }
                 }
             }
             batch.extend(table.rules.iter().map(|rule| self.rule(table, rule)));
         }
+
         rule_set.commit(batch)?;
         note_installation(&self.name, self.address);
         rule_set.deadlines.remove(&self.key);
-        let (interface, is_shared) = (self.interface.clone(), self.placement.is_shared());
+        let interface = self.interface.clone();
+        let is_shared = self.placement.is_shared();
         rule_set.record(
             &self.name,
             Installation {
@@ -85,7 +90,8 @@ impl Firewall {
         self.remove_replaced(&mut rule_set)
     }
 
-    /// Returns the rules of a shared table, if it is active and its base chains contain only rules of floating IPs.
+    /// Returns the rules of a shared table, if it is active and its base chains contain only rules
+    /// of floating IPs.
     fn intact_shared_table(
         &self,
         rule_set: &mut RuleSet,
@@ -97,6 +103,7 @@ impl Firewall {
         {
             return Ok(None);
         }
+
         let rules = nftables::labels(&mut rule_set.line, table.family, name)?;
         let is_intact = |chain: &Chain| {
             let mut of_chain = rules
@@ -123,6 +130,7 @@ impl Firewall {
                 NLM_F_CREATE,
             )
         };
+
         // Create the table first, so that deleting it cannot fail.
         let delete = (table.family, NfTablesMessage::DeleteTable(name()), 0);
         let chains = table.chains.iter().map(|chain| self.chain(table, chain));
@@ -132,7 +140,8 @@ impl Firewall {
             .collect()
     }
 
-    /// Returns the changes for an empty set and empty chains in a shared table. They keep the other addresses.
+    /// Returns the changes for an empty set and empty chains in a shared table. They keep the other
+    /// addresses.
     fn join_table(&self, table: &Table, rules: &[RuleLabel]) -> Vec<Change> {
         let mut changes = leave_base_chains(table.family, rules, self.address);
         changes.extend([self.set(table), self.no_elements(table)]);
@@ -142,8 +151,8 @@ impl Firewall {
         changes
     }
 
-    /// Removes the rules that the address had under another name or in another place, because they would keep blocking
-    /// it. The new rules exist already, so the address is never without rules.
+    /// Removes the rules that the address had under another name or in another place, because they
+    /// would keep blocking it. The new rules exist already, so the address is never without rules.
     fn remove_replaced(&self, rule_set: &mut RuleSet) -> io::Result<()> {
         if !self.placement.is_shared() {
             let shared = Placement::shared(self.address, &self.interface);
@@ -154,27 +163,28 @@ impl Firewall {
                     None,
                     leave_base_chains(family, &rules, self.address),
                 )?;
-                // The name may have been used for an address of the other family, or on another kernel.
+                // The name may have been used for an address of the other family, or on another
+                // kernel.
                 if self.tables.iter().all(|table| table.family != family) {
                     remove_table(rule_set, family, &self.name)?;
                 }
             }
         }
+
         for name in rule_set.replaced_tables(&self.name, self.address) {
             FAMILIES
                 .into_iter()
                 .try_for_each(|family| remove_table(rule_set, family, &name))?;
             rule_set.forget(&name);
         }
+
         Ok(())
     }
 
     /// Whether the kernel has a set of this address, and thus rules that can be unblocked.
     pub(super) fn exists(&self) -> io::Result<bool> {
-        let (line, set) = (
-            &mut self.rule_set.lock().line,
-            self.placement.object(UNBLOCKED_SET),
-        );
+        let line = &mut self.rule_set.lock().line;
+        let set = self.placement.object(UNBLOCKED_SET);
         for table in &*self.tables {
             if nftables::has_set(line, table.family, self.placement.table(table.family), &set)? {
                 return Ok(true);
@@ -183,12 +193,11 @@ impl Firewall {
         Ok(false)
     }
 
-    /// Whether the tables contain exactly the expected rules, in order, apart from the rules of other addresses.
+    /// Whether the tables contain exactly the expected rules, in order, apart from the rules of
+    /// other addresses.
     pub(in crate::netlink) fn is_complete(&self) -> io::Result<bool> {
-        let (line, deadline) = (
-            &mut self.rule_set.lock().line,
-            self.placement.object(DEADLINE),
-        );
+        let line = &mut self.rule_set.lock().line;
+        let deadline = self.placement.object(DEADLINE);
         let is_of_another = |rule: &RuleLabel| {
             if is_base_chain(&rule.chain) {
                 self.placement.is_shared()
@@ -199,14 +208,18 @@ impl Firewall {
                 !self.placement.owns_chain(&rule.chain)
             }
         };
+
         for table in &*self.tables {
-            let (family, name) = (table.family, self.placement.table(table.family));
+            let family = table.family;
+            let name = self.placement.table(table.family);
             let mut wanted: Vec<_> = table
                 .rules
                 .iter()
                 .map(|rule| (self.placement.object(rule.chain), self.comment(rule)))
                 .collect();
-            wanted.sort_by(|one, other| one.0.cmp(&other.0)); // stable sort: keeps the order within a chain
+
+            // stable sort: keeps the order within a chain
+            wanted.sort_by(|one, other| one.0.cmp(&other.0));
             let found = nftables::labels(line, family, name)?.into_iter();
             let found = found.filter(|rule| rule.chain != deadline && !is_of_another(rule));
             let mut found: Vec<_> = found.map(|rule| (rule.chain, rule.comment)).collect();
@@ -240,6 +253,7 @@ impl Firewall {
             ChainAttribute::Table(self.table_name(table)),
             ChainAttribute::Name(self.placement.object(chain.name)),
         ];
+
         if let Some(seen) = &chain.seen {
             let mut hook = match seen {
                 HookPoint::Input => vec![Hook::Number(InetHookNumber::LocalIn.into())],
@@ -256,6 +270,7 @@ impl Firewall {
             attributes.push(ChainAttribute::Hook(hook));
             attributes.push(ChainAttribute::Type("filter".to_owned()));
         }
+
         (
             table.family,
             NfTablesMessage::NewChain(ChainMessage { attributes }),
@@ -282,6 +297,7 @@ pub(super) fn leave_base_chains(
             0,
         )
     };
+
     rules
         .iter()
         .filter(|rule| rule.gated_address() == Some(address))

@@ -22,7 +22,8 @@ use std::io;
 use std::net::IpAddr;
 use twinsite_model::FloatingIpName;
 
-/// The errors of a process without `CAP_NET_ADMIN` and of a kernel without nftables. Neither can have created rules.
+/// The errors of a process without `CAP_NET_ADMIN` and of a kernel without nftables. Neither can
+/// have created rules.
 const NO_ACCESS: [Errno; 5] = [
     Errno::PERM,
     Errno::ACCESS,
@@ -31,8 +32,8 @@ const NO_ACCESS: [Errno; 5] = [
     Errno::PROTONOSUPPORT,
 ];
 
-/// The rules that this process has created, by network namespace. Its readers must not take the lock of the rule set,
-/// which a refresh of the windows needs.
+/// The rules that this process has created, by network namespace. Its readers must not take the
+/// lock of the rule set, which a refresh of the windows needs.
 static INSTALLED: Mutex<BTreeSet<(u64, FloatingIpName, IpAddr)>> = Mutex::new(BTreeSet::new());
 
 /// Notes new rules under the name of their own tables.
@@ -47,7 +48,8 @@ pub(super) fn note_installation(table: &str, address: IpAddr) {
 
 /// Returns the floating IPs for which this process has created rules, and has not removed them.
 pub fn installed_rules() -> Vec<(FloatingIpName, IpAddr)> {
-    let (namespace, installed) = (network_namespace(), INSTALLED.lock());
+    let namespace = network_namespace();
+    let installed = INSTALLED.lock();
     installed
         .iter()
         .filter(|(of, ..)| *of == namespace)
@@ -55,7 +57,8 @@ pub fn installed_rules() -> Vec<(FloatingIpName, IpAddr)> {
         .collect()
 }
 
-/// Removes the rules of a floating IP from its own and from shared tables, so that other programs can use the address.
+/// Removes the rules of a floating IP from its own and from shared tables, so that other programs
+/// can use the address.
 ///
 /// Returns false, without a change, while a holder has the address on an interface.
 pub fn remove_rules(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
@@ -66,22 +69,32 @@ pub fn remove_rules(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> 
 }
 
 fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
-    let (rule_set, _installing) = (RuleSet::of_this_namespace()?, INSTALLING.lock());
+    let rule_set = RuleSet::of_this_namespace()?;
+    let _installing = INSTALLING.lock();
     if AddressHandle::open(address, "lo")?.is_leased()? {
         return Ok(false);
     }
-    let (own, mut changes) = (format!("{OWN_PREFIX}{name}"), Vec::new());
+
+    let own = format!("{OWN_PREFIX}{name}");
+    let mut changes = Vec::new();
     for family in FAMILIES {
         changes.extend(removals(&mut rule_set.lock().line, family, &own, address)?);
     }
+
     let has_rules = !changes.is_empty();
     // An IPv6 socket of an earlier holder would send again, although its address is gone.
     if has_rules && let Err(error) = stale_sockets::destroy_connections(address) {
-        tracing::warn!(ip = %address, %error, "kernel cannot destroy stale connections; they may still send data");
+        tracing::warn!(
+            ip = %address,
+            %error,
+            "kernel cannot destroy stale connections; they may still send data"
+        );
     }
+
     let mut rule_set = rule_set.lock();
     if has_rules {
-        // The sets vanish in the same transaction. So a later window fails, and its holder restores the rules.
+        // The sets vanish in the same transaction. So a later window fails, and its holder restores
+        // the rules.
         rule_set.commit(changes)?;
     }
     rule_set.forget_address(&own, address);
@@ -102,7 +115,9 @@ fn removals(
     own: &str,
     address: IpAddr,
 ) -> io::Result<Vec<Change>> {
-    let (shared, mut changes) = (Placement::shared(address, ""), Vec::new());
+    let shared = Placement::shared(address, "");
+    let mut changes = Vec::new();
+
     let is_candidate = |table: &&String| *table == own || shared.is_table_on_any_interface(table);
     for table in nftables::table_names(line, family)?
         .iter()
@@ -111,10 +126,12 @@ fn removals(
         let rules = nftables::labels(line, family, table)?;
         let is_entry = |rule: &RuleLabel| rule.gated_address() == Some(address);
         let is_of_address = |rule: &RuleLabel| is_entry(rule) || shared.owns_chain(&rule.chain);
+
         // An own table with this name may block another address by now.
         if !rules.iter().any(is_of_address) {
             continue;
         }
+
         if table == own || rules.iter().all(is_of_address) {
             changes.push((
                 family,
@@ -140,6 +157,7 @@ fn delete_objects(table: &str, shared: &Placement, rules: &[RuleLabel]) -> Vec<N
     if chains.is_empty() {
         return Vec::new();
     }
+
     chains.insert(shared.object(DEADLINE)); // empty while the address is blocked
     let flush = |chain: &String| {
         let attributes = vec![
@@ -155,6 +173,7 @@ fn delete_objects(table: &str, shared: &Placement, rules: &[RuleLabel]) -> Vec<N
         ];
         NfTablesMessage::DeleteChain(ChainMessage { attributes })
     };
+
     let attributes = vec![
         SetAttribute::Table(table.to_owned()),
         SetAttribute::Name(shared.object(UNBLOCKED_SET)),

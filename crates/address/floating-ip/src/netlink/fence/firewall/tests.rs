@@ -30,10 +30,12 @@ fn on_a_host(what: &str, work: impl FnOnce() + Send + 'static) {
     if !rustix::process::geteuid().is_root() || !ip(&format!("netns add {namespace}")) {
         return skip("network namespaces need root and `ip`");
     }
+
     assert!(ip(&format!("-n {namespace} link set lo up")));
     assert!(ip(&format!(
         "-n {namespace} address add {ADDRESS}/32 dev lo"
     )));
+
     let file = File::open(format!("/run/netns/{namespace}")).unwrap();
     let done = thread::spawn(move || {
         move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
@@ -54,14 +56,15 @@ fn passes() -> bool {
     sent.is_ok() && socket.recv(&mut [0]).is_ok()
 }
 
-/// The process stalls between checking the lease and writing to the kernel. The late set element is valid,
-/// but the deadline written with it has passed.
+/// The process stalls between checking the lease and writing to the kernel. The late set element is
+/// valid, but the deadline written with it has passed.
 #[test]
 #[ignore = "needs root"]
 fn the_deadline_blocks_a_late_unblock() {
     on_a_host("the_deadline_blocks_a_late_unblock", || {
         let mut firewall = Firewall::establish("public", ADDRESS.parse().unwrap(), "lo").unwrap();
         assert!(!passes(), "it begins dark");
+
         let mut unblock = |layers: Layers, is_late: bool| {
             let (lease, moment) = loop {
                 let length = if is_late {
@@ -74,6 +77,7 @@ fn the_deadline_blocks_a_late_unblock() {
                     break (lease, moment);
                 }
             };
+
             let unblocked = firewall.unblock(|| {
                 if is_late {
                     thread::sleep(Duration::from_millis(400));
@@ -85,12 +89,15 @@ fn the_deadline_blocks_a_late_unblock() {
                 })
             });
             assert!(unblocked.unwrap(), "the kernel has the deadline");
+
             let passes = (passes(), lease.holds());
             firewall.block().unwrap();
             passes
         };
+
         assert_eq!(unblock(Layers::ALL, false), (true, true), "in time");
         assert_eq!(unblock(Layers::ALL, true), (false, false), "too late");
+
         let without_deadline = Layers::only(&[Layer::Element, Layer::Lifetime]);
         assert_eq!(
             unblock(without_deadline, true),
@@ -110,7 +117,8 @@ fn a_window() -> Option<UnblockWindow> {
     })
 }
 
-/// The transactions of one address do not make the others verify their rules. A change by another program does.
+/// The transactions of one address do not make the others verify their rules. A change by another
+/// program does.
 #[test]
 #[ignore = "needs root"]
 fn addresses_share_the_generation_and_each_detects_a_foreign_change() {
@@ -120,10 +128,8 @@ fn addresses_share_the_generation_and_each_detects_a_foreign_change() {
             let establish = |name, address: &str| {
                 Firewall::establish(name, address.parse().unwrap(), "lo").unwrap()
             };
-            let (mut first, mut second) = (
-                establish("first", ADDRESS),
-                establish("second", "192.0.2.8"),
-            );
+            let mut first = establish("first", ADDRESS);
+            let mut second = establish("second", "192.0.2.8");
             let period = first.verified;
             for _ in 0..3 {
                 assert!(first.unblock(a_window).unwrap());
@@ -142,7 +148,8 @@ fn addresses_share_the_generation_and_each_detects_a_foreign_change() {
             }
             assert_eq!((first.verified, second.verified), (period, period));
 
-            // Another program deletes the rules that lead to the gate, right after a block without an effect.
+            // Another program deletes the rules that lead to the gate, right after a block without
+            // an effect.
             second.block().unwrap();
             let chain = vec![
                 RuleAttribute::Table(first.name.clone()),
@@ -176,7 +183,8 @@ fn addresses_share_the_generation_and_each_detects_a_foreign_change() {
     );
 }
 
-/// A refresh within one lease keeps the deadline rule. The rule follows a renewal, a shorter lease and a block.
+/// A refresh within one lease keeps the deadline rule. The rule follows a renewal, a shorter lease
+/// and a block.
 #[test]
 #[ignore = "needs root"]
 fn the_deadline_rule_is_rewritten_only_when_it_changes() {
@@ -196,6 +204,7 @@ fn the_deadline_rule_is_rewritten_only_when_it_changes() {
                         }))
                         .unwrap()
                 );
+
                 (
                     firewall.rule_set.lock().deadlines[&firewall.key] + DEADLINE_MARGIN,
                     passes(),
@@ -226,7 +235,8 @@ fn the_deadline_rule_is_rewritten_only_when_it_changes() {
     );
 }
 
-/// Sixty addresses need three transactions. An address without a window stays blocked, and so do all after a foreign change.
+/// Sixty addresses need three transactions. An address without a window stays blocked, and so do
+/// all after a foreign change.
 #[test]
 #[ignore = "needs root"]
 fn addresses_are_unblocked_in_shared_transactions() {

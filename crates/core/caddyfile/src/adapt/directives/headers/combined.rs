@@ -17,8 +17,8 @@ const OF_CONTENT: [&str; 4] = [
     "expires",
 ];
 
-/// Returns response header edits in Caddy's order: immediate edits from the outside in, then deferred edits
-/// from the inside out.
+/// Returns response header edits in Caddy's order: immediate edits from the outside in, then
+/// deferred edits from the inside out.
 pub(crate) fn in_response_order<'c>(
     changes: impl DoubleEndedIterator<Item = &'c HeaderChanges> + Clone,
 ) -> Vec<&'c HeaderChanges> {
@@ -48,6 +48,7 @@ pub(crate) fn combine<'c>(
         is_kept: true,
         ..Outcome::default()
     };
+
     for one in changes {
         last = Some(&one.place);
         for (name, what) in &one.list {
@@ -75,10 +76,12 @@ pub(crate) fn combine<'c>(
             }
         }
     }
+
     let mut edits = HeaderEdits {
         default: defaults,
         ..HeaderEdits::default()
     };
+
     for (name, outcome) in outcomes {
         edits
             .replace
@@ -92,6 +95,7 @@ pub(crate) fn combine<'c>(
                         replace: replace.clone(),
                     }),
             );
+
         match (outcome.is_kept, outcome.values.as_slice()) {
             (true, []) => {}
             (true, [value]) => {
@@ -114,12 +118,14 @@ pub(crate) fn combine<'c>(
             }
         }
     }
+
     Some(edits)
 }
 
 /// Combines the response edits of a route with upstreams.
 ///
-/// Caddy runs a `header` without `defer` first, and then adds the upstream's values. A route edits the upstream's response.
+/// Caddy runs a `header` without `defer` first, and then adds the upstream's values. A route edits
+/// the upstream's response.
 pub(crate) fn combine_with_upstream(
     down: &HeaderChanges,
     changes: Vec<&HeaderChanges>,
@@ -131,24 +137,31 @@ pub(crate) fn combine_with_upstream(
     };
     if let Some((name, _)) = down.list.iter().find(sets_content) {
         let what = format!(
-            "twinsite sets `{name}` also on its own errors, such as a 502; Caddy's `header_down` does not"
+            "twinsite sets `{name}` also on its own errors, such as a 502; Caddy's \
+             `header_down` does not"
         );
         notes.warn(&down.place, what, "let the upstream set this header");
     }
+
     let mut changes: Vec<_> = changes.into_iter().cloned().collect();
     for one in changes.iter_mut().filter(|one| !one.is_deferred) {
         for (name, what) in &mut one.list {
             match what {
-                HeaderOp::Set(value) if LISTS.contains(&name.as_str()) => *what = HeaderOp::Add(value.clone()),
+                HeaderOp::Set(value) if LISTS.contains(&name.as_str()) => {
+                    *what = HeaderOp::Add(value.clone())
+                }
                 HeaderOp::Set(_) | HeaderOp::Replace(..) => notes.warn(
                     &one.place,
-                    "if the upstream sends one of these headers too, twinsite changes its value; without `defer`, Caddy keeps it beside this one",
-                    "write `defer` to get the same result in both, or `+` before the name to keep both values",
+                    "if the upstream sends one of these headers too, twinsite changes its \
+                     value; without `defer`, Caddy keeps it beside this one",
+                    "write `defer` to get the same result in both, or `+` before the name to \
+                     keep both values",
                 ),
                 _ => {}
             }
         }
     }
+
     combine([down].into_iter().chain(&changes), notes)
 }
 
@@ -168,11 +181,13 @@ pub(crate) fn combine_for_upstream<'c>(
             .find(is_forwarding)
         {
             let what = format!(
-                "twinsite sends this `{name}` to the upstream; Caddy's `reverse_proxy` overwrites it"
+                "twinsite sends this `{name}` to the upstream; Caddy's `reverse_proxy` \
+                 overwrites it"
             );
             notes.warn(&one.place, what, "write it as `header_up`, or remove it");
         }
     }
+
     let mut edits = combine(changes.iter().copied(), notes)?;
     // Caddy sends no `X-Real-IP`, so the removal of `X-Forwarded-For` hides the client.
     let hides_client = edits
@@ -184,21 +199,25 @@ pub(crate) fn combine_for_upstream<'c>(
             .remove
             .extend(HeaderName::try_from("x-real-ip".to_owned()));
     }
+
     Some(edits)
 }
 
-/// A route's placeholders show the client's headers. A client could thus forge a value that an earlier line replaces.
+/// A route's placeholders show the client's headers. A client could thus forge a value that an
+/// earlier line replaces.
 fn check_placeholders(one: &HeaderChanges, earlier: &[&HeaderChanges], notes: &mut Diagnostics) {
     let values = one.list.iter().filter_map(|(_, what)| match what {
         HeaderOp::Add(value) | HeaderOp::Set(value) | HeaderOp::Replace(_, value) => Some(value),
         _ => None,
     });
+
     for variable in values.flat_map(Template::variables) {
         if let Variable::Header(name) = variable
             && let Some(edit) = earlier.iter().find(|edit| edit.changes(name))
         {
             let what = format!(
-                "`{{header.{name}}}` would show the client's value, although line {} changes that header",
+                "`{{header.{name}}}` would show the client's value, although line {} changes \
+                 that header",
                 edit.place.line
             );
             notes.error::<()>(

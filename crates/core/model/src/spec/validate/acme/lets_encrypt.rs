@@ -1,5 +1,5 @@
-//! Limits of Let's Encrypt (`letsencrypt.org/docs/profiles`, `letsencrypt.org/docs/rate-limits`). They cause only
-//! warnings, because the authority may change them or grant an exception.
+//! Limits of Let's Encrypt (`letsencrypt.org/docs/profiles`, `letsencrypt.org/docs/rate-limits`).
+//! They cause only warnings, because the authority may change them or grant an exception.
 
 use super::Findings;
 use crate::acme::HostNames;
@@ -20,20 +20,24 @@ pub(super) fn warn(acme: &AcmeSpec, certificates: &BTreeSet<HostNames>, findings
     if authorities.is_empty() {
         return;
     }
+
     let mut profiles = authorities
         .iter()
         .filter_map(|authority| authority.profile.as_deref());
     let small_profile = profiles.find(|profile| SMALL_PROFILES.contains(profile));
+
     for (index, certificate) in acme.certificates.iter().enumerate() {
         let key = format!("acme.certificate[{}].hosts", index + 1);
         let hosts = HostNames::new(&certificate.hosts).to_vec();
         if let Some(profile) = small_profile.filter(|_| hosts.len() > SMALL_PROFILE_HOSTS_MAX) {
             let problem = format!(
-                "there are {}, and Let's Encrypt allows at most {SMALL_PROFILE_HOSTS_MAX} with the profile `{profile}`",
+                "there are {}, and Let's Encrypt allows at most {SMALL_PROFILE_HOSTS_MAX} with \
+                 the profile `{profile}`",
                 hosts.len()
             );
             findings.add(&key, problem, "split the certificate, or remove `profile`");
         }
+
         for host in &hosts {
             let wildcard = host
                 .split_once('.')
@@ -46,6 +50,7 @@ pub(super) fn warn(acme: &AcmeSpec, certificates: &BTreeSet<HostNames>, findings
             }
         }
     }
+
     // The staging service has higher limits.
     if authorities
         .iter()
@@ -62,6 +67,7 @@ fn warn_of_weekly_limit(certificates: &BTreeSet<HostNames>, findings: &mut Findi
             *counts.entry(domain).or_default() += 1;
         }
     }
+
     for (domain, count) in counts
         .into_iter()
         .filter(|(_, count)| *count > DOMAIN_CERTIFICATES_MAX)
@@ -69,14 +75,16 @@ fn warn_of_weekly_limit(certificates: &BTreeSet<HostNames>, findings: &mut Findi
         findings.add(
             "acme",
             format!(
-                "there are {count} certificates for `{domain}`, and Let's Encrypt issues {DOMAIN_CERTIFICATES_MAX} new ones a week for a domain"
+                "there are {count} certificates for `{domain}`, and Let's Encrypt issues \
+                 {DOMAIN_CERTIFICATES_MAX} new ones a week for a domain"
             ),
             "group the host names in [[acme.certificate]] entries, or use a wildcard",
         );
     }
 }
 
-/// Returns the domain that was probably registered for a host. An exact result needs the Public Suffix List.
+/// Returns the domain that was probably registered for a host. An exact result needs the Public
+/// Suffix List.
 fn registered_domain(host: &str) -> &str {
     let mut labels = host.rsplit('.');
     let is_country = labels.next().is_some_and(|label| label.len() == 2);

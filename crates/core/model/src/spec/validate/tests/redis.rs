@@ -40,6 +40,7 @@ fn sentinels_have_a_name_and_addresses() {
             ..sentinel()
         });
     });
+
     for count in [0, 10] {
         found(
             "redis.sentinel.addresses",
@@ -68,6 +69,7 @@ fn servers_need_a_serving_node_and_a_reachable_address() {
             }];
         },
     );
+
     let key = format!("redis.server[1] ({}).address", super::spec().nodes[0].name);
     found(&key, "cannot connect to", |s| {
         let address = ([0, 0, 0, 0], 6_380).into();

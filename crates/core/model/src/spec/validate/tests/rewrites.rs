@@ -19,6 +19,7 @@ fn each_key_requires_format_11() {
         Format::API
     );
     assert!(spec("match.methods = ['GET']").required_format() < Format::WEB);
+
     for keys in [
         "normalize_path = true",
         "strip_prefix = '/a'",
@@ -39,6 +40,7 @@ fn each_key_requires_format_11() {
         assert_eq!(check(&spec(keys)), [], "{keys}");
         assert_eq!(spec(keys).required_format(), Format::WEB, "{keys}");
     }
+
     assert_eq!(
         check(&samples::spec_with_rewrites()),
         check(&samples::spec())

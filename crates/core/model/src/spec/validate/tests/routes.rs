@@ -8,6 +8,7 @@ fn routes() {
     found("route[2] (signalling).name", "already used", |s| {
         s.routes[1].name = s.routes[0].name.clone()
     });
+
     for bad in [
         "",
         "meet.example.org:443",
@@ -21,6 +22,7 @@ fn routes() {
             s.routes[0].hosts = vec![bad.to_owned()]
         });
     }
+
     for good in ["*", "*.example.org", "10.0.0.1", "[::1]", "meet"] {
         assert_eq!(
             findings(|s| s.routes[0].hosts = vec![good.to_owned()]),
@@ -28,6 +30,7 @@ fn routes() {
             "{good}"
         );
     }
+
     found(&format!("{first}.hosts"), "more than 100", |s| {
         s.routes[0].hosts = vec!["a".to_owned(); 101]
     });
@@ -36,6 +39,7 @@ fn routes() {
         assert_eq!(found.len(), 1, "{bad}: {found:?}");
         assert_eq!(found[0].key, format!("{first}.path"), "{bad}");
     }
+
     found(&format!("{first}.path"), "longer", |s| {
         s.routes[0].path = format!("/{}", "x".repeat(1_024))
     });
@@ -50,6 +54,7 @@ fn routes() {
             s.routes[0].room_query = Some(bad.to_owned());
         });
     }
+
     for (bad, problem) in [
         ("/doc/*", "ends with"),
         ("/doc{room}", "ends with"),
@@ -59,6 +64,7 @@ fn routes() {
             s.routes[0].room_path = Some(bad.to_owned())
         });
     }
+
     found(&format!("{first}.connect_timeout"), "out of bounds", |s| {
         s.routes[0].connect_timeout = ms(0)
     });
@@ -70,6 +76,7 @@ fn routes() {
         "out of bounds",
         |s| s.routes[0].body_idle_timeout = ms(0),
     );
+
     found(
         &format!("{first}.tunnel_idle_timeout"),
         "out of bounds",
@@ -77,6 +84,7 @@ fn routes() {
             s.routes[0].tunnel_idle_timeout = ms(999);
         },
     );
+
     let many = findings(|s| {
         for n in 0..1_000 {
             let mut more = s.routes[1].clone();
@@ -91,6 +99,7 @@ fn routes() {
 #[test]
 fn direct_responses_and_match_conditions() {
     use crate::spec::{RedirectSpec, RespondSpec};
+
     let first = "route[1] (signalling)";
     let key = |field: &str| format!("{first}.{field}");
     let redirect = |to: &str, status| {
@@ -105,6 +114,7 @@ fn direct_responses_and_match_conditions() {
             body: "x".parse().unwrap(),
         })
     };
+
     let alone = |s: &mut ClusterSpec| {
         s.routes[0].room_query = None;
         s.routes[0].upstreams.clear();
@@ -116,6 +126,7 @@ fn direct_responses_and_match_conditions() {
         }),
         []
     );
+
     found(
         &key("redirect.status"),
         "304 is not a supported redirect",
@@ -124,6 +135,7 @@ fn direct_responses_and_match_conditions() {
             s.routes[0].redirect = redirect("/x", 304);
         },
     );
+
     found(&key("redirect.to"), "empty", |s| {
         alone(s);
         s.routes[0].redirect = redirect("", 301);
@@ -132,6 +144,7 @@ fn direct_responses_and_match_conditions() {
         alone(s);
         s.routes[0].respond = respond(199);
     });
+
     found(&key("respond.body"), "204 has no body", |s| {
         alone(s);
         s.routes[0].respond = respond(204);
@@ -141,6 +154,7 @@ fn direct_responses_and_match_conditions() {
         s.routes[0].redirect = redirect("/x", 301);
         s.routes[0].respond = respond(200);
     });
+
     found(&key("upstreams"), "responds directly", |s| {
         s.routes[0].respond = respond(200)
     });
@@ -149,6 +163,7 @@ fn direct_responses_and_match_conditions() {
             s.routes[0].matches.methods = vec![bad.to_owned()]
         });
     }
+
     let any = || crate::spec::Pattern::try_from("*".to_owned()).unwrap();
     found(&key("match.headers"), "not the name of a header", |s| {
         s.routes[0].matches.headers.insert("a:".to_owned(), any());
@@ -160,6 +175,7 @@ fn direct_responses_and_match_conditions() {
             s.routes[0].matches.query.insert(String::new(), any());
         },
     );
+
     found(&key("compress"), "twice", |s| {
         s.routes[0].compress = vec![crate::spec::Compression::Gzip; 2];
     });
@@ -193,10 +209,12 @@ fn a_route_with_conditions_shadows_no_other() {
 #[test]
 fn each_setting_of_format_15_is_checked_and_requires_that_format() {
     use crate::spec::{ClusterSpec, UpstreamProtocol, from_toml, to_toml};
+
     let read =
         |spec: &ClusterSpec| from_toml(&to_toml(spec).unwrap()).map(|spec| spec.required_format());
     let mut spec = crate::samples::spec();
     spec.floating_ips.truncate(1);
+
     let with_route = |keys: &str| {
         let routes = vec![toml::from_str(&format!("name = 'a'\n{keys}")).unwrap()];
         read(&ClusterSpec {
@@ -208,6 +226,7 @@ fn each_setting_of_format_15_is_checked_and_requires_that_format() {
     for keys in [&user(16), "error_pages = [{}]"] {
         assert_eq!(with_route(keys).unwrap(), crate::Format::GATEWAY);
     }
+
     for (keys, problem) in [
         (&*user(17), "no bcrypt hash"),
         ("basic_auth.users.anna = 'secret'", "no bcrypt hash"),
@@ -227,6 +246,7 @@ fn each_setting_of_format_15_is_checked_and_requires_that_format() {
             "{error}"
         );
     }
+
     spec.upstreams[1].address = spec.upstreams[0].address.clone();
     assert!(read(&spec).is_err());
     spec.upstreams[1].protocol = UpstreamProtocol::H2c;

@@ -1,4 +1,5 @@
-//! Checks the link to a reachable node: round-trip time, delivery of large messages, and clock offset.
+//! Checks the link to a reachable node: round-trip time, delivery of large messages, and clock
+//! offset.
 
 use std::time::Duration;
 use twinsite_cluster_tasks::NodeRuntime;
@@ -7,13 +8,15 @@ use twinsite_model::{NodeId, WallTime};
 use twinsite_node::peer::{PeerClient, PingResult};
 use twinsite_node::tasks::LARGE_PACKETS_LOST;
 
-/// Number of small messages, sent in sequence. The fastest counts, because the aim is to measure distance.
+/// Number of small messages, sent in sequence. The fastest counts, because the aim is to measure
+/// distance.
 const ECHOES: usize = 5;
 /// Timeout for each message.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Size of the large message. It exceeds one packet, even a jumbo frame (9,000 bytes).
 const LARGE: usize = 16 << 10;
-/// Clock offset that causes a warning. twinsite needs no precise wall clock, but operators who compare logs do.
+/// Clock offset that causes a warning. twinsite needs no precise wall clock, but operators who
+/// compare logs do.
 const CLOCKS_DIFFER_MAX: Duration = Duration::from_secs(1);
 
 /// Problems and warnings about the link.
@@ -37,6 +40,7 @@ pub(super) async fn check_link(
             quickest = Some((echo, TokioRuntime::wall_now()));
         }
     }
+
     let large_pass = peers.echo(node, LARGE, TIMEOUT).await.is_ok();
     quickest
         .map(|(echo, now)| evaluate(echo, now, large_pass, round_trip_max))
@@ -53,32 +57,39 @@ fn evaluate(
     let mut found = Findings::default();
     if echo.took >= round_trip_max {
         found.problems.push(format!(
-            "messages take {:.1} ms for a round trip; at {:.1} ms or more, no node can lead: `profile = \"wan\"` allows more",
+            "messages take {:.1} ms for a round trip; at {:.1} ms or more, no node can lead: \
+             `profile = \"wan\"` allows more",
             echo.took.as_secs_f64() * 1e3,
             round_trip_max.as_secs_f64() * 1e3
         ));
     }
+
     if !large_pass {
         found.problems.push(LARGE_PACKETS_LOST.to_owned());
     }
+
     // Assume that the peer read its clock halfway through the round trip.
     let here = WallTime(
         now.0
             .saturating_sub(u64::try_from(echo.took.as_millis()).unwrap_or(u64::MAX) / 2),
     );
+
     if let Some(there) = echo.clock {
         let (differ, word) = match there.since(here) {
             Duration::ZERO => (here.since(there), "behind"),
             ahead => (ahead, "ahead of"),
         };
+
         // The offset is uncertain by half the round-trip time.
         if differ > CLOCKS_DIFFER_MAX + echo.took / 2 {
             found.warnings.push(format!(
-                "its clock is {:.1} s {word} this host's: enable NTP on both (`timedatectl set-ntp true`)",
+                "its clock is {:.1} s {word} this host's: enable NTP on both (`timedatectl \
+                 set-ntp true`)",
                 differ.as_secs_f64()
             ));
         }
     }
+
     found
 }
 

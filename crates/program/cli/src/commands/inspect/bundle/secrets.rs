@@ -1,14 +1,16 @@
 //! Masks the secrets in a support bundle.
 //!
-//! A key is marked where it is defined, with `x-secret` in its schema: `value` for the whole value, and `query`
-//! for the text after `?`. A key that the schema lacks is masked too, because it may be a mistyped secret one.
+//! A key is marked where it is defined, with `x-secret` in its schema: `value` for the whole value,
+//! and `query` for the text after `?`. A key that the schema lacks is masked too, because it may be
+//! a mistyped secret one.
 
 use serde_json::Value;
 use std::collections::BTreeSet;
 
 const MASK: &str = "***";
 const MARK: &str = "x-secret";
-/// Length from which a secret is also masked in logs and reports. A shorter one would hide ordinary words and numbers.
+/// Length from which a secret is also masked in logs and reports. A shorter one would hide ordinary
+/// words and numbers.
 const SEARCHED_BYTES_MIN: usize = 8;
 /// Replaces a document in which the secrets cannot be found.
 const LEFT_OUT: &str =
@@ -19,7 +21,8 @@ const LEFT_OUT: &str =
 pub(super) struct Secrets(BTreeSet<String>);
 
 impl Secrets {
-    /// Returns a configuration without its secrets, and without its comments, which may hold former ones.
+    /// Returns a configuration without its secrets, and without its comments, which may hold former
+    /// ones.
     pub(super) fn mask_toml(&mut self, text: &str, schema: &Value) -> String {
         let Ok(mut document) = toml::from_str::<Value>(text) else {
             return LEFT_OUT.to_owned();
@@ -33,6 +36,7 @@ impl Secrets {
         let Ok(mut history) = serde_json::from_str::<Value>(text) else {
             return String::new();
         };
+
         let earlier = history
             .get_mut("earlier")
             .and_then(Value::as_array_mut)
@@ -65,6 +69,7 @@ impl Secrets {
         } else {
             resolved
         };
+
         match (schema[MARK].as_str(), value) {
             (Some("query"), Value::String(text)) => {
                 if let Some((path, query)) = text.clone().split_once('?') {
@@ -131,7 +136,8 @@ fn key_schema<'a>(table: &'a Value, name: &str) -> Option<&'a Value> {
 
 /// Masks a text, except within a longer name such as that of a metric.
 fn without_word(text: &str, word: &str) -> String {
-    let (mut clean, mut end) = (String::with_capacity(text.len()), 0);
+    let mut clean = String::with_capacity(text.len());
+    let mut end = 0;
     for (at, _) in text.match_indices(word) {
         if !text[..at].ends_with('_') && !text[at + word.len()..].starts_with('_') {
             clean.extend([&text[end..at], MASK]);

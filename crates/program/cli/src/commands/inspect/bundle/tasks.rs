@@ -58,6 +58,7 @@ mod tests {
             task("the reporter", true, Some(Duration::from_millis(300)), None),
             task("the heartbeat", false, None, Some("ended".to_owned())),
         ];
+
         let expected = [
             "TASK           VITAL  LAST SUCCESS    STATE",
             "the reporter   yes    0.3 s ago       running",

@@ -54,6 +54,7 @@ impl Cluster {
             .retain(|upstream| upstream.name.as_str().ends_with('1'));
         spec.sessions = SessionsSpec::default();
         change(&mut spec);
+
         let mut cluster = Self {
             core: InMemoryCluster::new(spec, START),
             now: Duration::ZERO,
@@ -66,6 +67,7 @@ impl Cluster {
         let elected = cluster.core.begin_term(WITNESS);
         cluster.send(elected);
         cluster.run(HEALTHY_TIME);
+
         assert_eq!(
             cluster
                 .view()
@@ -117,6 +119,7 @@ impl Cluster {
                 (self.fault)(&mut report);
                 self.send(Input::Report(Box::new(report)));
             }
+
             for (ip, owner) in self.core.owners() {
                 let input = match owner.revoked {
                     _ if self.silent.contains(&owner.node) => continue,
@@ -131,8 +134,10 @@ impl Cluster {
 
     fn report(&mut self, node: NodeId) -> NodeReport {
         let mut report = self.core.basic_report(node);
-        let (state, spec) = (&self.core.state, self.core.state.spec.as_ref().unwrap());
+        let state = &self.core.state;
+        let spec = self.core.state.spec.as_ref().unwrap();
         report.peers_heard = &BTreeSet::from([GRA, SBG, WITNESS]) - &self.silent;
+
         let vote = |upstream: &UpstreamSpec| {
             let error = (self.upstream_error)(upstream);
             let detail = error.unwrap_or("200 OK").to_owned();
@@ -144,6 +149,7 @@ impl Cluster {
             }
         };
         report.upstreams = (node != WITNESS).then(|| spec.upstreams.iter().map(vote).collect());
+
         for (ip, entry) in &state.floating_ips {
             let seen = report.floating_ips.entry(ip.clone()).or_default();
             seen.path = PathView::Good;
@@ -162,6 +168,7 @@ impl Cluster {
                     }
                 }
             });
+
             if spec.floating_ip(ip).unwrap().provider.is_routed() {
                 self.routed_to = self
                     .calls
@@ -170,6 +177,7 @@ impl Cluster {
                 self.calls.report(node, entry, self.routed_to, false, seen);
             }
         }
+
         if spec.redis_server(node).is_some() {
             let is_primary = state
                 .redis
@@ -181,6 +189,7 @@ impl Cluster {
                 token,
                 behind: Duration::ZERO,
             });
+
             report.redis.endpoint = token
                 .filter(|_| state.redis.switch.is_some())
                 .map_or(EndpointView::InUse, EndpointView::Stopped);
@@ -203,12 +212,14 @@ impl Cluster {
                 },
             });
         }
+
         report
     }
 
     /// Returns the leader's responses.
     pub(super) fn view(&self) -> NodeView {
-        let ((now, wall), InMemoryCluster { state, leader, .. }) = (self.times(), &self.core);
+        let (now, wall) = self.times();
+        let InMemoryCluster { state, leader, .. } = &self.core;
         let member = |id: NodeId| v1::Member {
             id: id.0,
             name: state.node_name(id),
@@ -217,6 +228,7 @@ impl Cluster {
             heard: Some(!self.silent.contains(&id)),
             ..Default::default()
         };
+
         let contacts = leader.contacts(now, wall, state).unwrap();
         let summary = leader.summary(now, wall, state);
         let health = v1::ClusterHealth {
@@ -228,12 +240,14 @@ impl Cluster {
             tolerated_failures: Some(u32::from(self.silent.is_empty())),
             ..reported_health(state, &contacts, summary.as_ref(), &leader.alarms())
         };
+
         let mut shown = state_to_pb(state);
         shown
             .nodes
             .iter_mut()
             .for_each(|node| "1.2.3".clone_into(&mut node.version));
         shown.floating_ips[0].availability = availability_to_pb(state, wall).pop();
+
         let explained = state
             .floating_ips
             .keys()
@@ -253,7 +267,8 @@ impl Cluster {
 
     /// Returns the plan of a switchover to another site.
     pub(super) fn plan(&self, site: &str) -> v1::Plan {
-        let ((now, wall), InMemoryCluster { state, leader, .. }) = (self.times(), &self.core);
+        let (now, wall) = self.times();
+        let InMemoryCluster { state, leader, .. } = &self.core;
         let request = MoveRequest {
             ip: "public".parse().unwrap(),
             kind: MoveKind::Switchover,
@@ -266,7 +281,8 @@ impl Cluster {
 
     /// Returns the messages about the raised alarms that people get.
     pub(super) fn messages(&self) -> Vec<Notification> {
-        let ((now, wall), InMemoryCluster { state, leader, .. }) = (self.times(), &self.core);
+        let (now, wall) = self.times();
+        let InMemoryCluster { state, leader, .. } = &self.core;
         let summary = leader.summary(now, wall, state).unwrap();
         let messages =
             problem_messages::of_alarms(state, Some(&summary), &leader.alarms()).into_values();

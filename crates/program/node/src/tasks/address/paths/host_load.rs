@@ -1,4 +1,5 @@
-//! Whether clients may be using up this host's bandwidth or processor. Lost probes are then no evidence against its path.
+//! Whether clients may be using up this host's bandwidth or processor. Lost probes are then no
+//! evidence against its path.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::BTreeMap;
@@ -95,19 +96,18 @@ mod tests {
 
     fn table(local: u64, sent: u64) -> String {
         format!(
-            "Inter-|   Receive |  Transmit\n face |bytes packets|bytes\n    lo: {local} 1 0 0 0 0 0 0 {local} 1 0 0 0 0 0 0\n  \
-             eth0: 500 1 0 0 0 0 0 0 {sent} 1 0 0 0 0 0 0\n"
+            "Inter-|   Receive |  Transmit\n face |bytes packets|bytes\n    lo: {local} 1 0 0 0 \
+             0 0 0 {local} 1 0 0 0 0 0 0\n  eth0: 500 1 0 0 0 0 0 0 {sent} 1 0 0 0 0 0 0\n"
         )
     }
 
     #[test]
     fn traffic_on_a_link_or_a_busy_core_counts_as_load() {
-        let (mut load, began) = (HostLoad::default(), Instant::now());
+        let mut load = HostLoad::default();
+        let began = Instant::now();
         let mut is_busy = |second, processor_ms, local, sent| {
-            let (at, processor) = (
-                began + Duration::from_secs(second),
-                Duration::from_millis(processor_ms),
-            );
+            let at = began + Duration::from_secs(second);
+            let processor = Duration::from_millis(processor_ms);
             load.record(
                 Counters {
                     at,
@@ -122,6 +122,7 @@ mod tests {
             !is_busy(0, 5_000, 0, 90_000_000),
             "the first reading has no rate"
         );
+
         assert!(!is_busy(1, 5_100, 80_000_000, 91_000_000));
         assert!(is_busy(2, 5_200, 80_000_000, 99_000_000));
         assert!(is_busy(3, 6_100, 80_000_000, 99_000_000));

@@ -80,6 +80,7 @@ async fn send(connector: &Connector, target: ProbeTarget, size: ProbeSize) -> Pr
             _,
         ) => probe_handshake(connector, at, PATH_PROBE_TIMEOUT).await,
     };
+
     match result {
         Ok(()) => ProbeOutcome::Complete,
         Err(PathProbeError::Late) => ProbeOutcome::Connected,

@@ -1,4 +1,5 @@
-//! Finds out when clients beyond the router last acknowledged data. The kernel counts it, so the proxy has no further work.
+//! Finds out when clients beyond the router last acknowledged data. The kernel counts it, so the
+//! proxy has no further work.
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::time::{ClockId, clock_gettime};
@@ -12,7 +13,8 @@ use twinsite_proxy::OwnNetworks;
 
 /// Shortest pause between two readings.
 const PAUSE_MIN: Duration = Duration::from_millis(400);
-/// Ratio of the pause to the processor time of a reading. Many connections lengthen the pause, and do not raise the load.
+/// Ratio of the pause to the processor time of a reading. Many connections lengthen the pause, and
+/// do not raise the load.
 const PAUSE_FACTOR: u32 = 200;
 
 /// A lower bound on the time of the last traffic at each port of the floating IPs. Clones share it.
@@ -59,6 +61,7 @@ impl TrafficMeter {
         {
             return;
         }
+
         let processor_time =
             || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
         let before = processor_time();
@@ -67,6 +70,7 @@ impl TrafficMeter {
                 tracing::debug!(%error, "reading the open connections failed");
                 Vec::new()
             });
+
         let clients = open.into_iter().filter(|it| ports.contains(&it.local));
         self.record(
             now,
@@ -105,19 +109,20 @@ mod tests {
 
     #[test]
     fn only_new_data_of_a_client_beyond_the_router_counts() {
-        let (witness, neighbour, client) = ([198, 51, 100, 3], [192, 0, 2, 7], [198, 51, 100, 7]);
+        let witness = [198, 51, 100, 3];
+        let neighbour = [192, 0, 2, 7];
+        let client = [198, 51, 100, 7];
         let networks = OwnNetworks {
             cluster: [witness.into()].into(),
             segments: vec!["192.0.2.0/24".parse().unwrap()],
             inner: Vec::new(),
         };
-        let (mut meter, began) = (
-            TrafficMeter {
-                networks,
-                ..TrafficMeter::default()
-            },
-            Instant::now(),
-        );
+        let mut meter = TrafficMeter {
+            networks,
+            ..TrafficMeter::default()
+        };
+
+        let began = Instant::now();
         let local = |port| SocketAddr::from(([192, 0, 2, 10], port));
         for (now, bytes) in [(began, 10), (began + PAUSE_MIN, 20)] {
             let open = [

@@ -20,6 +20,7 @@ impl HostRelay {
         else {
             return Vec::new();
         };
+
         let mut checks = self.relay.ice_checks(boot_now());
         checks.retain(|check| moves(check.flow.address));
         let mut by_upstream = BTreeMap::<_, Vec<_>>::new();
@@ -29,6 +30,7 @@ impl HostRelay {
                 .or_default()
                 .push(tunnel);
         }
+
         let stranded = by_upstream.into_iter().filter_map(|(upstream, tunnels)| {
             spec.site(&spec.upstream(&upstream)?.site)
                 .filter(|site| site.announce == AnnounceMode::Floating)?;
@@ -38,6 +40,7 @@ impl HostRelay {
                     .iter()
                     .filter(|check| ports.contains(check.flow.tuple.port)),
             );
+
             let described: Vec<_> = tunnels
                 .iter()
                 .map(|tunnel| CallTunnel {
@@ -60,7 +63,11 @@ impl HostRelay {
         let mut tunnels = self.stranded_tunnels(|moved| moved == address);
         tunnels.retain(is_affected);
         if !tunnels.is_empty() {
-            tracing::info!(ip = %address, count = tunnels.len(), "reconnecting participants whose media cannot follow");
+            tracing::info!(
+                ip = %address,
+                count = tunnels.len(),
+                "reconnecting participants whose media cannot follow"
+            );
         }
         tunnels.iter().for_each(RoomTunnel::end_stranded);
     }

@@ -35,10 +35,16 @@ impl ClientConnections for HostRelay {
     fn sending(&self, address: IpAddr) -> BoxFuture<'_, Vec<OpenConnection>> {
         async move {
             let listed = tokio::task::spawn_blocking(move || sending_connections(address)).await;
-            listed.unwrap_or_else(|error| Err(error.into())).unwrap_or_else(|error| {
-                tracing::warn!(%address, %error, "listing the connections failed; the drain may end early");
-                Vec::new()
-            })
+            listed
+                .unwrap_or_else(|error| Err(error.into()))
+                .unwrap_or_else(|error| {
+                    tracing::warn!(
+                        %address,
+                        %error,
+                        "listing the connections failed; the drain may end early"
+                    );
+                    Vec::new()
+                })
         }
         .boxed()
     }
@@ -59,7 +65,8 @@ impl ClientConnections for HostRelay {
             async move { proxy.close_floating(&ip, mode, timeout).await }.boxed()
         };
 
-        // Waking every connection would delay the caller's thread, which sends heartbeats and fences other addresses.
+        // Waking every connection would delay the caller's thread, which sends heartbeats and
+        // fences other addresses.
         async move {
             if let Some(proxy_thread) = self.proxy.runtime_for_listener()
                 && proxy_thread.spawn(close()).await.is_ok()

@@ -38,6 +38,7 @@ impl PeerDialer {
             cluster: spec.cluster.clone(),
             node,
         };
+
         let connector = self
             .credentials
             .peer_tls()

@@ -35,7 +35,8 @@ impl HostKernel {
         if let Some(device) = self.device.get() {
             return Ok(device);
         }
-        let (_opening, _entered) = (self.opening.lock(), self.runtime.enter());
+        let _opening = self.opening.lock();
+        let _entered = self.runtime.enter();
         let device = self.device.get().map_or_else(
             || RelayDevice::open().map(|new| self.device.get_or_init(|| new)),
             Ok,
@@ -50,6 +51,7 @@ impl HostKernel {
         let (Some(device), mut buffer) = (self.device.get(), vec![0; usize::from(u16::MAX)]) else {
             return;
         };
+
         loop {
             match device.receive(&mut buffer).await {
                 Ok(length) => relay.dispatch(&buffer[..length], boot_now()),
@@ -102,16 +104,27 @@ impl RelayKernel for HostKernel {
     ) {
         self.runtime.spawn_blocking(move || {
             if let Err(error) = tickle_clients(address, move || clients.clone(), &may) {
-                tracing::warn!(ip = %address, %error, "resetting the clients of a lost keeper failed");
+                tracing::warn!(
+                    ip = %address,
+                    %error,
+                    "resetting the clients of a lost keeper failed"
+                );
             }
         });
     }
 
     fn repeat(&self, checks: Vec<IceCheck>) {
         self.runtime.spawn_blocking(move || {
-            let errors: Vec<_> = checks.iter().filter_map(|check| check.repeat().err()).collect();
+            let errors: Vec<_> = checks
+                .iter()
+                .filter_map(|check| check.repeat().err())
+                .collect();
             if let Some(error) = errors.first() {
-                tracing::warn!(count = errors.len(), %error, "repeating connectivity checks failed");
+                tracing::warn!(
+                    count = errors.len(),
+                    %error,
+                    "repeating connectivity checks failed"
+                );
             }
         });
     }
@@ -125,7 +138,8 @@ pub(super) struct ProxySockets {
 impl ClientSockets for ProxySockets {
     fn unbound(&self, ip: &FloatingIpName) -> Vec<Arc<dyn KeptSocket>> {
         let sockets = self.proxy.unbound_sockets(ip).into_iter().map(|it| {
-            let (flow, kernel) = (Flow::new(it.client, it.server), Arc::clone(&self.kernel));
+            let flow = Flow::new(it.client, it.server);
+            let kernel = Arc::clone(&self.kernel);
             Arc::new(ProxySocket {
                 socket: it.socket,
                 flow,

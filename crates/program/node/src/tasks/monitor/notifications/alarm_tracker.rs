@@ -1,7 +1,8 @@
 //! Keeps the last message about each alarm true.
 //!
-//! The leader compares the active alarms with its last message about each. Followers keep a copy of the alarms whose
-//! end is not reported yet, and hand that copy to each new leader. A former leader hands over its own list.
+//! The leader compares the active alarms with its last message about each. Followers keep a copy of
+//! the alarms whose end is not reported yet, and hand that copy to each new leader. A former leader
+//! hands over its own list.
 
 #[cfg(test)]
 mod tests;
@@ -14,10 +15,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::BootTime;
 
-/// Minimum time that an alarm must be absent before its end is reported. When the details of an alarm change, the
-/// controller clears it, and raises it again two leases later.
+/// Minimum time that an alarm must be absent before its end is reported. When the details of an
+/// alarm change, the controller clears it, and raises it again two leases later.
 const ABSENCE_MIN: Duration = Duration::from_secs(15);
-/// Factor on that time for an alarm of an earlier leader. A new leader needs time to collect its evidence.
+/// Factor on that time for an alarm of an earlier leader. A new leader needs time to collect its
+/// evidence.
 const NEW_LEADER_FACTOR: u32 = 3;
 /// Minimum interval between messages that only update the details of an alarm.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(45);
@@ -86,6 +88,7 @@ impl AlarmTracker {
         if self.term() == term {
             return false;
         }
+
         if self.leading.is_some() {
             self.copy = self.open_alarms();
             self.records.clear();
@@ -102,7 +105,8 @@ impl AlarmTracker {
         self.leading.map(|(term, _)| term)
     }
 
-    /// Compares the active alarms, by subject, with the last messages. Returns the messages to send.
+    /// Compares the active alarms, by subject, with the last messages. Returns the messages to
+    /// send.
     pub(super) fn compare(
         &mut self,
         active: &BTreeMap<String, Notification>,
@@ -112,18 +116,22 @@ impl AlarmTracker {
         let Some((_, elected)) = self.leading else {
             return Vec::new();
         };
+
         for (subject, alarm) in active {
             self.records
                 .entry(subject.clone())
                 .or_insert_with(|| AlarmRecord::new(&alarm.about, &alarm.title, now));
         }
+
         let absence = ABSENCE_MIN.max(3 * lease);
-        // The message about a cause covers its consequences for a while after its end, because those end later.
+        // The message about a cause covers its consequences for a while after its end, because
+        // those end later.
         let ending = self.records.iter().filter(|(subject, record)| {
             record.part_of.is_none()
                 && !active.contains_key(*subject)
                 && (record.observed.is_some() || now < record.changed + 2 * absence)
         });
+
         let ending: BTreeSet<_> = ending.map(|(_, record)| record.name.clone()).collect();
         let mut messages = Vec::new();
         for (subject, record) in &mut self.records {
@@ -143,6 +151,7 @@ impl AlarmTracker {
             };
             messages.extend(message.map(|message| (subject.clone(), message)));
         }
+
         self.records
             .retain(|_, record| record.is_open() || now < record.changed + FLAPPING_WINDOW);
         messages
@@ -164,7 +173,8 @@ impl AlarmTracker {
         }
     }
 
-    /// Returns the alarms to hand to the leader of this term; `None` until the end of this node's own term is set.
+    /// Returns the alarms to hand to the leader of this term; `None` until the end of this node's
+    /// own term is set.
     pub(super) fn handover(&self, term: u64) -> Option<Vec<OpenAlarm>> {
         let is_known = self.copy_term == Some(term);
         self.leading.is_none().then(|| {
@@ -176,7 +186,8 @@ impl AlarmTracker {
         })
     }
 
-    /// Takes over a follower's alarms, and returns all open ones. `None` unless this node leads in `term`.
+    /// Takes over a follower's alarms, and returns all open ones. `None` unless this node leads in
+    /// `term`.
     pub(crate) fn exchange(
         &mut self,
         term: u64,
@@ -253,6 +264,7 @@ impl AlarmRecord {
             .filter(|(at, _)| now < *at + FLAPPING_WINDOW)
             .count()
             >= 2;
+
         let next = match self.last {
             LastMessage::Raised | LastMessage::Flapping
                 if self.part_of.is_some() && alarm.part_of.is_none() =>
@@ -268,17 +280,22 @@ impl AlarmRecord {
                 LastMessage::Raised
             }
         };
+
         // People who know of an alarm also get its updates and its end.
         let is_known = self.part_of.is_none()
             && matches!(self.last, LastMessage::Raised | LastMessage::Flapping);
         self.part_of = alarm.part_of.filter(|_| !is_known);
+
         let mut message = alarm.clone().part_of(self.part_of);
         if next == LastMessage::Flapping {
             message.title = format!("Flapping: {}", alarm.title);
-            message.text += "\nThis alarm comes and goes. The next message follows when it has been steady for 15 minutes.";
+            message.text += "\n\
+                 This alarm comes and goes. The next message follows when it has been steady for \
+                 15 minutes.";
         } else if self.last == LastMessage::Flapping {
             message.text += &self.flapping_summary();
         }
+
         if self.sent.len() == TITLES_MAX {
             self.sent.pop_front();
         }
@@ -296,6 +313,7 @@ impl AlarmRecord {
         if now < self.changed + wait {
             return None;
         }
+
         let mut message = cleared(&self.name, &self.title).part_of(self.part_of.take());
         if self.last == LastMessage::Flapping {
             message.text += &self.flapping_summary();

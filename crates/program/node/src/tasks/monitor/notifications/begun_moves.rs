@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use twinsite_controller::Decision;
 use twinsite_model::{FloatingIpName, NodeId, Token};
 
-/// The revoked token and the target of the last reported move of each address, until that move ends.
+/// The revoked token and the target of the last reported move of each address, until that move
+/// ends.
 #[derive(Debug, Default)]
 pub(super) struct BegunMoves(BTreeMap<FloatingIpName, (Option<Token>, NodeId)>);
 
@@ -37,6 +38,7 @@ mod tests {
         };
         let mut moves = BegunMoves::default();
         assert!(moves.begin(&first) && !moves.begin(&first));
+
         moves.end(&first.ip);
         assert!(moves.begin(&first));
         assert!(moves.begin(&Decision {

@@ -30,7 +30,8 @@ impl HeldMoves {
         self.0.push((former_owner, now, operation));
     }
 
-    /// Returns the messages about moves that are due, and adds their titles to the active message about missing hosts.
+    /// Returns the messages about moves that are due, and adds their titles to the active message
+    /// about missing hosts.
     pub(super) fn release(
         &mut self,
         active: &mut BTreeMap<String, Notification>,
@@ -50,6 +51,7 @@ impl HeldMoves {
             let has_no_alarm = hosts.is_announced || hosts.heard.contains(node);
             lead(node).is_some() || now >= *since + if has_no_alarm { HOLD_MIN } else { HOLD_MAX }
         };
+
         let mut messages = Vec::new();
         for (node, _, operation) in self.0.extract_if(.., is_due) {
             let Some(message) =
@@ -57,6 +59,7 @@ impl HeldMoves {
             else {
                 continue;
             };
+
             let lead = lead(&node).filter(|_| !hosts.is_announced);
             if let Some(whole) =
                 lead.and_then(|lead| active.get_mut(&notification_text::subject(lead)))
@@ -104,6 +107,7 @@ mod tests {
                 second: 0,
             };
             leader.tracker.set_term(Some(1), leader.now());
+
             let moved = Operation {
                 id: OperationId(1),
                 ip: "public".parse().unwrap(),
@@ -133,10 +137,13 @@ mod tests {
             let mut sent = Vec::new();
             for _ in 0..seconds {
                 self.second += 1;
-                let (now, heard) = (self.now(), heard.iter().copied().collect());
+                let now = self.now();
+                let heard = heard.iter().copied().collect();
                 let is_announced = self.tracker.has_raised(HOSTS_MISSING);
-                let (state, summary) = (&self.state, summary(alarms));
+                let state = &self.state;
+                let summary = summary(alarms);
                 let mut active = problem_messages::of_alarms(state, Some(&summary), alarms);
+
                 let hosts = Hosts {
                     state,
                     summary: Some(&summary),
@@ -147,6 +154,7 @@ mod tests {
                 let raised = self.tracker.compare(&active, Duration::from_secs(3), now);
                 sent.extend(raised.into_iter().map(|(_, message)| message).chain(moves));
             }
+
             sent.into_iter()
                 .filter(|it| it.part_of.is_none())
                 .map(|it| format!("{}\n{}", it.title, it.text))
@@ -171,6 +179,7 @@ mod tests {
             lead: Some(first.clone()),
             repair: None,
         };
+
         let problems = Vec::from_iter(alarms.first().map(problem));
         Summary {
             headline: Headline::NoFailover,
@@ -203,6 +212,7 @@ mod tests {
         let [message] = &leader.run(60, &alarms(), &[])[..] else {
             panic!("not one message")
         };
+
         assert!(
             ["gra-1 missing", "public has moved", "No standby"]
                 .iter()

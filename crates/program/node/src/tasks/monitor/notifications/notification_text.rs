@@ -59,33 +59,61 @@ impl Notification {
 /// Returns the notification for a notice, if it needs one.
 pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notification> {
     match notice {
-        Notice::Decided(decision) if is_automatic(decision.kind, decision.reason) => Some(Notification::new(
-            NotificationUrgency::Note,
-            "failover-begins",
-            format!("{} moves to {}: {}", decision.ip, name(decision.target), decision.reason.as_str()),
-            format!(
-                "Clients reconnect once the address has arrived.\n{}\nAnother message reports the end. Then repair the cause; `twinsite status` shows it.",
-                decision.evidence.join("\n")
-            ),
-        ).part_of(Some("failover-ended"))),
+        Notice::Decided(decision) if is_automatic(decision.kind, decision.reason) => Some(
+            Notification::new(
+                NotificationUrgency::Note,
+                "failover-begins",
+                format!(
+                    "{} moves to {}: {}",
+                    decision.ip,
+                    name(decision.target),
+                    decision.reason.as_str()
+                ),
+                format!(
+                    "Clients reconnect once the address has arrived.\n\
+                     {}\n\
+                     Another message reports the end. Then repair the cause; `twinsite status` \
+                     shows it.",
+                    decision.evidence.join("\n")
+                ),
+            )
+            .part_of(Some("failover-ended")),
+        ),
         Notice::WouldHave(decision) => Some(Notification::new(
             NotificationUrgency::Note,
             "would-have-moved",
-            format!("{} would have moved to {}", decision.ip, name(decision.target)),
             format!(
-                "Reason: {}. The move was not done because `observe_only` is set.\n{}\n`twinsite failover` moves it.",
+                "{} would have moved to {}",
+                decision.ip,
+                name(decision.target)
+            ),
+            format!(
+                "Reason: {}. The move was not done because `observe_only` is set.\n\
+                 {}\n\
+                 `twinsite failover` moves it.",
                 decision.reason.as_str(),
                 decision.evidence.join("\n")
             ),
         )),
-        Notice::Blocked { ip, reason, rules, unfit } => Some(Notification::new(
+        Notice::Blocked {
+            ip,
+            reason,
+            rules,
+            unfit,
+        } => Some(Notification::new(
             NotificationUrgency::Alarm,
             "blocked-failover",
-            format!("{ip} should move, but the move is blocked: {}", reason.as_str()),
+            format!(
+                "{ip} should move, but the move is blocked: {}",
+                reason.as_str()
+            ),
             ["Users may have no service until it moves."]
                 .into_iter()
                 .chain(
-                    rules.iter().filter(|rule| !rule.satisfied && !rule.overridden).map(|rule| &*rule.detail),
+                    rules
+                        .iter()
+                        .filter(|rule| !rule.satisfied && !rule.overridden)
+                        .map(|rule| &*rule.detail),
                 )
                 .chain(unfit.iter().map(String::as_str))
                 .map(|line| format!("{line}\n"))
@@ -93,7 +121,9 @@ pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notificati
                 .collect::<String>(),
         )),
         Notice::AlarmRaised(alarm) => Some(raised(alarm, name)),
-        Notice::AlarmCleared(alarm) => Some(cleared(alarm.as_str(), &describe_alarm(alarm, name).0)),
+        Notice::AlarmCleared(alarm) => {
+            Some(cleared(alarm.as_str(), &describe_alarm(alarm, name).0))
+        }
         Notice::Decided(_) | Notice::NearlyMoved { .. } | Notice::LeadershipMoves { .. } => None,
     }
 }
@@ -158,14 +188,17 @@ fn is_automatic(kind: OperationKind, reason: Reason) -> bool {
     ) && reason != Reason::OwnerStopped
 }
 
-/// Returns the notification for the end of a move. A planned move gets one only if its verification failed.
+/// Returns the notification for the end of a move. A planned move gets one only if its verification
+/// failed.
 pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<Notification> {
-    let (ip, name) = (&operation.ip, |node| state.node_name(node));
+    let ip = &operation.ip;
+    let name = |node| state.node_name(node);
     let to = name(operation.target);
     let from = operation
         .from
         .as_ref()
         .map_or_else(|| "no node".to_owned(), |owner| name(owner.node));
+
     let outage = state
         .outage_of(operation)
         .map(|outage| outage_to_pb(&outage))
@@ -176,6 +209,7 @@ pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<N
             outage_length(it.length_ms(0), it.at_least)
         )
     });
+
     let outage = outage.unwrap_or_default();
     match outcome {
         Outcome::Verified if is_automatic(operation.kind, operation.reason) => {
@@ -184,7 +218,9 @@ pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<N
                 "failover-ended",
                 format!("{ip} has moved from {from} to {to}{outage}"),
                 format!(
-                    "Cause: {}.\nExternal probes reach the address there. Repair the cause; `twinsite events` shows each step.",
+                    "Cause: {}.\n\
+                     External probes reach the address there. Repair the cause; `twinsite \
+                     events` shows each step.",
                     operation.evidence.join("; ")
                 ),
             ))
@@ -193,14 +229,16 @@ pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<N
             NotificationUrgency::Alarm,
             "not-verified",
             format!("{ip} was moved to {to}, but does not respond to external probes"),
-            "Users may not reach the service.\nSee the line `outside` in `twinsite status` for the probe results.",
+            "Users may not reach the service.\n\
+             See the line `outside` in `twinsite status` for the probe results.",
         )),
         Outcome::Aborted if is_automatic(operation.kind, operation.reason) => {
             Some(Notification::new(
                 NotificationUrgency::Alarm,
                 "aborted",
                 format!("The move of {ip} to {to} was aborted"),
-                "The address has not moved.\n`twinsite events` shows the reason, and `twinsite status` the present owner.",
+                "The address has not moved.\n\
+                 `twinsite events` shows the reason, and `twinsite status` the present owner.",
             ))
         }
         Outcome::Verified | Outcome::Aborted => None,
@@ -226,6 +264,7 @@ pub(super) fn of_trial(trial: &Trial) -> Option<Notification> {
         ),
         TrialOutcome::Kept | TrialOutcome::Superseded => return None,
     };
+
     Some(Notification::new(
         urgency,
         "trial-failed",
@@ -253,6 +292,7 @@ mod tests {
             })
         };
         assert_eq!(missing(&[NodeId(1)]), missing(&[NodeId(1), NodeId(2)]));
+
         let no_standby = |ip: &str| {
             subject(&Alarm::NoStandby {
                 ip: ip.parse().unwrap(),
@@ -274,6 +314,7 @@ mod tests {
             };
             of_notice(&Notice::Decided(decision), &name)
         };
+
         let failover = notify(OperationKind::Failover, Reason::OwnerSilent).unwrap();
         assert_eq!(failover.title, "public moves to node-3: owner-silent");
         assert!(failover.text.contains("silent for 3 s"));

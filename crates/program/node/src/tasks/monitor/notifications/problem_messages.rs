@@ -29,6 +29,7 @@ pub fn of_alarms(
         }) else {
             return alone;
         };
+
         match problem.lead.as_ref().or(problem.conditions.first()) {
             Some(lead) if lead != alarm => alone.part_of(Some(lead.as_str())),
             _ => of_problem(
@@ -38,7 +39,9 @@ pub fn of_alarms(
             ),
         }
     };
-    // The controller clears an alarm a moment after its condition has ended. It must not stand alone meanwhile.
+
+    // The controller clears an alarm a moment after its condition has ended. It must not stand
+    // alone meanwhile.
     let holds = |alarm: &&Alarm| {
         summary.is_none_or(|it| it.problems.iter().any(|it| it.conditions.contains(alarm)))
     };
@@ -47,6 +50,7 @@ pub fn of_alarms(
         .filter(holds)
         .map(|alarm| (notification_text::subject(alarm), message(alarm)))
         .collect();
+
     // Of two alarms with one subject, the one for people comes last, and stays.
     messages.sort_by_key(|(_, message)| message.part_of.is_none());
     messages.into_iter().collect()
@@ -56,7 +60,8 @@ pub fn of_quorum_loss(loss: &QuorumLossText) -> Notification {
     of_problem(NO_QUORUM, &loss.problem, true)
 }
 
-/// The title and the first line have the effect on users, the cause and the next step. A phone shows only the title, so an outage comes first.
+/// The title and the first line have the effect on users, the cause and the next step. A phone
+/// shows only the title, so an outage comes first.
 fn of_problem(about: &str, problem: &ProblemText, is_down: bool) -> Notification {
     let ProblemText {
         title: cause,
@@ -70,6 +75,7 @@ fn of_problem(about: &str, problem: &ProblemText, is_down: bool) -> Notification
     } else {
         (&**cause, effect.clone())
     };
+
     let lines = std::iter::once(format!("{first} {remedy}"))
         .chain(consequences.iter().map(|line| format!("{line}.")))
         .chain([format!("Runbook: {runbook}")]);

@@ -23,7 +23,8 @@ pub(super) struct QuorumAlarm {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum QuorumMessage {
     Send(Notification),
-    /// The end, for the targets that have got the alarm. A node that was only cut off has reached none.
+    /// The end, for the targets that have got the alarm. A node that was only cut off has reached
+    /// none.
     End(Notification),
 }
 
@@ -50,6 +51,7 @@ impl QuorumAlarm {
             } else {
                 "There is a quorum again."
             };
+
             let text = format!("{text} `twinsite status` shows whether clients are served.");
             let over = Notification {
                 text,
@@ -61,6 +63,7 @@ impl QuorumAlarm {
                 QuorumMessage::End(over)
             });
         };
+
         let alarm = problem_messages::of_quorum_loss(loss);
         let is_due = match &self.sent {
             Some((at, title)) => *title != alarm.title && now >= *at + UPDATE_INTERVAL,

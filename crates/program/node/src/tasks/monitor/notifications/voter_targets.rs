@@ -1,4 +1,5 @@
-//! Learns the targets of the other voters, so that this node can send through them from the moment it leads.
+//! Learns the targets of the other voters, so that this node can send through them from the moment
+//! it leads.
 
 use crate::peer::PeerClient;
 use crate::tasks::shared::NodeShared;
@@ -28,6 +29,7 @@ pub(super) async fn follow(
                 .map(|node| shared.node.peers.list_targets(*node)),
         )
         .await;
+
         // An unreachable voter keeps its last list, so that the messages for its targets wait.
         known.retain(|node, _| others.contains(node));
         known.extend(
@@ -80,7 +82,8 @@ fn senders(
 
 fn through(peers: PeerClient, node: NodeId, key: String) -> NotificationSender {
     Arc::new(move |message| {
-        let (peers, key) = (peers.clone(), key.clone());
+        let peers = peers.clone();
+        let key = key.clone();
         Box::pin(async move { peers.notify(node, key, &message).await })
     })
 }

@@ -1,4 +1,5 @@
-//! Finds this node's own lesser faults: its disk, its clock, its descriptors and its links to the voters.
+//! Finds this node's own lesser faults: its disk, its clock, its descriptors and its links to the
+//! voters.
 
 mod clock;
 mod descriptors;
@@ -38,11 +39,13 @@ async fn check_host(shared: &NodeShared, data: &Path) {
             .node
             .faults
             .set(FaultKind::Disk, disk.update(disk_check.problem()));
+
         let problem = descriptors::problem();
         shared
             .node
             .faults
             .set(FaultKind::Descriptors, descriptors.update(problem));
+
         let verdict = clock::check(shared, &mut steps);
         if verdict != ClockVerdict::Unknown {
             shared

@@ -36,13 +36,16 @@ impl NodeBackend {
         let Some(spec) = &state.spec else {
             return v1::ListServerCertificatesResponse::default();
         };
-        let (statuses, ordered) = (link::statuses(&self.shared).await, spec.acme_certificates());
+
+        let statuses = link::statuses(&self.shared).await;
+        let ordered = spec.acme_certificates();
         let missing_on = |has: &dyn Fn(&crate::peer::CertificateStatus) -> bool| {
             let nodes = serving_nodes(state)
                 .into_iter()
                 .filter(|node| !statuses.get(node).is_some_and(has));
             nodes.map(|node| state.node_name(node)).collect()
         };
+
         let files = spec.certificates.iter().map(|file| {
             let copies = statuses
                 .values()
@@ -57,16 +60,17 @@ impl NodeBackend {
                 ..v1::ServerCertificate::default()
             }
         });
+
         let names: BTreeSet<_> = ordered
             .iter()
             .chain(state.acme.certificates.keys())
             .collect();
+
         let managed = names.into_iter().map(|hosts| {
             let record = state.managed_certificate(hosts);
-            let (current, acme) = (
-                record.current.as_ref(),
-                spec.acme.as_ref().filter(|_| ordered.contains(hosts)),
-            );
+            let current = record.current.as_ref();
+
+            let acme = spec.acme.as_ref().filter(|_| ordered.contains(hosts));
             v1::ServerCertificate {
                 hosts: hosts.to_vec(),
                 source: current
@@ -92,6 +96,7 @@ impl NodeBackend {
                     .unwrap_or_default(),
             }
         });
+
         let issuer = state
             .acme
             .issuer
@@ -125,6 +130,7 @@ impl NodeBackend {
                 Refusal::UnknownCertificate(unknown.clone().into()).to_string(),
             ));
         }
+
         certificates.retain(|it| hosts.is_empty() || hosts.iter().any(|host| names(it, host)));
         self.change(
             caller,
@@ -142,10 +148,8 @@ impl NodeBackend {
         key: String,
     ) -> Result<Revision, ApiError> {
         self.require_leader()?;
-        let (ordered, now) = (
-            ordered(&self.shared.node.raft.state())?,
-            TokioRuntime::wall_now(),
-        );
+        let ordered = ordered(&self.shared.node.raft.state())?;
+        let now = TokioRuntime::wall_now();
         let tidy = |pem: &str| {
             twinsite_diagnostics::tidy_pem(pem).map_err(|problem| invalid(problem.to_owned()))
         };
@@ -158,13 +162,16 @@ impl NodeBackend {
                 certificate.begins
             )));
         }
+
         if !ordered.iter().any(|wanted| hosts.covers_all(wanted)) {
             return Err(invalid(Refusal::UnknownCertificate(hosts).to_string()));
         }
+
         if !mutation.dry_run {
             let shared = keys::share(&self.shared, &key).await;
             shared.map_err(|error| ApiError::new(ErrorReason::Unavailable, error))?;
         }
+
         let command = AcmeCommand::Import {
             hosts,
             certificate: Arc::new(certificate),

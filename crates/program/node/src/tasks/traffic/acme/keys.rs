@@ -1,5 +1,5 @@
-//! Copies private keys between the serving nodes. A new key is sent before its record is committed, and a node
-//! that missed it fetches it.
+//! Copies private keys between the serving nodes. A new key is sent before its record is committed,
+//! and a node that missed it fetches it.
 
 use crate::peer::on_store;
 use crate::tasks::proposer;
@@ -32,6 +32,7 @@ pub(super) async fn share(shared: &NodeShared, key: &PrivateKey) -> Result<(), S
         let key = key.clone();
         on_store(store, move |store| store.put(&key)).await?;
     }
+
     let others = other_serving_nodes(shared);
     let results = join_all(
         others
@@ -42,6 +43,7 @@ pub(super) async fn share(shared: &NodeShared, key: &PrivateKey) -> Result<(), S
     for error in results.iter().filter_map(|result| result.as_ref().err()) {
         tracing::info!(%error, "private key not delivered; the node will fetch it");
     }
+
     let is_stored = shared.keys.is_some() || results.iter().any(Result::is_ok);
     if is_stored {
         Ok(())
@@ -50,15 +52,18 @@ pub(super) async fn share(shared: &NodeShared, key: &PrivateKey) -> Result<(), S
     }
 }
 
-/// Returns a key from this node's store, or fetches it into the store. Gives up when every other serving node
-/// lacks it, or after `wait`.
+/// Returns a key from this node's store, or fetches it into the store. Gives up when every other
+/// serving node lacks it, or after `wait`.
 pub(super) async fn find(shared: &NodeShared, id: &KeyId, wait: Duration) -> Option<PrivateKey> {
-    let (store, deadline) = (shared.keys.as_ref()?, Instant::now() + wait);
+    let store = shared.keys.as_ref()?;
+    let deadline = Instant::now() + wait;
+
     loop {
         let wanted = id.clone();
         if let Ok(Some(key)) = on_store(store, move |store| Ok(store.get(&wanted))).await {
             return Some(key);
         }
+
         let others = other_serving_nodes(shared);
         let results = join_all(
             others
@@ -66,6 +71,7 @@ pub(super) async fn find(shared: &NodeShared, id: &KeyId, wait: Duration) -> Opt
                 .map(|node| shared.node.peers.get_key(*node, id, CALL_TIMEOUT)),
         )
         .await;
+
         let all_responded = results.iter().all(Result::is_ok);
         if let Some(key) = results.into_iter().flatten().flatten().next() {
             let copy = key.clone();
@@ -75,6 +81,7 @@ pub(super) async fn find(shared: &NodeShared, id: &KeyId, wait: Duration) -> Opt
             }
             return Some(key);
         }
+
         if all_responded || Instant::now() >= deadline {
             return None;
         }
@@ -82,10 +89,13 @@ pub(super) async fn find(shared: &NodeShared, id: &KeyId, wait: Duration) -> Opt
     }
 }
 
-/// Fetches the keys that the state names and this node lacks, and removes those that it no longer names.
+/// Fetches the keys that the state names and this node lacks, and removes those that it no longer
+/// names.
 pub(super) async fn replicate(shared: Arc<NodeShared>) {
     let Some(store) = &shared.keys else { return };
-    let (mut verified, mut next_sweep) = (BTreeSet::new(), Instant::now() + SWEEP_INTERVAL);
+    let mut verified = BTreeSet::new();
+
+    let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
     loop {
         record_success();
         sleep(CHECK_INTERVAL).await;
@@ -100,6 +110,7 @@ pub(super) async fn replicate(shared: Arc<NodeShared>) {
                 );
             }
         }
+
         // Only a current state shows that a key is unused.
         if Instant::now() >= next_sweep
             && timeout(CALL_TIMEOUT, proposer::catch_up(&shared))

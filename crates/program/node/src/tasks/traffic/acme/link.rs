@@ -38,6 +38,7 @@ pub(super) async fn statuses(shared: &NodeShared) -> BTreeMap<NodeId, Certificat
         };
         Ok((node, status))
     };
+
     join_all(
         serving_nodes(&shared.node.raft.state())
             .into_iter()
@@ -65,6 +66,7 @@ impl NodeLink {
                     status.published >= revision && status.serving.contains(&ip.name)
                 })
             };
+
             // An authority that is refused at one address tries the other.
             let open = state
                 .spec
@@ -75,11 +77,13 @@ impl NodeLink {
             if waiting.is_empty() && statuses.values().all(|status| status.published >= revision) {
                 return Ok(());
             }
+
             if Instant::now() >= deadline {
                 // The host names may point to one of the addresses that are served.
                 return match waiting.first().filter(|_| ready.is_empty()) {
                     Some(ip) => Err(format!(
-                        "no node serves floating IP `{}` for the validation: see `twinsite explain`",
+                        "no node serves floating IP `{}` for the validation: see `twinsite \
+                         explain`",
                         ip.name
                     )),
                     None => Ok(()),
@@ -94,7 +98,8 @@ impl NodeLink {
         provider: DnsProviderKind,
         change: TxtChange,
     ) -> Result<(), String> {
-        let (clients, TxtChange { records, adds }) = (&self.0.provider_clients, change);
+        let clients = &self.0.provider_clients;
+        let TxtChange { records, adds } = change;
         let records: Vec<_> = records
             .iter()
             .map(|it| (it.name.as_str(), it.value.as_str()))
@@ -105,6 +110,7 @@ impl NodeLink {
                 self.0.name
             )
         };
+
         match provider {
             DnsProviderKind::Ovh => {
                 clients

@@ -1,4 +1,5 @@
-//! Runs in which one server of the managed Redis has the only good copy. `managed_check` judges every appointment.
+//! Runs in which one server of the managed Redis has the only good copy. `managed_check` judges
+//! every appointment.
 
 use crate::clock::{MS, TrueTime};
 use crate::cluster::faults::kinds::{ManagedRedisFault, RedisImpairment};
@@ -12,8 +13,8 @@ const CUT: TrueTime = 12_000 * MS;
 const SILENCE: TrueTime = 6_000 * MS;
 
 impl SimulationRun {
-    /// Makes the replica empty or stale, and then cuts the primary off and stops it. Finally empties a primary
-    /// while its replica hangs.
+    /// Makes the replica empty or stale, and then cuts the primary off and stops it. Finally
+    /// empties a primary while its replica hangs.
     pub(super) fn check_bad_copy(
         &mut self,
         which: RedisImpairment,
@@ -32,11 +33,13 @@ impl SimulationRun {
             .iter()
             .for_each(|managed| managed.kill_server(primary));
         self.run_with_requests(Executor::now() + SILENCE);
+
         if let Some(managed) = &mut self.managed {
             managed.start(primary);
             managed.thaw(primary);
             managed.thaw(replica);
         }
+
         if which == RedisImpairment::Emptied
             && let Some((owner, primary, replica)) = self.wait_for_pair()
         {
@@ -49,8 +52,8 @@ impl SimulationRun {
         }
     }
 
-    /// Chooses the surviving server after a disaster, as an operator would. A survivor that was the primary or its
-    /// required replica, and still has data, must take over without this help.
+    /// Chooses the surviving server after a disaster, as an operator would. A survivor that was the
+    /// primary or its required replica, and still has data, must take over without this help.
     pub(in crate::cluster) fn discard_lost_redis_data(&mut self) {
         let mut kept = self.server_places();
         kept.retain(|place| !self.disaster.lost.contains(place));
@@ -59,6 +62,7 @@ impl SimulationRun {
         else {
             return;
         };
+
         let last = state.redis.primary.as_ref();
         let mut is_good = last.is_some_and(|last| {
             last.node == self.nodes[survivor].id || last.mode == RedisMode::Paired

@@ -78,6 +78,7 @@ fn having_no_certificate_is_reported_with_a_reason() {
     let now = wall_clock();
     let reason = CertificatesState::default().unusable_reason(now);
     assert_eq!(reason.as_deref(), Some("none was read yet"));
+
     let missing = CertificateSpec {
         name: "missing".parse().unwrap(),
         chain: "/none.pem".into(),
@@ -85,6 +86,7 @@ fn having_no_certificate_is_reported_with_a_reason() {
     };
     let mut work = work();
     work.follow(files(vec![missing]));
+
     let state = work.state.load();
     assert!(
         state
@@ -109,6 +111,7 @@ fn a_certificate_outside_its_validity_is_unusable() {
             .collect(),
         ..CertificatesState::default()
     };
+
     let at = |seconds: u64| WallTime(seconds * 1_000);
     let ended = state(&[(100, 200)]);
     assert_eq!(ended.unusable_reason(at(150)), None);
@@ -118,6 +121,7 @@ fn a_certificate_outside_its_validity_is_unusable() {
             .unwrap()
             .contains("`meet` has ended")
     );
+
     assert!(
         ended
             .unusable_reason(at(99))
@@ -148,10 +152,8 @@ fn an_issued_certificate_is_served_once_its_key_arrives_and_yields_to_a_file() {
         "the first order needs an owner"
     );
 
-    let (source, key) = (
-        written(&folder, "issued", &["a.example.org"]),
-        KeyId::new(&[1; 32]),
-    );
+    let source = written(&folder, "issued", &["a.example.org"]);
+    let key = KeyId::new(&[1; 32]);
     let issued = IssuedCertificate {
         chain: fs::read_to_string(&source.chain).unwrap(),
         key: key.clone(),

@@ -109,10 +109,8 @@ fn one_client_among_served_others_shows_nothing() {
 
 #[test]
 fn a_single_failure_of_a_second_client_adds_no_evidence() {
-    let (mut judge, steady) = (
-        OutcomeJudge::default(),
-        [(WEB, 1, ErrorStatus, 100), (WEB, 2, Served, 1)],
-    );
+    let mut judge = OutcomeJudge::default();
+    let steady = [(WEB, 1, ErrorStatus, 100), (WEB, 2, Served, 1)];
     run(&mut judge, 20, &steady);
     assert_eq!(
         run(
@@ -170,6 +168,7 @@ fn small_shares_and_short_outages_show_nothing() {
         .map(|client| (WEB, client, if client < 5 { Late } else { Served }, 1))
         .collect();
     assert_eq!(begins(&mut OutcomeJudge::default(), &few), None);
+
     let mut judge = OutcomeJudge::default();
     assert_eq!(
         run(
@@ -210,6 +209,7 @@ fn long_polls_with_an_upstream_of_their_own_show_only_timeouts() {
             ),
             [None; 14]
         );
+
         assert_eq!(run(&mut judge, 26, &[]), [None; 26]);
         assert_eq!(
             run(

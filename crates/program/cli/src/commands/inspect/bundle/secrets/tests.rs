@@ -19,7 +19,8 @@ notify.mail = [{ server = "smtp://ops:SECRET'8@mail", from = "a@example.org" }]
 sessions = "SECRET-9"
 "#;
 
-/// The keys with free text that hold no secret, by their table. Keys that end with `file` name a file.
+/// The keys with free text that hold no secret, by their table. Keys that end with `file` name a
+/// file.
 const OPEN: &str = "
 AcmeCertificateSpec: hosts
 AcmeSpec: contact directory
@@ -68,6 +69,7 @@ fn marked_and_unknown_keys_are_masked_in_every_part() {
     ]
     .concat();
     assert!(!parts.contains("SECRET"), "{parts}");
+
     for kept in [
         "anna",
         "Authorization",
@@ -111,6 +113,7 @@ fn every_key_with_free_text_is_marked_secret_or_listed_as_open() {
             .unwrap()
             .iter()
             .map(|(name, table)| (name.as_str(), table));
+
         for (name, table) in named.chain([(root["title"].as_str().unwrap(), &root)]) {
             let open = OPEN
                 .lines()
@@ -124,6 +127,7 @@ fn every_key_with_free_text_is_marked_secret_or_listed_as_open() {
             }
         }
     }
+
     assert!(
         undecided.is_empty(),
         "mark these with `x-secret`, or add them to OPEN: {undecided:?}"
@@ -132,7 +136,8 @@ fn every_key_with_free_text_is_marked_secret_or_listed_as_open() {
 
 #[test]
 fn passwords_in_urls_are_masked() {
-    let text = "url = \"redis://ada:se@c'ret@10.3.0.9:6379/0\"\nsee https://example.org/a@b and smtps://x:y@mail";
+    let text = "url = \"redis://ada:se@c'ret@10.3.0.9:6379/0\"\n\
+         see https://example.org/a@b and smtps://x:y@mail";
     let clean =
         "url = \"redis://***@10.3.0.9:6379/0\"\nsee https://example.org/a@b and smtps://***@mail";
     assert_eq!(without_passwords(text), clean);

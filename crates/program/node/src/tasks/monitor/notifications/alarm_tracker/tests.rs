@@ -66,10 +66,13 @@ impl Cluster {
     }
 
     fn tick(&mut self) {
-        let (leader, term, now) = (self.leader, self.term, self.now);
+        let leader = self.leader;
+        let term = self.term;
+        let now = self.now;
         for (index, node) in self.nodes.iter_mut().enumerate() {
             node.set_term((index == leader).then_some(term), now);
         }
+
         let active = active(self.alarm.filter(|_| now >= self.elected + BLIND));
         for (_, message) in self.nodes[leader].compare(&active, LEASE, now) {
             assert_eq!(
@@ -79,6 +82,7 @@ impl Cluster {
             );
             self.waiting = Some(message);
         }
+
         self.received
             .extend(self.waiting.take_if(|_| !self.is_target_down));
         self.nodes[leader].confirm_deliveries(|_| self.waiting.is_some());
@@ -95,6 +99,7 @@ impl Cluster {
         if steady < MINUTE || self.is_target_down {
             return;
         }
+
         let last = self
             .received
             .last()
@@ -140,6 +145,7 @@ fn a_flapping_alarm_is_summarised_and_ends_truly() {
             cluster.titles(),
             ["a", "Over: a", "a", "Over: a", "Flapping: a", last]
         );
+
         let changes = 195 + u32::from(end.is_some());
         assert!(
             cluster.received[5].text.ends_with(&format!(": {changes}.")),
@@ -178,12 +184,14 @@ fn a_new_leader_repeats_or_ends_the_alarms_of_a_crashed_one() {
 
 #[test]
 fn a_successor_ends_the_alarm_of_an_isolated_leader() {
-    let (mut old, mut new) = (AlarmTracker::default(), AlarmTracker::default());
+    let mut old = AlarmTracker::default();
+    let mut new = AlarmTracker::default();
     let at = |minutes| BootTime(Duration::from_mins(minutes));
     old.set_term(Some(1), at(0));
     new.set_term(Some(2), at(0));
     assert_eq!(old.compare(&active(Some("a")), LEASE, at(1)).len(), 1);
     assert_eq!(old.handover(2), None);
+
     old.set_term(None, at(4));
     assert_eq!(new.exchange(1, old.handover(1).unwrap()), None);
     new.exchange(2, old.handover(2).unwrap());
@@ -195,7 +203,8 @@ fn a_successor_ends_the_alarm_of_an_isolated_leader() {
 
 #[test]
 fn a_late_end_from_a_former_leader_is_corrected() {
-    let (mut leader, now) = (AlarmTracker::default(), BootTime::default());
+    let mut leader = AlarmTracker::default();
+    let now = BootTime::default();
     leader.set_term(Some(2), now);
     leader.compare(&active(Some("a")), LEASE, now);
     for (is_ending, repeats) in [(false, 0), (true, 1)] {

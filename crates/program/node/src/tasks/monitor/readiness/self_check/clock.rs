@@ -8,10 +8,11 @@ use twinsite_consensus::TokioRuntime;
 use twinsite_consensus::grpc::CertificateClock;
 use twinsite_model::WallTime;
 
-/// Largest tolerated offset. No lease depends on the wall clock, so some seconds of drift do no harm.
+/// Largest tolerated offset. No lease depends on the wall clock, so some seconds of drift do no
+/// harm.
 const OFFSET_MAX: Duration = Duration::from_secs(30);
-/// Time after a step in which a voter's last reading may still be from before its own step. Such a reading would
-/// make renewed certificates look too new, and no further reading could then arrive.
+/// Time after a step in which a voter's last reading may still be from before its own step. Such a
+/// reading would make renewed certificates look too new, and no further reading could then arrive.
 const STEP_SETTLES: Duration = Duration::from_secs(5);
 
 /// Result of the comparison.
@@ -35,7 +36,8 @@ impl ClockVerdict {
             Self::Ahead(_) => "ahead of",
         };
         Some(format!(
-            "the clock is more than {} s {side} those of most voters: set it (`timedatectl set-ntp true`)",
+            "the clock is more than {} s {side} those of most voters: set it (`timedatectl \
+             set-ntp true`)",
             OFFSET_MAX.as_secs()
         ))
     }
@@ -70,6 +72,7 @@ pub(super) fn check(shared: &NodeShared, steps: &mut StepDetector) -> ClockVerdi
     if steps.has_stepped(now) {
         return ClockVerdict::Unknown;
     }
+
     let voters: Vec<_> = shared.node.raft.status().borrow().voters().collect();
     let clock = |voter| {
         if voter == shared.node.me {
@@ -78,6 +81,7 @@ pub(super) fn check(shared: &NodeShared, steps: &mut StepDetector) -> ClockVerdi
             shared.node.peers.clock(voter)
         }
     };
+
     let verdict = compare(now, &voters.into_iter().map(clock).collect::<Vec<_>>());
     match verdict {
         ClockVerdict::Right => CertificateClock::set_majority_time(None),
@@ -86,6 +90,7 @@ pub(super) fn check(shared: &NodeShared, steps: &mut StepDetector) -> ClockVerdi
         }
         ClockVerdict::Unknown => {}
     }
+
     verdict
 }
 
@@ -99,6 +104,7 @@ fn compare(now: WallTime, voters: &[Option<WallTime>]) -> ClockVerdict {
     let mut earlier: Vec<_> = known()
         .filter(|time| now.since(*time) > OFFSET_MAX)
         .collect();
+
     // The furthest clocks come first, so that a minority cannot choose the time.
     later.sort_unstable_by_key(|time| Reverse(*time));
     earlier.sort_unstable();

@@ -10,11 +10,15 @@ use std::io;
 /// Returns why this node accepts no new connections.
 pub(super) fn problem() -> Option<String> {
     let failure = incoming::take_failure();
-    let exhausted = File::open("/dev/null").err().filter(is_exhaustion).map(|error| {
-        format!(
-            "no file descriptor is left ({error}): raise LimitNOFILE or `fs.file-max`, or restart the node"
-        )
-    });
+    let exhausted = File::open("/dev/null")
+        .err()
+        .filter(is_exhaustion)
+        .map(|error| {
+            format!(
+                "no file descriptor is left ({error}): raise LimitNOFILE or `fs.file-max`, or \
+                 restart the node"
+            )
+        });
     exhausted.or(failure)
 }
 

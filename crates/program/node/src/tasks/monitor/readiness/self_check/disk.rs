@@ -17,7 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 /// Name of the file. It is deleted as soon as it is open.
 const FILE: &str = "disk-check";
 
-/// Handle to the thread that writes. A blocked write cannot be cancelled, so it gets a thread of its own.
+/// Handle to the thread that writes. A blocked write cannot be cancelled, so it gets a thread of
+/// its own.
 pub(super) struct DiskCheck {
     directory: PathBuf,
     timeout: Duration,
@@ -38,7 +39,8 @@ struct Progress {
 
 impl DiskCheck {
     pub(super) fn start(directory: &Path) -> Self {
-        let (path, mut file) = (directory.join(FILE), None);
+        let path = directory.join(FILE);
+        let mut file = None;
         Self::start_with(directory, INTERVAL, TIMEOUT, move || {
             write_block(&path, &mut file)
         })
@@ -69,12 +71,14 @@ impl DiskCheck {
                 }
             }
         };
+
         if let Err(error) = std::thread::Builder::new()
             .name("disk-check".to_owned())
             .spawn(repeat)
         {
             tracing::warn!(%error, "disk check could not be started");
         }
+
         Self {
             directory: directory.to_owned(),
             timeout,
@@ -95,14 +99,17 @@ impl DiskCheck {
                 "writes to {directory} block: check the disk and its load (`dmesg`, `iostat`)"
             ));
         }
+
         let error = progress.error.as_ref()?;
         Some(format!(
-            "writes to {directory} fail ({error}): check the disk and its free space (`dmesg`, `df`)"
+            "writes to {directory} fail ({error}): check the disk and its free space (`dmesg`, \
+             `df`)"
         ))
     }
 }
 
-/// Writes a new block through to the disk. The file stays open, because descriptors may be used up later.
+/// Writes a new block through to the disk. The file stays open, because descriptors may be used up
+/// later.
 fn write_block(path: &Path, open: &mut Option<File>) -> io::Result<()> {
     let file = match open {
         Some(file) => file,
@@ -112,6 +119,7 @@ fn write_block(path: &Path, open: &mut Option<File>) -> io::Result<()> {
             open.insert(file)
         }
     };
+
     // A full disk would still accept a write to the old block.
     file.set_len(0)?;
     file.write_all_at(&[1; 4_096], 0)?;
@@ -152,7 +160,8 @@ mod tests {
     fn a_failed_write_is_a_problem_and_no_file_remains() {
         let folder = tempfile::tempdir().unwrap();
         let directory = folder.path().join("data");
-        let (path, mut file) = (directory.join(FILE), None);
+        let path = directory.join(FILE);
+        let mut file = None;
         let check = DiskCheck::start_with(&directory, SHORT, Duration::MAX, move || {
             write_block(&path, &mut file)
         });

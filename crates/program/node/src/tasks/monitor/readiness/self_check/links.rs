@@ -1,7 +1,8 @@
-//! Checks that large packets reach the voters. Without a quorum it also finds voters whose clock prevents a connection.
+//! Checks that large packets reach the voters. Without a quorum it also finds voters whose clock
+//! prevents a connection.
 //!
-//! Peer connections use small segments, and survive most MTU black holes. Redis and upstreams on the same path do not.
-//! The check therefore uses the API port, which accepts full segments.
+//! Peer connections use small segments, and survive most MTU black holes. Redis and upstreams on
+//! the same path do not. The check therefore uses the API port, which accepts full segments.
 
 use crate::tasks::monitor::tls_probe::{LARGE_PACKETS_LOST, TlsProbe, TlsProbeError};
 use crate::tasks::shared::NodeShared;
@@ -18,12 +19,16 @@ use twinsite_model::{ClusterSpec, NodeId};
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for a handshake.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Number of edge nodes that add one interval to each edge node's pause. The voters' load then stays bounded.
+/// Number of edge nodes that add one interval to each edge node's pause. The voters' load then
+/// stays bounded.
 const EDGES_PER_INTERVAL: usize = 4;
 
-/// Probes one voter in each round, and all of them after a timeout or without a quorum. Never returns.
+/// Probes one voter in each round, and all of them after a timeout or without a quorum. Never
+/// returns.
 pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
-    let (mut round, mut fault) = (0_usize, None);
+    let mut round = 0_usize;
+    let mut fault = None;
+
     loop {
         tokio::time::sleep(INTERVAL).await;
         round = round.wrapping_add(1);
@@ -33,10 +38,12 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
         if !round.is_multiple_of(period(&spec, shared.node.me)) {
             continue;
         }
+
         let targets = targets(&spec, shared.node.me, dial);
         let Ok(probe) = TlsProbe::new(&shared.credentials.now(), &spec.cluster) else {
             continue;
         };
+
         let turn = (round / period(&spec, shared.node.me)).checked_rem(targets.len());
         let has_quorum = shared
             .node
@@ -49,6 +56,7 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
         {
             continue;
         }
+
         let probes = targets.iter().map(async |(name, address)| {
             Some((*name, probe.probe(*address, TIMEOUT).await.err()?))
         });
@@ -58,9 +66,11 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
     }
 }
 
-/// Returns the fault that these errors show. While there is a quorum, the leader reports a voter that cannot connect.
+/// Returns the fault that these errors show. While there is a quorum, the leader reports a voter
+/// that cannot connect.
 fn describe(errors: &[(&str, TlsProbeError)], has_quorum: bool) -> Option<String> {
     use TlsProbeError::{LargePacketsLost, OursOutOfTime, TheirsBeginsLater, TheirsHasEnded};
+
     let names = |is_wanted: fn(&TlsProbeError) -> bool| {
         let mut names: Vec<_> = errors
             .iter()
@@ -70,13 +80,16 @@ fn describe(errors: &[(&str, TlsProbeError)], has_quorum: bool) -> Option<String
         names.dedup();
         (!names.is_empty()).then(|| names.join(", "))
     };
+
     let out_of_time =
         names(|error| matches!(error, OursOutOfTime | TheirsBeginsLater | TheirsHasEnded));
     if let Some(names) = out_of_time.filter(|_| !has_quorum) {
         return Some(format!(
-            "no connection to {names}, because a certificate is not valid by one host's clock: compare the clocks (`timedatectl`); if they are right, renew the certificates"
+            "no connection to {names}, because a certificate is not valid by one host's clock: \
+             compare the clocks (`timedatectl`); if they are right, renew the certificates"
         ));
     }
+
     names(|error| *error == LargePacketsLost)
         .map(|names| format!("on the way to {names}, {LARGE_PACKETS_LOST}"))
 }
