@@ -57,6 +57,14 @@ pub enum Effect {
     Began(OperationId),
 }
 
+/// Outcome of the checks that precede every command.
+enum Admission {
+    /// The command is to be executed.
+    New,
+    /// The same request was already applied, at this revision.
+    Repeated(Revision),
+}
+
 /// Result of a command handler: the effect and the events.
 type HandlerResult = Result<(Effect, Vec<Event>), Refusal>;
 
@@ -74,28 +82,35 @@ impl State {
         }
 
         let former_spec = self.spec.clone();
-        let handled = self
-            .admit(proposal)
-            .unwrap_or_else(|| self.carry_out(Revision(index), proposal));
-        match handled {
-            Ok((effect @ (Effect::Unchanged | Effect::Repeated(_)), _)) => {
-                self.applied(Vec::new(), Ok(effect))
-            }
-            Ok((effect, mut events)) => {
-                if events.is_empty() && matches!(effect, Effect::Placed(_)) {
-                    return self.applied(events, Ok(effect));
-                }
-                self.revision = Revision(index);
-                events.extend(self.supersede_trial());
-                self.settle_spec(self.revision);
-                self.record_object_revisions(former_spec.as_ref(), &events);
-                if let Some(request) = &proposal.request {
-                    self.remember_request(request.clone());
-                }
-                self.applied(events, Ok(effect))
-            }
-            Err(refusal) => self.applied(Vec::new(), Err(refusal)),
+        let handled = match self.admit(proposal) {
+            Ok(Admission::New) => self.execute(Revision(index), proposal),
+            Ok(Admission::Repeated(revision)) => Ok((Effect::Repeated(revision), Vec::new())),
+            Err(refusal) => Err(refusal),
+        };
+        let (effect, mut events) = match handled {
+            Ok(handled) => handled,
+            Err(refusal) => return self.applied(Vec::new(), Err(refusal)),
+        };
+
+        let has_changed = match effect {
+            Effect::Unchanged | Effect::Repeated(_) => false,
+            // Without an event, an earlier writer has placed the room.
+            Effect::Placed(_) => !events.is_empty(),
+            Effect::Done | Effect::Began(_) => true,
+        };
+        if !has_changed {
+            return self.applied(Vec::new(), Ok(effect));
         }
+
+        self.revision = Revision(index);
+        events.extend(self.supersede_trial());
+        self.settle_spec(self.revision);
+        self.record_object_revisions(former_spec.as_ref(), &events);
+        if let Some(request) = &proposal.request {
+            self.remember_request(request.clone());
+        }
+
+        self.applied(events, Ok(effect))
     }
 
     fn applied(&self, events: Vec<Event>, result: Result<Effect, Refusal>) -> ApplyResult {
@@ -113,7 +128,7 @@ impl State {
             .names(self.spec.as_ref().ok_or(Refusal::NoSpec)?))
     }
 
-    fn carry_out(&mut self, revision: Revision, proposal: &Proposal) -> HandlerResult {
+    fn execute(&mut self, revision: Revision, proposal: &Proposal) -> HandlerResult {
         let now = self.wall;
         let by = &proposal.by;
 

@@ -724,7 +724,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
 fn in_its_format(mut state: State) -> State {
     if state.format < Format::PROVIDER_CALLS {
         change_all(&mut state.floating_ips, |ip| {
-            (ip.last_call, ip.call) = (ProviderCallId(0), None)
+            (ip.last_call, ip.call) = (ProviderCallId(0), None);
         });
     }
 
@@ -748,7 +748,7 @@ fn in_its_format(mut state: State) -> State {
         state.spec_settled = Revision(0);
         state.lost_incarnations.clear();
         change_all(&mut state.floating_ips, |ip| {
-            ip.failed_owners = FailedOwners::default()
+            ip.failed_owners = FailedOwners::default();
         });
         state.withdrawn_certificates.clear();
     }

@@ -371,6 +371,14 @@ pub struct NewVerdict {
 }
 
 impl Command {
+    /// Returns a command that has no effect, and that every format can hold.
+    pub const fn noop() -> Self {
+        // No room was touched before time 0, so none expires.
+        Self::ExpireRooms {
+            before: WallTime(0),
+        }
+    }
+
     /// The format that every member must read before this command may be proposed.
     pub fn required_format(&self) -> Format {
         match self {

@@ -231,7 +231,7 @@ impl DisabledRule {
 }
 
 thread_local! {
-    static HERE: Cell<Option<DisabledRule>> = const { Cell::new(None) };
+    static SEEDED_RULE: Cell<Option<DisabledRule>> = const { Cell::new(None) };
 }
 
 /// The disabled rule, if any.
@@ -258,11 +258,11 @@ impl DisabledRules {
 
     /// Sets the disabled rule of this thread. Only tests and the simulation call this.
     pub fn set_for_thread(fault: Option<DisabledRule>) {
-        HERE.set(fault);
+        SEEDED_RULE.set(fault);
     }
 
     pub fn for_thread() -> Self {
-        Self(HERE.get())
+        Self(SEEDED_RULE.get())
     }
 
     /// Whether this rule is disabled.

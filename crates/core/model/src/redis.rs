@@ -53,7 +53,10 @@ pub struct RedisState {
 impl RedisState {
     /// The primary that may be used now.
     pub fn usable(&self) -> Option<&RedisPrimary> {
-        self.primary.as_ref().filter(|_| self.switch.is_none())
+        if self.switch.is_some() {
+            return None;
+        }
+        self.primary.as_ref()
     }
 
     /// The token of the last primary.

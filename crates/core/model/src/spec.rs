@@ -150,17 +150,17 @@ impl ClusterSpec {
     /// The timings in force: the profile's, with the overrides.
     pub fn timing(&self) -> Timing {
         let base = Timing::of(self.profile);
-        let over = &self.timing;
+        let overrides = &self.timing;
         let pick = |own: Option<HumanDuration>, profile: Duration| own.map_or(profile, |d| d.0);
         Timing {
-            heartbeat: pick(over.heartbeat, base.heartbeat),
-            election_min: pick(over.election_min, base.election_min),
-            election_max: pick(over.election_max, base.election_max),
-            renew: pick(over.renew, base.renew),
-            lease: pick(over.lease, base.lease),
-            slack: pick(over.slack, base.slack),
-            provider_call: pick(over.provider_call, base.provider_call),
-            drift_ppm: over.drift_ppm.unwrap_or(base.drift_ppm),
+            heartbeat: pick(overrides.heartbeat, base.heartbeat),
+            election_min: pick(overrides.election_min, base.election_min),
+            election_max: pick(overrides.election_max, base.election_max),
+            renew: pick(overrides.renew, base.renew),
+            lease: pick(overrides.lease, base.lease),
+            slack: pick(overrides.slack, base.slack),
+            provider_call: pick(overrides.provider_call, base.provider_call),
+            drift_ppm: overrides.drift_ppm.unwrap_or(base.drift_ppm),
             detection_unit_min: base.detection_unit_min,
         }
     }

@@ -14,7 +14,7 @@ pub(crate) mod upstream_index;
 
 use crate::acme::AcmeState;
 use crate::certificates::{CertificateSerial, Withdrawal};
-use crate::disabled_rules::{DisabledRule, DisabledRules};
+use crate::disabled_rules::DisabledRule;
 use crate::drill::{DrillRecord, RunningDrill};
 use crate::format::Format;
 use crate::ids::{
@@ -415,11 +415,12 @@ impl State {
         let spec = self.spec.as_ref()?;
         let site = spec.site(site)?;
         let is_here = |ip: &&FloatingIpSpec| self.owner_site(&ip.name) == Some(&site.name);
-        let owned = spec
-            .first_entrances()
-            .find(is_here)
-            .filter(|_| site.announce == AnnounceMode::Floating);
-        owned.map(|ip| ip.address).or(site.announced_ip)
+        if site.announce == AnnounceMode::Floating
+            && let Some(owned) = spec.first_entrances().find(is_here)
+        {
+            return Some(owned.address);
+        }
+        site.announced_ip
     }
 
     /// The site of a floating IP's owner.
@@ -440,11 +441,9 @@ impl State {
     /// Returns the site that gets the new clients of an address: that of the first entrance's
     /// owner.
     pub fn active_site(&self, ip: &FloatingIpSpec) -> Option<&SiteName> {
-        let first = ip
-            .joins
-            .as_ref()
-            .filter(|_| !DisabledRules::for_thread().has(DisabledRule::EntrancesApart));
-        self.owner_site(first.unwrap_or(&ip.name))
+        let first_entrance = ip.joins.as_ref().unwrap_or(&ip.name);
+        let first_entrance = DisabledRule::EntrancesApart.hook(first_entrance, &ip.name);
+        self.owner_site(first_entrance)
     }
 
     /// Returns the sites in order of preference for requests to this floating IP: the active site,

@@ -41,8 +41,12 @@ impl WallTime {
     /// Formats the time for people, as in `2027-01-15 08:00 UTC`.
     pub fn to_minute(self) -> String {
         let text = self.to_string();
-        let minute = text.get(..16).filter(|_| self.0 < YEAR_10000_MS);
-        minute.map_or_else(|| text.clone(), |minute| minute.replace('T', " ") + " UTC")
+        if self.0 < YEAR_10000_MS
+            && let Some(minute) = text.get(..16)
+        {
+            return minute.replace('T', " ") + " UTC";
+        }
+        text
     }
 }
 

@@ -54,26 +54,29 @@ fn pick([start, end]: [WallTime; 2], random: u64) -> WallTime {
 impl ManagedCertificate {
     /// Plans the next attempt.
     pub fn plan(&self, acme: &AcmeSpec, hosts: &HostNames) -> OrderPlan {
-        let failures = self.failure.as_ref().map_or(0, |failure| failure.count);
-        let due = self.due_at(acme).max(
-            self.failure
-                .as_ref()
-                .map_or(WallTime(0), |failure| failure.retry_at),
-        );
+        let (failures, retry_at) = match &self.failure {
+            Some(failure) => (failure.count, failure.retry_at),
+            None => (0, WallTime(0)),
+        };
+        let due = self.due_at(acme).max(retry_at);
         let allowed_at = |authority: &AuthoritySpec| {
             self.rate_limits
                 .get(&authority.directory)
                 .map_or(due, |until| due.max(*until))
         };
+
+        // The authorities take turns after failures. A rate limit passes the turn to the next one.
         let mut authorities = acme.authorities();
         let turn = (failures / FAILURES_PER_AUTHORITY) as usize % authorities.len();
         authorities.rotate_left(turn);
-
         let earliest = (0..authorities.len()).min_by_key(|index| allowed_at(&authorities[*index]));
         let authority = authorities.swap_remove(earliest.unwrap_or(0));
+
+        // One challenge type may be blocked, so each failure puts another type first.
         let mut challenges = acme.challenges_for(hosts).to_vec();
         let turn = failures as usize % challenges.len();
         challenges.rotate_left(turn);
+
         OrderPlan {
             at: allowed_at(&authority),
             authority,
@@ -83,11 +86,10 @@ impl ManagedCertificate {
 
     /// Returns the time from which a new certificate is needed, regardless of failures.
     fn due_at(&self, acme: &AcmeSpec) -> WallTime {
-        let Some(current) = self
-            .current
-            .as_ref()
-            .filter(|_| !self.is_requested && self.order.is_none())
-        else {
+        if self.is_requested || self.order.is_some() {
+            return WallTime(0);
+        }
+        let Some(current) = &self.current else {
             return WallTime(0);
         };
 
@@ -102,13 +104,13 @@ impl ManagedCertificate {
         } else {
             self.renew_at
         };
-        let oldest = self
-            .issuances
-            .first()
-            .filter(|_| self.issuances.len() >= ISSUANCES_MAX);
-        oldest.map_or(wanted, |oldest| {
-            wanted.max(oldest.plus(ISSUANCE_PERIOD.min(current.lifetime())))
-        })
+        if self.issuances.len() < ISSUANCES_MAX {
+            return wanted;
+        }
+
+        // The limit is reached, so the oldest issuance must leave the period first.
+        let period = ISSUANCE_PERIOD.min(current.lifetime());
+        wanted.max(self.issuances[0].plus(period))
     }
 
     /// Makes a certificate the current one, and ends the order. `random` spreads the renewals.
@@ -124,8 +126,11 @@ impl ManagedCertificate {
         if !self.is_key_lost {
             self.previous = replaced;
         }
-        (self.window, self.order, self.failure) = (None, None, None);
-        (self.is_key_lost, self.is_requested) = (false, false);
+        self.window = None;
+        self.order = None;
+        self.failure = None;
+        self.is_key_lost = false;
+        self.is_requested = false;
         self.rate_limits.retain(|_, until| *until > now);
     }
 
@@ -162,9 +167,13 @@ impl ManagedCertificate {
     /// renewal is overdue.
     pub fn needs_attention(&self, now: WallTime) -> bool {
         let failures = self.failure.as_ref().map_or(0, |failure| failure.count);
-        let Some(current) = self.current.as_ref().filter(|_| !self.is_key_lost) else {
+        if self.is_key_lost {
+            return failures > 0;
+        }
+        let Some(current) = &self.current else {
             return failures > 0;
         };
+
         let is_late = current.expires.since(now) < current.lifetime() / 4;
         let is_overdue = failures > 0 || now.since(self.renew_at) > current.lifetime() / 20;
         failures >= FAILURES_FOR_ALARM || (is_late && is_overdue)
@@ -186,17 +195,15 @@ pub fn choose_issuer(state: &AcmeState, reachable: &[NodeId]) -> Option<NodeId> 
         .values()
         .any(|it| it.order.is_some() && it.failure.is_none());
 
-    let stays = |issuer: &NodeId| {
-        reachable.contains(issuer) && (suspect != Some(*issuer) || has_running_order)
-    };
-    let next = || {
-        reachable
-            .iter()
-            .find(|node| Some(**node) > state.issuer)
-            .or(reachable.first())
-            .copied()
-    };
-    state.issuer.filter(stays).or_else(next)
+    if let Some(issuer) = state.issuer
+        && reachable.contains(&issuer)
+        && (suspect != Some(issuer) || has_running_order)
+    {
+        return Some(issuer);
+    }
+
+    let next = reachable.iter().find(|node| Some(**node) > state.issuer);
+    next.or(reachable.first()).copied()
 }
 
 #[cfg(test)]

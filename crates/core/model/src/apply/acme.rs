@@ -19,19 +19,19 @@ impl State {
     ) -> HandlerResult {
         let spec = self.spec.clone().ok_or(Refusal::NoSpec)?;
         let wanted = spec.acme_certificates();
-        let is_wanted = |hosts: &HostNames| {
-            wanted
-                .contains(hosts)
-                .then_some(())
-                .ok_or_else(|| Refusal::UnknownCertificate(hosts.clone()))
+        let check_wanted = |hosts: &HostNames| {
+            if !wanted.contains(hosts) {
+                return Err(Refusal::UnknownCertificate(hosts.clone()));
+            }
+            Ok(())
         };
 
         let mut events = Vec::new();
         match command {
             AcmeCommand::AppointIssuer { node } => {
-                spec.node(*node)
-                    .filter(|node| node.kind.serves())
-                    .ok_or(Refusal::UnknownNode(*node))?;
+                if !spec.node(*node).is_some_and(|node| node.kind.serves()) {
+                    return Err(Refusal::UnknownNode(*node));
+                }
                 if self.acme.issuer.replace(*node) == Some(*node) {
                     return UNCHANGED;
                 }
@@ -73,7 +73,9 @@ impl State {
                 record,
             } => {
                 self.check_issuer(*issuer)?;
-                is_wanted(hosts)?;
+                check_wanted(hosts)?;
+
+                // An update that rests on an older record would undo a newer step.
                 let expected = record.revision;
                 let actual = self.managed_certificate(hosts).revision;
                 if expected != actual {
@@ -87,7 +89,7 @@ impl State {
                 ));
             }
             AcmeCommand::Renew { certificates } => {
-                certificates.iter().try_for_each(is_wanted)?;
+                certificates.iter().try_for_each(check_wanted)?;
                 events.extend(
                     certificates
                         .iter()
@@ -135,13 +137,15 @@ impl State {
         }
     }
 
-    /// An order that runs without failures already is the renewal.
+    /// Marks a certificate for renewal. Returns `None` if a renewal is due or runs without
+    /// failures.
     fn request_renewal(&mut self, revision: Revision, hosts: &HostNames) -> Option<Event> {
         let mut record = self.managed_certificate(hosts);
         if record.failure.is_none() && (record.order.is_some() || record.is_requested) {
             return None;
         }
-        (record.is_requested, record.failure) = (true, None);
+        record.is_requested = true;
+        record.failure = None;
         Some(self.put_certificate(revision, hosts, record))
     }
 
@@ -184,7 +188,8 @@ impl State {
         self.acme.certificates.retain(|hosts, record| {
             if !wanted.contains(hosts) && (record.order.is_some() || record.failure.is_some()) {
                 let record = Arc::make_mut(record);
-                (record.order, record.failure) = (None, None);
+                record.order = None;
+                record.failure = None;
             }
             wanted.contains(hosts) || record.is_available(now)
         });

@@ -21,6 +21,7 @@ impl State {
         at: WallTime,
         to: WallTime,
     ) -> (Effect, Vec<Event>) {
+        // `after` counts the corrections that the proposer knew, so none is applied twice.
         if after != self.clock_corrections {
             return (Effect::Unchanged, Vec::new());
         }
@@ -45,15 +46,15 @@ impl State {
 
     /// Changes the deadlines, and the times from which a running interval is measured.
     fn change_timers(&mut self, change: &impl Fn(&mut WallTime)) {
-        self.pause
-            .iter_mut()
-            .for_each(|pause| change(&mut pause.until));
-        self.drill
-            .iter_mut()
-            .for_each(|drill| change(&mut drill.until));
-        self.trial
-            .iter_mut()
-            .for_each(|trial| change(&mut trial.until));
+        if let Some(pause) = &mut self.pause {
+            change(&mut pause.until);
+        }
+        if let Some(drill) = &mut self.drill {
+            change(&mut drill.until);
+        }
+        if let Some(trial) = &mut self.trial {
+            change(&mut trial.until);
+        }
 
         let lasting = Arc::make_mut(&mut self.outages.entries)
             .iter_mut()
@@ -63,20 +64,21 @@ impl State {
         self.lost_incarnations
             .values_mut()
             .for_each(|lost| change(&mut lost.at));
-        self.redis
-            .switch
-            .iter_mut()
-            .for_each(|switch| change(&mut switch.since));
+        if let Some(switch) = &mut self.redis.switch {
+            change(&mut switch.since);
+        }
 
         change_all(&mut self.drains, |drain| {
-            drain.deadline.iter_mut().for_each(change)
+            drain.deadline.iter_mut().for_each(change);
         });
         change_all(&mut self.sessions.pins, |pin| change(&mut pin.touched));
         change_all(&mut self.floating_ips, |ip| {
-            ip.operation
-                .iter_mut()
-                .for_each(|operation| change_steps(operation, change));
-            ip.call.iter_mut().for_each(|call| change(&mut call.since));
+            if let Some(operation) = &mut ip.operation {
+                change_steps(operation, change);
+            }
+            if let Some(call) = &mut ip.call {
+                change(&mut call.since);
+            }
             if ip.failed_owners != FailedOwners::default() {
                 change(&mut ip.failed_owners.last);
             }
@@ -85,12 +87,14 @@ impl State {
 
     /// Changes the times of past events.
     fn change_records(&mut self, change: &impl Fn(&mut WallTime)) {
-        self.pause
-            .iter_mut()
-            .for_each(|pause| change(&mut pause.since));
-        self.drill
-            .iter_mut()
-            .for_each(|drill| change(&mut drill.since));
+        if let Some(pause) = &mut self.pause {
+            change(&mut pause.since);
+        }
+        if let Some(drill) = &mut self.drill {
+            change(&mut drill.since);
+        }
+
+        // An outage that has ended keeps its length.
         change(&mut self.outages.since);
         for outage in Arc::make_mut(&mut self.outages.entries) {
             if let Some(ended) = &mut outage.ended {
@@ -100,38 +104,35 @@ impl State {
             }
         }
 
-        self.nodes
-            .values_mut()
-            .for_each(|node| change(&mut node.since));
-        self.ticket_keys
-            .iter_mut()
-            .for_each(|key| change(&mut key.since));
-        self.earlier_specs
-            .iter_mut()
-            .for_each(|spec| change(&mut spec.until));
+        for node in self.nodes.values_mut() {
+            change(&mut node.since);
+        }
+        for key in &mut self.ticket_keys {
+            change(&mut key.since);
+        }
+        for spec in &mut self.earlier_specs {
+            change(&mut spec.until);
+        }
+        for withdrawal in self.withdrawn_certificates.values_mut() {
+            change(&mut withdrawal.since);
+        }
 
-        self.withdrawn_certificates
-            .values_mut()
-            .for_each(|withdrawal| change(&mut withdrawal.since));
-        self.redis
-            .primary
-            .iter_mut()
-            .for_each(|primary| change(&mut primary.since));
-
-        self.redis
-            .moves
-            .iter_mut()
-            .flat_map(|made| [&mut made.began, &mut made.ended])
-            .for_each(change);
-        self.drills
-            .iter_mut()
-            .flat_map(|drill| [&mut drill.since, &mut drill.ended])
-            .for_each(change);
+        if let Some(primary) = &mut self.redis.primary {
+            change(&mut primary.since);
+        }
+        for redis_move in &mut self.redis.moves {
+            change(&mut redis_move.began);
+            change(&mut redis_move.ended);
+        }
+        for drill in &mut self.drills {
+            change(&mut drill.since);
+            change(&mut drill.ended);
+        }
 
         change_all(&mut self.drains, |drain| change(&mut drain.since));
         change_all(&mut self.verdicts, |verdict| change(&mut verdict.since));
         change_all(&mut self.announced, |announced| {
-            change(&mut announced.since)
+            change(&mut announced.since);
         });
         change_all(&mut self.floating_ips, |ip| {
             let former = ip
@@ -145,10 +146,9 @@ impl State {
         });
 
         for operation in self.history.iter_mut().map(Arc::make_mut) {
-            operation
-                .from
-                .iter_mut()
-                .for_each(|owner| change(&mut owner.since));
+            if let Some(owner) = &mut operation.from {
+                change(&mut owner.since);
+            }
             change_steps(operation, change);
         }
     }

@@ -72,10 +72,9 @@ impl State {
         }
 
         let now = self.wall;
-        self.floating_ips[ip]
-            .closure
-            .iter_mut()
-            .for_each(|closure| closure.ended = Some(now));
+        if let Some(closure) = &mut self.floating_ips[ip].closure {
+            closure.ended = Some(now);
+        }
 
         let why = why.chars().take(CAUSE_LENGTH_MAX).collect();
         (

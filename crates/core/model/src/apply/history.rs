@@ -11,16 +11,16 @@ impl State {
     /// Appends a finished move, and drops old ones beyond the limit.
     pub(super) fn remember_operation(&mut self, operation: Operation) {
         self.history.push_back(Arc::new(operation));
-        let addresses = self
-            .spec
-            .as_ref()
-            .filter(|_| self.format >= Format::SCALE)
-            .map(|spec| &spec.floating_ips);
-        let Some(addresses) = addresses else {
-            if self.history.len() > HISTORY_MAX {
-                self.history.pop_front();
+
+        let addresses = match &self.spec {
+            Some(spec) if self.format >= Format::SCALE => &spec.floating_ips,
+            // Older formats have one limit for all addresses.
+            _ => {
+                if self.history.len() > HISTORY_MAX {
+                    self.history.pop_front();
+                }
+                return;
             }
-            return;
         };
 
         // The controller judges an owner by the last moves of its address, so another address must

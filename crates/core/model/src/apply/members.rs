@@ -5,7 +5,7 @@ use super::HandlerResult;
 use super::refusal::Refusal;
 use crate::apply::Effect;
 use crate::certificates::{CertificateSerial, REASON_LENGTH_MAX, WITHDRAWN_MAX, Withdrawal};
-use crate::disabled_rules::{DisabledRule, DisabledRules};
+use crate::disabled_rules::DisabledRule;
 use crate::event::Event;
 use crate::format::Format;
 use crate::ids::NodeId;
@@ -30,14 +30,21 @@ fn id_reused_by_other_machine(known: &ClusterSpec, node: &NodeSpec) -> Option<Re
     let has_moved = known
         .node(node.id)
         .is_some_and(|member| member.peer != node.peer);
-    id_in_use(known, node).filter(|_| has_moved)
+    if !has_moved {
+        return None;
+    }
+    id_in_use(known, node)
 }
 
 impl State {
     /// Rejects a node with the id of another member. Older formats replaced the member.
     pub(super) fn id_is_free(&self, known: &ClusterSpec, node: &NodeSpec) -> Result<(), Refusal> {
-        let knows = self.format >= Format::AVAILABILITY;
-        id_in_use(known, node).filter(|_| knows).map_or(Ok(()), Err)
+        if self.format >= Format::AVAILABILITY
+            && let Some(refusal) = id_in_use(known, node)
+        {
+            return Err(refusal);
+        }
+        Ok(())
     }
 
     /// Rejects a specification that gives a member's id to another machine.
@@ -124,12 +131,13 @@ impl State {
         }
 
         self.spec.as_ref().ok_or(Refusal::NoSpec)?;
-        if !self.members_read(format)
-            && !DisabledRules::for_thread().has(DisabledRule::FormatRaisedTooEarly)
-        {
+        let is_supported = self.members_read(format);
+        let is_supported = DisabledRule::FormatRaisedTooEarly.hook(is_supported, true);
+        if !is_supported {
             return Err(Refusal::FormatUnsupported(format));
         }
 
+        // Older formats record no outages, so the record begins now.
         if self.format < Format::EXCLUSIONS && format >= Format::EXCLUSIONS {
             self.outages.since = self.wall;
         }

@@ -52,6 +52,7 @@ impl State {
                 result,
                 detail,
             } => {
+                // Only `CompleteFence` and `Assign` finish these steps, and record their results.
                 if matches!(step, Step::Fence | Step::Move) {
                     return Err(Refusal::WrongStep {
                         operation: *operation,
@@ -114,7 +115,7 @@ impl State {
                 operation,
                 detail,
             } => self.abort(ip, *operation, detail),
-            _ => unreachable!("carry_out sends only the commands listed above"),
+            _ => unreachable!("execute sends only the commands listed above"),
         }
     }
 
@@ -132,13 +133,14 @@ impl State {
     }
 
     /// Whether the specification names this address.
-    fn names(&self, ip: &FloatingIpName) -> bool {
+    fn is_in_spec(&self, ip: &FloatingIpName) -> bool {
         self.spec
             .as_ref()
             .is_some_and(|spec| spec.floating_ip(ip).is_some())
     }
 
-    fn live(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Refusal> {
+    /// Rejects a target that has restarted since the decision, or that may own no address.
+    fn check_target(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Refusal> {
         let is_current = self
             .nodes
             .get(&node)
@@ -155,6 +157,7 @@ impl State {
         }
     }
 
+    /// Opens the journal of a move, and counts an automatic failover for the breaker.
     fn begin_operation(
         &mut self,
         revision: Revision,
@@ -181,11 +184,11 @@ impl State {
 
         // An address removed from the specification can only be taken from its owner: the move is
         // fenced, then aborted.
-        if !self.names(ip) && self.owner(ip).is_none() {
+        if !self.is_in_spec(ip) && self.owner(ip).is_none() {
             return Err(Refusal::UnknownFloatingIp(ip.clone()));
         }
 
-        self.live(*target, *target_incarnation)?;
+        self.check_target(*target, *target_incarnation)?;
         let entry = self.floating_ip_mut(ip)?;
         if let Some(running) = &entry.operation {
             return Err(Refusal::OperationRunning(running.id));
@@ -199,21 +202,25 @@ impl State {
             });
         }
 
-        let left = entry.owner.clone();
+        let old_owner = entry.owner.clone();
         // A graceful stop is not a failure, because a rolling upgrade must not open the breaker.
-        let failed = *kind == OperationKind::Failover && *reason != Reason::OwnerStopped;
-        let is_counted = left
+        let is_automatic_failover = *kind == OperationKind::Failover
+            && *reason != Reason::OwnerStopped
+            && proposal.is_by_controller();
+        let is_counted = old_owner
             .as_ref()
             .is_some_and(|owner| self.is_counted(owner, *reason, now));
-        let counts = failed && proposal.is_by_controller() && !is_counted;
+        let counts_for_breaker = is_automatic_failover && !is_counted;
 
         // Blocking the replacement of an owner that is gone would cause an outage.
-        if counts && (self.format < Format::AVAILABILITY || reason.leaves_living_owner()) {
+        if counts_for_breaker
+            && (self.format < Format::AVAILABILITY || reason.leaves_living_owner())
+        {
             self.check_breaker()?;
         }
 
-        let left = left.filter(|_| self.format >= Format::AVAILABILITY);
-        if let Some(owner) = &left {
+        let tracks_failed_owners = self.format >= Format::AVAILABILITY;
+        if tracks_failed_owners && let Some(owner) = &old_owner {
             self.note_failure(ip, owner, *reason, proposal)?;
         }
 
@@ -263,14 +270,18 @@ impl State {
             ended: None,
         });
 
-        if counts {
+        if counts_for_breaker {
             if self.automatic_failovers.len() >= AUTOMATIC_FAILOVERS_MAX {
                 self.automatic_failovers.pop_front();
             }
             self.automatic_failovers.push_back(now);
         }
 
-        if let Some(owner) = left.filter(|_| failed && proposal.is_by_controller()) {
+        // The breaker counts the loss of a process once, however many addresses it owned.
+        if tracks_failed_owners
+            && is_automatic_failover
+            && let Some(owner) = old_owner
+        {
             self.lost_incarnations.insert(
                 owner.node,
                 LostIncarnation {
@@ -311,6 +322,7 @@ impl State {
         if served || !proposal.is_by_controller() {
             *failed = FailedOwners::default();
         }
+
         let by_choice = matches!(reason, Reason::Reconfigured | Reason::Preference);
         if proposal.is_by_controller() && !by_choice && (!served || reason == Reason::Unreachable) {
             failed.add(owner, now);
@@ -334,12 +346,13 @@ impl State {
         })
     }
 
+    /// Makes the target the owner under a new token, provided that the old owner is fenced.
     fn assign(&mut self, ip: &FloatingIpName, id: OperationId) -> HandlerResult {
         let now = self.wall;
         let generation = self.generation;
-        let named = self.names(ip);
+        let is_in_spec = self.is_in_spec(ip);
         let operation = self.running(ip, id)?;
-        if !named {
+        if !is_in_spec {
             return Err(Refusal::UnknownFloatingIp(ip.clone()));
         }
 
@@ -354,12 +367,11 @@ impl State {
         if operation.fence.is_none() {
             return Err(Refusal::NotFenced(id));
         }
+        self.check_target(target, incarnation)?;
 
-        self.live(target, incarnation)?;
         self.moves = Epoch(self.moves.0 + 1);
         let entry = self.floating_ip_mut(ip)?;
         entry.epoch = Epoch(entry.epoch.0 + 1);
-
         let token = Token {
             generation,
             epoch: entry.epoch,
@@ -381,22 +393,18 @@ impl State {
         let detail = format!("{} has token {token}", self.name_in_journal(target));
         let operation = self.running(ip, id)?;
         operation.token = Some(token);
-        for (step, finished) in [
-            (Step::Move, Some((now, StepResult::Done))),
-            (Step::Observe, None),
-        ] {
-            let detail = if finished.is_some() {
-                detail.clone()
-            } else {
-                String::new()
-            };
-            operation.steps.push(StepRecord {
-                step,
-                started: now,
-                finished,
-                detail,
-            });
-        }
+        operation.steps.push(StepRecord {
+            step: Step::Move,
+            started: now,
+            finished: Some((now, StepResult::Done)),
+            detail: detail.clone(),
+        });
+        operation.steps.push(StepRecord {
+            step: Step::Observe,
+            started: now,
+            finished: None,
+            detail: String::new(),
+        });
 
         let events = vec![
             Event::OwnerChanged {
@@ -429,7 +437,7 @@ impl State {
         (target, incarnation): (NodeId, Incarnation),
         detail: &str,
     ) -> HandlerResult {
-        self.live(target, incarnation)?;
+        self.check_target(target, incarnation)?;
         let name = self.name_in_journal(target);
         let operation = self.running(ip, id)?;
         if operation.token.is_some() {
@@ -521,7 +529,7 @@ impl Operation {
         let last = self.steps.last();
         let in_order = last.is_some_and(|last| last.finished.is_some() && last.step < step);
         let allowed = match step {
-            // begun by other commands
+            // Other commands begin these steps.
             Step::Decide | Step::Drain | Step::Move | Step::Observe => false,
             Step::Fence => self.fence.is_none(),
             Step::Announce | Step::Verify => self.token.is_some(),

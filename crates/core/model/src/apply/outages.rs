@@ -53,13 +53,19 @@ impl State {
     fn forget_old_outages(&mut self) {
         let entries = Arc::make_mut(&mut self.outages.entries);
         let from = self.wall.minus(OUTAGES_WINDOW);
-        while let Some((ended, place)) = entries
-            .iter()
-            .enumerate()
-            .filter_map(|(place, outage)| Some((outage.ended?, place)))
-            .min()
-            && (ended < from || entries.len() > OUTAGES_MAX)
-        {
+        loop {
+            let ends = entries
+                .iter()
+                .enumerate()
+                .filter_map(|(place, outage)| Some((outage.ended?, place)));
+            let Some((ended, place)) = ends.min() else {
+                return;
+            };
+            if ended >= from && entries.len() <= OUTAGES_MAX {
+                return;
+            }
+
+            // The record is complete only since the end of the last outage that it dropped.
             entries.remove(place);
             self.outages.since = self.outages.since.max(ended);
         }

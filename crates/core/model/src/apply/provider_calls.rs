@@ -15,12 +15,12 @@ impl State {
         match command {
             Command::SendProviderCall { ip, .. } => self.order_provider_call(ip, command),
             Command::RecallProviderCall { ip, call } => {
-                let under_way = call_in_progress(self.provider_call_entry(ip)?, *call)?;
-                if under_way.recalled {
+                let in_progress = call_in_progress(self.provider_call_entry(ip)?, *call)?;
+                if in_progress.recalled {
                     return Ok((Effect::Unchanged, Vec::new()));
                 }
 
-                under_way.recalled = true;
+                in_progress.recalled = true;
                 Ok((
                     Effect::Done,
                     vec![Event::ProviderCallRecalled {
@@ -32,6 +32,7 @@ impl State {
             Command::EndProviderCall { ip, call, end } => {
                 let entry = self.provider_call_entry(ip)?;
                 let known = call_in_progress(entry, *call)?;
+                // A call that was not recalled may still start, so waiting proves nothing.
                 if *end == ProviderCallOutcome::WaitedOut && !known.recalled {
                     return Err(Refusal::ProviderCallNotRecalled(*call));
                 }
@@ -46,7 +47,7 @@ impl State {
                     }],
                 ))
             }
-            _ => unreachable!("carry_out sends only the commands listed above"),
+            _ => unreachable!("execute sends only the commands listed above"),
         }
     }
 

@@ -30,36 +30,30 @@ impl State {
                 permit,
                 loss,
             } => {
-                self.redis_after(*after)?;
+                self.check_redis_token(*after)?;
                 let token = Token {
                     generation: self.generation,
                     epoch: Epoch(self.redis.epoch.0 + 1),
                 };
 
-                let node = *node;
-                let incarnation = *incarnation;
-                let mode = *mode;
-                let permit = *permit;
-                self.appoint_redis(
-                    RedisPrimary {
-                        node,
-                        incarnation,
-                        token,
-                        since: now,
-                        mode,
-                        permit,
-                    },
-                    *loss,
-                )
+                let primary = RedisPrimary {
+                    node: *node,
+                    incarnation: *incarnation,
+                    token,
+                    since: now,
+                    mode: *mode,
+                    permit: *permit,
+                };
+                self.appoint_redis(primary, *loss)
             }
             RedisCommand::SetMode { token, mode } => {
-                self.redis_after(Some(*token))?;
+                self.check_redis_token(Some(*token))?;
                 self.set_redis_mode(*mode)
             }
         }
     }
 
-    fn redis_after(&self, given: Option<Token>) -> Result<(), Refusal> {
+    fn check_redis_token(&self, given: Option<Token>) -> Result<(), Refusal> {
         let current = self.redis.token();
         if given == current {
             Ok(())
@@ -68,7 +62,7 @@ impl State {
         }
     }
 
-    fn has_redis(&self, node: NodeId) -> Result<(), Refusal> {
+    fn check_redis_server(&self, node: NodeId) -> Result<(), Refusal> {
         let spec = self.spec.as_ref().ok_or(Refusal::NoSpec)?;
         if spec.redis_server(node).is_some() {
             Ok(())
@@ -85,8 +79,10 @@ impl State {
         to: Option<NodeId>,
         why: &str,
     ) -> HandlerResult {
-        self.redis_after(from)?;
-        to.map_or(Ok(()), |to| self.has_redis(to))?;
+        self.check_redis_token(from)?;
+        if let Some(to) = to {
+            self.check_redis_server(to)?;
+        }
         if self.redis.primary.is_none() || self.redis.switch.is_some() {
             return Err(Refusal::RedisSwitching);
         }
@@ -109,7 +105,7 @@ impl State {
     }
 
     fn fence_redis(&mut self, token: Token) -> HandlerResult {
-        self.redis_after(Some(token))?;
+        self.check_redis_token(Some(token))?;
         let Some(switch) = &mut self.redis.switch else {
             return Err(Refusal::RedisInUse);
         };
@@ -127,7 +123,7 @@ impl State {
             since,
             ..
         } = primary;
-        self.has_redis(node)?;
+        self.check_redis_server(node)?;
 
         // Endpoints may still be using the previous primary.
         if self.redis.primary.is_some()
@@ -171,17 +167,16 @@ impl State {
     }
 
     fn set_redis_mode(&mut self, mode: RedisMode) -> HandlerResult {
-        let Some(primary) = self
-            .redis
-            .primary
-            .as_mut()
-            .filter(|_| self.redis.switch.is_none())
-        else {
+        if self.redis.switch.is_some() {
+            return Err(Refusal::RedisSwitching);
+        }
+        let Some(primary) = &mut self.redis.primary else {
             return Err(Refusal::RedisSwitching);
         };
         if primary.mode == mode {
             return Ok((Effect::Unchanged, Vec::new()));
         }
+
         primary.mode = mode;
         Ok((Effect::Done, vec![Event::RedisModeSet { mode }]))
     }

@@ -1,8 +1,8 @@
 //! Checks that precede every command, and the records behind them: request ids and the revisions of
 //! objects.
 
+use super::Admission;
 use super::refusal::Refusal;
-use super::{Effect, HandlerResult};
 use crate::command::{Command, Proposal};
 use crate::event::Event;
 use crate::format::Format;
@@ -49,15 +49,12 @@ impl State {
         }
     }
 
-    /// Checks the request id, the required format and the expected revisions. `None` admits the
-    /// command.
-    pub(super) fn admit(&self, proposal: &Proposal) -> Option<HandlerResult> {
-        if let Some(earlier) = proposal
-            .request
-            .as_ref()
-            .and_then(|id| self.earlier_call(id).transpose())
+    /// Checks the request id, the required format and the expected revisions.
+    pub(super) fn admit(&self, proposal: &Proposal) -> Result<Admission, Refusal> {
+        if let Some(id) = &proposal.request
+            && let Some(revision) = self.earlier_call(id)?
         {
-            return Some(earlier.map(|revision| (Effect::Repeated(revision), Vec::new())));
+            return Ok(Admission::Repeated(revision));
         }
 
         let required = proposal.required_format();
@@ -67,31 +64,30 @@ impl State {
         let raises =
             matches!(proposal.command, Command::RaiseFormat { format } if format == required);
         if required > self.format && !first && !raises {
-            return Some(Err(Refusal::FormatTooNew(required)));
+            return Err(Refusal::FormatTooNew(required));
         }
 
-        if let Some(expected) = proposal
-            .expected_revision
-            .filter(|expected| *expected != self.revision)
+        if let Some(expected) = proposal.expected_revision
+            && expected != self.revision
         {
-            return Some(Err(Refusal::RevisionMismatch {
+            return Err(Refusal::RevisionMismatch {
                 expected,
                 actual: self.revision,
-            }));
+            });
         }
 
-        proposal
-            .preconditions
-            .iter()
-            .find_map(|Precondition { object, revision }| {
-                let (object, expected, actual) =
-                    (object.clone(), *revision, self.revision_of(object));
-                (expected != actual).then_some(Err(Refusal::ObjectChanged {
-                    object,
-                    expected,
+        for Precondition { object, revision } in &proposal.preconditions {
+            let actual = self.revision_of(object);
+            if actual != *revision {
+                return Err(Refusal::ObjectChanged {
+                    object: object.clone(),
+                    expected: *revision,
                     actual,
-                }))
-            })
+                });
+            }
+        }
+
+        Ok(Admission::New)
     }
 
     pub(super) fn remember_request(&mut self, request: RequestId) {
@@ -99,7 +95,12 @@ impl State {
         if requests.len() >= REQUESTS_MAX {
             requests.pop_front();
         }
-        let digest = request.digest.filter(|_| self.format >= Format::API);
+
+        let digest = if self.format >= Format::API {
+            request.digest
+        } else {
+            None
+        };
         requests.push_back((request.with_digest(digest), self.revision));
     }
 
@@ -110,12 +111,19 @@ impl State {
         former: Option<&Arc<ClusterSpec>>,
         events: &[Event],
     ) {
-        let Some(spec) = self.spec.clone().filter(|_| self.format >= Format::API) else {
+        if self.format < Format::API {
+            return;
+        }
+        let Some(spec) = self.spec.clone() else {
             return;
         };
 
         // The first command of the format gives every object a revision.
-        let former = former.filter(|_| !self.object_revisions.is_empty());
+        let former = if self.object_revisions.is_empty() {
+            None
+        } else {
+            former
+        };
         if !former.is_some_and(|former| Arc::ptr_eq(former, &spec)) {
             self.object_revisions =
                 self.revisions_after_spec_change(former.map(Arc::as_ref), &spec);

@@ -2,7 +2,7 @@
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
-use crate::disabled_rules::{DisabledRule, DisabledRules};
+use crate::disabled_rules::DisabledRule;
 use crate::event::Event;
 use crate::format::Format;
 use crate::ids::{Revision, RoomKey, Token, UpstreamName};
@@ -14,8 +14,9 @@ impl State {
     /// Rejects a token that is older than the newest one seen.
     fn admit_session_token(&self, given: Token) -> Result<(), Refusal> {
         let seen = self.session_token();
-        let forgets = DisabledRules::for_thread().has(DisabledRule::ForgetTokenCheck);
-        if given < seen && !forgets {
+        let is_stale = given < seen;
+        let is_stale = DisabledRule::ForgetTokenCheck.hook(is_stale, false);
+        if is_stale {
             Err(Refusal::StaleToken { given, seen })
         } else {
             Ok(())
@@ -39,8 +40,9 @@ impl State {
         if !self.upstream_names()?.contains(upstream) {
             return Err(Refusal::UnknownUpstream(upstream.clone()));
         }
-
         self.admit_session_token(token)?;
+
+        // The first writer wins, unless this one names the upstream that it replaces.
         if let Some(known) = self.sessions.pins.get(&room)
             && Some(&known.upstream) != replace
         {

@@ -48,11 +48,11 @@ impl State {
             }
 
             for node in &spec.nodes {
-                keeps_its_vote(&known, node)?;
+                check_vote_is_kept(&known, node)?;
             }
             self.ids_keep_their_machines(&known, spec)?;
             if self.format < Format::AVAILABILITY {
-                self.floating_ips_may_change(&known, spec)?;
+                self.check_floating_ip_changes(&known, spec)?;
             }
 
             if let Some(primary) = self.redis.primary.as_ref().map(|primary| primary.node)
@@ -73,25 +73,23 @@ impl State {
 
     /// Adds the current specification to the history, for rollbacks.
     fn remember_spec(&mut self, replaced_by: &str) {
-        let Some(spec) = self
-            .wanted_spec()
-            .cloned()
-            .filter(|_| self.format >= Format::EDGE)
-        else {
+        if self.format < Format::EDGE {
+            return;
+        }
+        let Some(spec) = self.wanted_spec().cloned() else {
             return;
         };
 
-        let revision = self.spec_revision;
-        let until = self.wall;
         self.earlier_specs.push_back(EarlierSpec {
-            revision,
-            until,
+            revision: self.spec_revision,
+            until: self.wall,
             replaced_by: replaced_by.to_owned(),
             spec,
         });
 
         let bytes = |earlier: &EarlierSpec| to_json(&*earlier.spec).len();
         let mut sum: usize = self.earlier_specs.iter().map(bytes).sum();
+        // The newest one stays at any size, so that a rollback is possible. Older formats drop it.
         let kept_min = usize::from(self.format >= Format::SCALE);
         while self.earlier_specs.len() > EARLIER_SPECS_MAX
             || (sum > EARLIER_SPECS_BYTES_MAX && self.earlier_specs.len() > kept_min)
@@ -148,12 +146,17 @@ impl State {
         wanted: Arc<ClusterSpec>,
         addresses: Option<Vec<FloatingIpSpec>>,
     ) {
-        let in_force = addresses.map(|floating_ips| ClusterSpec {
-            floating_ips,
-            ..ClusterSpec::clone(&wanted)
-        });
-        self.pending_spec = in_force.is_some().then(|| Arc::clone(&wanted));
-        self.install_spec(in_force.map_or(wanted, Arc::new));
+        if let Some(floating_ips) = addresses {
+            let in_force = ClusterSpec {
+                floating_ips,
+                ..ClusterSpec::clone(&wanted)
+            };
+            self.pending_spec = Some(wanted);
+            self.install_spec(Arc::new(in_force));
+        } else {
+            self.pending_spec = None;
+            self.install_spec(wanted);
+        }
     }
 
     /// Returns the floating IPs that can be in force now; `None` if they are those of the
@@ -163,10 +166,11 @@ impl State {
     /// address waits while it may be held under another name, because its own entry has no owner
     /// and would be assigned immediately.
     fn addresses_in_force(&self, wanted: &ClusterSpec) -> Option<Vec<FloatingIpSpec>> {
-        let known = self
-            .spec
-            .as_ref()
-            .filter(|_| self.format >= Format::AVAILABILITY)?;
+        if self.format < Format::AVAILABILITY {
+            return None;
+        }
+
+        let known = self.spec.as_ref()?;
         let held: Vec<_> = self
             .floating_ips
             .iter()
@@ -185,12 +189,13 @@ impl State {
             .collect();
 
         // Removed under an earlier format and not fenced yet, so its address is not recorded.
-        let unnamed = held.iter().any(|name| known.floating_ip(name).is_none());
-        let waits = |ip: &&FloatingIpSpec| {
-            let comes = known
+        let holds_unknown_address = held.iter().any(|name| known.floating_ip(name).is_none());
+        let must_wait = |ip: &&FloatingIpSpec| {
+            let is_new_or_changed = known
                 .floating_ip(&ip.name)
                 .is_none_or(|old| !same_address_and_provider(old, ip));
-            comes && (unnamed || kept.iter().any(|old| old.address == ip.address))
+            is_new_or_changed
+                && (holds_unknown_address || kept.iter().any(|old| old.address == ip.address))
         };
 
         let mut addresses: Vec<_> = wanted
@@ -198,7 +203,7 @@ impl State {
             .iter()
             .filter_map(|ip| match kept.iter().find(|old| old.name == ip.name) {
                 Some(old) => Some(FloatingIpSpec::clone(old)),
-                None => (!waits(&ip)).then(|| ip.clone()),
+                None => (!must_wait(&ip)).then(|| ip.clone()),
             })
             .collect();
 
@@ -210,17 +215,19 @@ impl State {
     }
 
     pub(super) fn forget_longer_leases(&mut self, spec_changed: Revision) -> (Effect, Vec<Event>) {
-        let spec = self
-            .spec
-            .as_ref()
-            .filter(|_| self.spec_changed() == spec_changed);
-        match spec.map(|spec| LeaseBound::of(&spec.timing())) {
-            Some(bound) if bound != self.lease_bound() => {
-                self.longest = bound;
-                (Effect::Done, Vec::new())
-            }
-            _ => (Effect::Unchanged, Vec::new()),
+        let Some(spec) = &self.spec else {
+            return (Effect::Unchanged, Vec::new());
+        };
+
+        // After a later change, leases may run that the proposer has not waited for.
+        let is_outdated = self.spec_changed() != spec_changed;
+        let bound = LeaseBound::of(&spec.timing());
+        if is_outdated || bound == self.lease_bound() {
+            return (Effect::Unchanged, Vec::new());
         }
+
+        self.longest = bound;
+        (Effect::Done, Vec::new())
     }
 
     /// Makes every node a candidate again for every address.
@@ -239,6 +246,7 @@ impl State {
     pub(super) fn install_spec(&mut self, written: Arc<ClusterSpec>) {
         // The previous specification counts too, because it may predate this record.
         self.longest = self.lease_bound().or(LeaseBound::of(&written.timing()));
+
         let former = self.spec_as_written().cloned();
         self.resolved.retain(|name, _| {
             let former = former.as_ref().and_then(|spec| spec.upstream(name));
@@ -283,7 +291,7 @@ impl State {
     /// a rename or a change of address, the new entry would have no owner and be assigned while the
     /// old owner still answers. So a held address cannot change, and no address is added while a
     /// held one is being removed.
-    fn floating_ips_may_change(
+    fn check_floating_ip_changes(
         &self,
         known: &ClusterSpec,
         new: &ClusterSpec,
@@ -291,14 +299,17 @@ impl State {
         let same = |ip: &FloatingIpSpec| {
             known
                 .floating_ip(&ip.name)
-                .is_some_and(|known| same_address(known, ip))
+                .is_some_and(|known| same_address_ports_and_provider(known, ip))
         };
         let coming: Vec<_> = new.floating_ips.iter().filter(|ip| !same(ip)).collect();
+
         for (name, entry) in &self.floating_ips {
             let leaves = new.floating_ip(name).is_none();
             let changes = coming.iter().any(|ip| ip.name == *name);
-            let is_new = leaves && known.floating_ip(name).is_some();
-            if let Some(running) = entry.operation.as_ref().filter(|_| is_new || changes) {
+            let leaves_now = leaves && known.floating_ip(name).is_some();
+            if (leaves_now || changes)
+                && let Some(running) = &entry.operation
+            {
                 return Err(Refusal::FloatingIpMoving {
                     ip: name.clone(),
                     operation: running.id,
@@ -326,20 +337,22 @@ impl State {
 
         let known = self.wanted_spec().cloned().ok_or(Refusal::NoSpec)?;
         self.id_is_free(&known, node)?;
+
         let mut spec = ClusterSpec::clone(&known);
         match spec.nodes.iter_mut().find(|known| known.id == node.id) {
             Some(known) if known == node => return Ok((Effect::Unchanged, Vec::new())),
             Some(known) => *known = node.clone(),
             None => spec.nodes.push(node.clone()),
         }
-        keeps_its_vote(&known, node)?;
+
+        check_vote_is_kept(&known, node)?;
         if self.format < Format::SCALE
             && spec.nodes.len() > known.nodes.len().max(NODES_BEFORE_SCALE)
         {
             return Err(Refusal::FormatTooNew(Format::SCALE));
         }
 
-        usable(&known, &spec)?;
+        check_no_new_errors(&known, &spec)?;
         self.adopt_spec(revision, Arc::new(spec));
         Ok((Effect::Done, vec![Event::NodePut(node.id)]))
     }
@@ -361,11 +374,14 @@ impl State {
         spec.nodes.retain(|known| known.id != node);
         if !by_node {
             // The node's Redis server entry stays for its replacement.
-            usable(&known, &spec.without_orphans())?;
+            check_no_new_errors(&known, &spec.without_orphans())?;
         }
+
         self.retired_nodes.insert(node);
         self.expose_secrets();
-        if let Some(retired) = known.node(node).filter(|_| self.format >= Format::RECORDS) {
+        if self.format >= Format::RECORDS
+            && let Some(retired) = known.node(node)
+        {
             self.retired_names.insert(node, retired.name.clone());
         }
         self.adopt_spec(revision, Arc::new(spec));
@@ -380,13 +396,13 @@ fn same_address_and_provider(one: &FloatingIpSpec, other: &FloatingIpSpec) -> bo
 }
 
 /// Whether two floating IPs have the same address, ports and provider.
-fn same_address(one: &FloatingIpSpec, other: &FloatingIpSpec) -> bool {
+fn same_address_ports_and_provider(one: &FloatingIpSpec, other: &FloatingIpSpec) -> bool {
     one.address == other.address && one.ports == other.ports && one.provider == other.provider
 }
 
 /// Rejects the demotion of a voter, because the consensus layer removes votes only from departing
 /// members.
-fn keeps_its_vote(known: &ClusterSpec, node: &NodeSpec) -> Result<(), Refusal> {
+fn check_vote_is_kept(known: &ClusterSpec, node: &NodeSpec) -> Result<(), Refusal> {
     let votes = known.node(node.id).is_some_and(|known| known.kind.votes());
     if votes && !node.kind.votes() {
         Err(Refusal::VoteKept(node.id))
@@ -397,7 +413,7 @@ fn keeps_its_vote(known: &ClusterSpec, node: &NodeSpec) -> Result<(), Refusal> {
 
 /// Rejects a change that introduces validation errors. Existing violations of rules that were added
 /// later do not count.
-fn usable(known: &ClusterSpec, new: &ClusterSpec) -> Result<(), Refusal> {
+fn check_no_new_errors(known: &ClusterSpec, new: &ClusterSpec) -> Result<(), Refusal> {
     let introduced = validate::introduced(known, new);
     if introduced.is_empty() {
         Ok(())

@@ -48,7 +48,8 @@ impl State {
                 outcome: None,
                 failure: String::new(),
             };
-            events.push(Event::TrialChanged(self.trial.insert(trial).clone()));
+            self.trial = Some(trial.clone());
+            events.push(Event::TrialChanged(trial));
         }
 
         Ok((effect, events))
@@ -86,7 +87,8 @@ impl State {
         }
 
         trial.outcome = Some(outcome);
-        events.push(Event::TrialChanged(self.trial.insert(trial).clone()));
+        self.trial = Some(trial.clone());
+        events.push(Event::TrialChanged(trial));
         (Effect::Done, events)
     }
 

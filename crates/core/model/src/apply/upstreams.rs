@@ -59,6 +59,7 @@ impl State {
             }
 
             let from = self.verdict(&new.upstream);
+            // A record holds only the health, because drains have their own table.
             let health = if new.health == Verdict::Draining {
                 Verdict::Healthy
             } else {
@@ -154,9 +155,11 @@ impl State {
             }
 
             // Keeps the start time while the address stays the same, even if the token changes.
-            let since =
-                known.filter(|known| known.address == *address && self.format >= Format::TWO_SITES);
-            let since = since.map_or(now, |known| known.since);
+            let keeps_start = self.format >= Format::TWO_SITES;
+            let since = match known {
+                Some(known) if keeps_start && known.address == *address => known.since,
+                _ => now,
+            };
             let record = AnnouncedRecord {
                 address: *address,
                 token: *token,

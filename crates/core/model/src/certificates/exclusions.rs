@@ -73,8 +73,12 @@ impl Exclusions {
                 by: withdrawal.by.clone(),
             });
         }
-        node.filter(|node| self.removed.contains_key(node))
-            .map_or(Ok(()), |node| Err(Exclusion::Removed(node)))
+        if let Some(node) = node
+            && self.removed.contains_key(node)
+        {
+            return Err(Exclusion::Removed(*node));
+        }
+        Ok(())
     }
 }
 

@@ -106,11 +106,8 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
     }
 }
 
-pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, DecodeError> {
-    let format = Format(state.format);
-    if format > newest {
-        return Err(DecodeError::newer(format!("format {}", format.0)));
-    }
+/// Rejects a snapshot with data that its own format cannot hold.
+fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), DecodeError> {
     if format < Format::PROVIDER_CALLS
         && state
             .floating_ips
@@ -140,7 +137,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         return Err(DecodeError::invalid("redis", "this format has none"));
     }
 
-    if format < Format::AVAILABILITY && has_format_9(&state) {
+    if format < Format::AVAILABILITY && has_format_9(state) {
         return Err(DecodeError::invalid(
             "pending_spec",
             "this format has neither pending specifications, failed owners nor lost incarnations",
@@ -197,6 +194,16 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             "this format has no second entrances",
         ));
     }
+
+    Ok(())
+}
+
+pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, DecodeError> {
+    let format = Format(state.format);
+    if format > newest {
+        return Err(DecodeError::newer(format!("format {}", format.0)));
+    }
+    check_fits_format(&state, format)?;
 
     let outages = state
         .outages

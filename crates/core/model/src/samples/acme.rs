@@ -35,7 +35,8 @@ pub(crate) fn spec_with_acme() -> ClusterSpec {
         acme: Some(toml::from_str(ACME).unwrap()),
         ..spec()
     };
-    (spec.upstreams[0].address, spec.upstreams[0].dynamic) = ("app:3000".to_owned(), true);
+    spec.upstreams[0].address = "app:3000".to_owned();
+    spec.upstreams[0].dynamic = true;
     spec
 }
 

@@ -197,8 +197,9 @@ fn spec_with_entrance() -> crate::ClusterSpec {
     let first = spec.floating_ips[0].name.clone();
     let node = spec.nodes[0].name.clone();
     let second = &mut spec.floating_ips[1];
-    (second.joins, second.node, second.provider) =
-        (Some(first), Some(node), crate::spec::ProviderKind::Fixed);
+    second.joins = Some(first);
+    second.node = Some(node);
+    second.provider = crate::spec::ProviderKind::Fixed;
     spec
 }
 

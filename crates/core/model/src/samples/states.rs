@@ -308,7 +308,7 @@ pub(crate) fn state_with_places() -> State {
         ..rich_state()
     };
     change_all(&mut state.sessions.pins, |pin| {
-        pin.placed = Some(Revision(41))
+        pin.placed = Some(Revision(41));
     });
     state
 }

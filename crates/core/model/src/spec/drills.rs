@@ -81,7 +81,8 @@ impl BlockedWindow {
 
     /// Returns the window's length in minutes.
     fn length(&self) -> u64 {
-        let (from, to) = (u64::from(self.from.0), u64::from(self.to.0));
+        let from = u64::from(self.from.0);
+        let to = u64::from(self.to.0);
         if to > from {
             to - from
         } else {

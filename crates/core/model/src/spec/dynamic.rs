@@ -94,6 +94,7 @@ impl ClusterSpec {
         for upstream in &self.upstreams {
             let addresses = resolved.get(&upstream.name).into_iter().flatten();
             let replicas = addresses.filter_map(|address| upstream.replica(*address, self));
+            // A replica is left out if another upstream has its name already.
             let replicas: Vec<_> = replicas
                 .filter(|replica| taken.insert(replica.name.clone()))
                 .collect();

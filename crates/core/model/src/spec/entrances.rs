@@ -38,12 +38,12 @@ impl ClusterSpec {
     pub(super) fn with_inherited_ports(mut self) -> Self {
         for index in 0..self.floating_ips.len() {
             let ip = &self.floating_ips[index];
-            let first = self
-                .first_entrance(ip)
-                .filter(|_| ip.ports.is_empty() && ip.tls_ports.is_empty());
-            if let Some(ports) = first.map(|first| (first.ports.clone(), first.tls_ports.clone())) {
-                let ip = &mut self.floating_ips[index];
-                (ip.ports, ip.tls_ports) = ports;
+            let has_ports = !ip.ports.is_empty() || !ip.tls_ports.is_empty();
+            if !has_ports && let Some(first) = self.first_entrance(ip) {
+                let ports = first.ports.clone();
+                let tls_ports = first.tls_ports.clone();
+                self.floating_ips[index].ports = ports;
+                self.floating_ips[index].tls_ports = tls_ports;
             }
         }
         self

@@ -123,7 +123,9 @@ impl MediaPlan {
             .filter_map(|upstream| upstream.media_ports)
             .collect();
         let given = given.as_slice();
-        let free = |each: u32| {
+
+        // The blocks of one size that overlap no explicit range.
+        let free_blocks = |each: u32| {
             let starts =
                 (u32::from(media.ports.first)..=u32::from(media.ports.last)).step_by(each as usize);
             let blocks = starts.filter_map(move |first| {
@@ -135,19 +137,17 @@ impl MediaPlan {
             blocks.filter(move |block| !given.iter().any(|given| given.overlaps(*block)))
         };
 
-        let open = spec.http_upstreams().count() - given.len();
-        let each = media.ports_each.map_or_else(
-            || {
-                let sizes = std::iter::successors(Some(PORTS_EACH), |size| Some(size / 2));
-                let mut sizes = sizes.take_while(|size| *size >= MEDIA_PORTS_MIN);
-                sizes
-                    .find(|size| free(*size).take(open).count() == open)
-                    .unwrap_or(MEDIA_PORTS_MIN)
-            },
-            |each| u32::from(each).max(MEDIA_PORTS_MIN),
-        );
+        let needed = spec.http_upstreams().count() - given.len();
+        let each = match media.ports_each {
+            Some(each) => u32::from(each).max(MEDIA_PORTS_MIN),
+            // The default size is halved until every instance gets a block.
+            None => std::iter::successors(Some(PORTS_EACH), |size| Some(size / 2))
+                .take_while(|size| *size >= MEDIA_PORTS_MIN)
+                .find(|size| free_blocks(*size).take(needed).count() == needed)
+                .unwrap_or(MEDIA_PORTS_MIN),
+        };
 
-        let mut blocks = free(each);
+        let mut blocks = free_blocks(each);
         let ports = spec.http_upstreams().map(|upstream| {
             let none = || PortAllocationError {
                 upstream: upstream.name.clone(),
@@ -177,12 +177,10 @@ impl MediaPlan {
 impl ClusterSpec {
     /// Returns the forwarding rules for the owner of a floating IP; empty if forwarding is off.
     pub fn media_routes(&self, floating: IpAddr) -> Vec<MediaRoute> {
-        let Some(plan) = self
-            .media
-            .forward
-            .then(|| MediaPlan::of(self).ok())
-            .flatten()
-        else {
+        if !self.media.forward {
+            return Vec::new();
+        }
+        let Ok(plan) = MediaPlan::of(self) else {
             return Vec::new();
         };
 

@@ -150,8 +150,10 @@ fn check_preview(preview: &Preview) -> Result<(), SpecError> {
             found: preview.version,
         });
     }
-    sizes::too_many_regexes(&preview.route)
-        .map_or(Ok(()), |finding| Err(SpecError::Invalid(vec![finding])))
+    if let Some(finding) = sizes::too_many_regexes(&preview.route) {
+        return Err(SpecError::Invalid(vec![finding]));
+    }
+    Ok(())
 }
 
 fn validated(spec: ClusterSpec, former: Option<&ClusterSpec>) -> Result<ClusterSpec, SpecError> {
@@ -166,12 +168,8 @@ fn validated(spec: ClusterSpec, former: Option<&ClusterSpec>) -> Result<ClusterS
     let mut findings = new_findings(validate::check);
     if findings.is_empty() {
         findings = new_findings(|spec| {
-            sizes::oversized(
-                "",
-                &serde_json::from_slice(&to_json(spec)).unwrap_or_default(),
-            )
-            .into_iter()
-            .collect()
+            let json = serde_json::from_slice(&to_json(spec)).unwrap_or_default();
+            sizes::oversized("", &json).into_iter().collect()
         });
     }
 

@@ -110,7 +110,7 @@ pub struct FailoverStats {
 impl FailoverStats {
     /// Computes the statistics of all moves that the state retains.
     pub fn of(state: &State) -> Self {
-        let mut by_way: BTreeMap<MoveTrigger, Vec<&Operation>> = BTreeMap::new();
+        let mut by_trigger: BTreeMap<MoveTrigger, Vec<&Operation>> = BTreeMap::new();
         // A fixed address returns to its own node, which is no move.
         let is_fixed = |ip| {
             state
@@ -125,14 +125,14 @@ impl FailoverStats {
             .iter()
             .filter(|operation| !is_fixed(&operation.ip))
         {
-            if let Some(way) = MoveTrigger::of(operation) {
-                by_way.entry(way).or_default().push(operation);
+            if let Some(trigger) = MoveTrigger::of(operation) {
+                by_trigger.entry(trigger).or_default().push(operation);
             }
         }
 
-        let rows = by_way
+        let rows = by_trigger
             .into_iter()
-            .filter_map(|(way, moves)| Some((way, TriggerStats::of(state, &moves)?)));
+            .filter_map(|(trigger, moves)| Some((trigger, TriggerStats::of(state, &moves)?)));
         Self {
             rows: rows.collect(),
         }
@@ -140,15 +140,15 @@ impl FailoverStats {
 
     /// Returns a row for each trigger with at least one move.
     pub fn rows(&self) -> impl Iterator<Item = (MoveTrigger, &TriggerStats)> {
-        self.rows.iter().map(|(way, row)| (*way, row))
+        self.rows.iter().map(|(trigger, row)| (*trigger, row))
     }
 
     /// Returns the handover times of moves with this trigger, if there are enough samples.
-    pub fn handover(&self, way: MoveTrigger) -> Option<DurationPercentiles> {
+    pub fn handover(&self, trigger: MoveTrigger) -> Option<DurationPercentiles> {
         self.rows
-            .get(&way)?
+            .get(&trigger)?
             .handover
-            .filter(|spread| spread.count >= MOVES_MIN)
+            .filter(|percentiles| percentiles.count >= MOVES_MIN)
     }
 
     /// Returns the time that targets took to hold the address, for any trigger, if there are enough
@@ -158,14 +158,14 @@ impl FailoverStats {
         // the best estimate.
         let arrivals = self.rows.values().filter_map(|row| row.arrival);
         arrivals
-            .max_by_key(|spread| spread.count)
-            .filter(|spread| spread.count >= MOVES_MIN)
+            .max_by_key(|percentiles| percentiles.count)
+            .filter(|percentiles| percentiles.count >= MOVES_MIN)
     }
 }
 
 impl TriggerStats {
     fn of(state: &State, moves: &[&Operation]) -> Option<Self> {
-        let spread = |measure: &dyn Fn(&Operation) -> Option<Duration>| {
+        let percentiles = |measure: &dyn Fn(&Operation) -> Option<Duration>| {
             DurationPercentiles::of(
                 moves
                     .iter()
@@ -174,15 +174,18 @@ impl TriggerStats {
             )
         };
 
-        let steps = Step::ALL
-            .into_iter()
-            .filter_map(|step| Some((step, spread(&|operation| between(operation, step, step))?)));
+        let steps = Step::ALL.into_iter().filter_map(|step| {
+            Some((
+                step,
+                percentiles(&|operation| between(operation, step, step))?,
+            ))
+        });
         Some(Self {
             steps: steps.collect(),
-            handover: spread(&|operation| between(operation, Step::Fence, Step::Observe)),
-            outage: spread(&|operation| Some(state.outage_of(operation)?.length(state.wall))),
-            arrival: spread(&|operation| between(operation, Step::Move, Step::Observe)),
-            whole: spread(&whole)?,
+            handover: percentiles(&|operation| between(operation, Step::Fence, Step::Observe)),
+            outage: percentiles(&|operation| Some(state.outage_of(operation)?.length(state.wall))),
+            arrival: percentiles(&|operation| between(operation, Step::Move, Step::Observe)),
+            whole: percentiles(&whole)?,
         })
     }
 }
@@ -208,8 +211,9 @@ mod tests {
     /// A move whose steps end at these times.
     fn moved(kind: OperationKind, fence: Fence, ends: &[(Step, u64, u64)]) -> Operation {
         let mut operation = Operation::clone(&samples::rich_state().history[1]);
-        (operation.kind, operation.reason, operation.fence) =
-            (kind, Reason::OwnerReleased, Some(fence));
+        operation.kind = kind;
+        operation.reason = Reason::OwnerReleased;
+        operation.fence = Some(fence);
         let record = |(step, started, finished): &(Step, u64, u64)| StepRecord {
             step: *step,
             started: WallTime(*started),
@@ -253,7 +257,7 @@ mod tests {
             .steps
             .iter()
             .find(|(step, _)| *step == Step::Fence)
-            .map(|(_, spread)| *spread);
+            .map(|(_, percentiles)| *percentiles);
         assert_eq!(
             fence,
             Some(DurationPercentiles {
@@ -266,13 +270,15 @@ mod tests {
         );
 
         assert_eq!(
-            row.handover.map(|spread| spread.median),
+            row.handover.map(|percentiles| percentiles.median),
             Some(ms(11)),
             "8 ms after the fence"
         );
         assert_eq!(row.whole.max, ms(35));
         assert_eq!(
-            failover_stats.arrival().map(|spread| spread.median),
+            failover_stats
+                .arrival()
+                .map(|percentiles| percentiles.median),
             Some(ms(8))
         );
     }
@@ -304,15 +310,15 @@ mod tests {
 
     #[test]
     fn percentiles_are_measured_values() {
-        let spread =
+        let percentiles =
             DurationPercentiles::of((1..=100).map(Duration::from_millis).collect()).unwrap();
-        let ms = |spread: Duration| spread.as_millis();
+        let ms = |percentiles: Duration| percentiles.as_millis();
         assert_eq!(
             (
-                ms(spread.median),
-                ms(spread.p90),
-                ms(spread.p99),
-                ms(spread.max)
+                ms(percentiles.median),
+                ms(percentiles.p90),
+                ms(percentiles.p99),
+                ms(percentiles.max)
             ),
             (50, 90, 99, 100)
         );
@@ -333,7 +339,8 @@ mod tests {
         };
         let stats = stats_of([silent]);
         let (_, row) = stats.rows().next().unwrap();
-        let medians = [row.handover, row.outage].map(|spread| spread.unwrap().median.as_millis());
+        let medians =
+            [row.handover, row.outage].map(|percentiles| percentiles.unwrap().median.as_millis());
         assert_eq!(medians, [13, 3_113]);
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Time after which an owner counts as a success even if it was never verified from outside.
 pub(crate) const SUCCESS_AFTER: Duration = Duration::from_mins(10);
 /// Window in which moves of several addresses away from one live owner count as one failover.
-const SAME_LOSS: Duration = Duration::from_mins(1);
+const SAME_LOSS_WINDOW: Duration = Duration::from_mins(1);
 /// Initial and maximum delay before retrying an address that no node could hold.
 const HOLD_PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_mins(1));
 /// Initial and maximum delay before moving an address again that external probes reached at no
@@ -74,7 +74,8 @@ impl LostIncarnation {
     /// Whether another address that leaves the same owner belongs to the counted failover. A dead
     /// incarnation counts only once; a live owner can count again later.
     pub fn covers(&self, owner: &Owner, still_runs: bool, now: WallTime) -> bool {
-        self.incarnation == owner.incarnation && (!still_runs || now.since(self.at) < SAME_LOSS)
+        self.incarnation == owner.incarnation
+            && (!still_runs || now.since(self.at) < SAME_LOSS_WINDOW)
     }
 }
 
@@ -122,7 +123,7 @@ mod tests {
             incarnation: Incarnation(11),
             at: WallTime(1_000),
         };
-        let later = WallTime(1_000).plus(SAME_LOSS);
+        let later = WallTime(1_000).plus(SAME_LOSS_WINDOW);
         assert!(lost.covers(&owner(1, 11), false, later));
         assert!(lost.covers(&owner(1, 11), true, WallTime(2_000)));
         assert!(!lost.covers(&owner(1, 11), true, later));

@@ -102,6 +102,8 @@ impl State {
             is_lower_bound: false,
             cause: String::new(),
         };
+
+        // The record does not cover this move, so its journal gives the length.
         if self.format < Format::EXCLUSIONS || began < self.outages.since {
             let ip = self
                 .spec
@@ -121,12 +123,9 @@ impl State {
                 && outage.ended.is_none_or(|ended| began <= ended)
         };
         match self.outages.entries.iter().rfind(overlaps) {
-            Some(outage) => outage.ended.map(|_| outage.clone()),
-            None => operation
-                .from
-                .as_ref()
-                .and(ended)
-                .map(|_| lasting(Duration::ZERO)),
+            Some(outage) if outage.ended.is_some() => Some(outage.clone()),
+            None if operation.from.is_some() && ended.is_some() => Some(lasting(Duration::ZERO)),
+            _ => None,
         }
     }
 }

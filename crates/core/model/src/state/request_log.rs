@@ -123,7 +123,9 @@ mod tests {
         fn merged_copies_count_every_request_in_the_window_once(
             requests in proptest::collection::vec((0_usize..5, 0_u64..9_000, 0_usize..5), 1..100),
         ) {
-            let (mut logs, mut now, mut times) = (vec![RequestLog::default(); 5], WallTime(1_000_000), Vec::new());
+            let mut logs = vec![RequestLog::default(); 5];
+            let mut now = WallTime(1_000_000);
+            let mut times = Vec::new();
             for (node, later_ms, listener) in requests {
                 now = WallTime(now.0 + later_ms);
                 logs[node].record("a", node as u64, MINUTE, now);

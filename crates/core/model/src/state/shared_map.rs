@@ -72,7 +72,8 @@ mod tests {
         ) {
             let old: BTreeMap<_, _> = (0..size).map(|key| (key, 0_u8)).collect();
             let before: SharedMap<u16, u8> = old.clone().into_iter().collect();
-            let (mut new, mut after) = (old.clone(), before.clone());
+            let mut new = old.clone();
+            let mut after = before.clone();
             for (key, value) in edits {
                 let _former = match value {
                     Some(value) => (new.insert(key, value), after.insert(key, value)),

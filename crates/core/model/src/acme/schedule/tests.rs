@@ -44,9 +44,11 @@ proptest! {
     /// The authority is away from the renewal until shortly before the expiry.
     #[test]
     fn an_outage_of_days_raises_the_alarm_and_ends_in_time(days in prop_oneof![Just(6u32), Just(90)], random: u64) {
-        let (acme, mut managed) = (AcmeSpec::default(), issued(days * DAY, random));
+        let acme = AcmeSpec::default();
+        let mut managed = issued(days * DAY, random);
         let expires = START.plus(days * DAY);
-        let (mut attempts, mut alarm) = (Vec::new(), None);
+        let mut attempts = Vec::new();
+        let mut alarm = None;
         prop_assert!(!managed.needs_attention(managed.renew_at));
         while expires.since(plan(&managed, &acme).at) > 3 * HOUR {
             let now = plan(&managed, &acme).at;

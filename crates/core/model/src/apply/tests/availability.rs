@@ -38,7 +38,8 @@ fn move_for(cluster: &Cluster, reason: Reason, target: u64) -> Command {
         ..
     } = &mut command
     {
-        (*of, *target_incarnation) = (reason, cluster.state.nodes[&NodeId(target)].incarnation);
+        *of = reason;
+        *target_incarnation = cluster.state.nodes[&NodeId(target)].incarnation;
     }
     command
 }
@@ -216,7 +217,8 @@ fn a_renamed_address_waits_for_the_fence() {
     let other: FloatingIpName = "other".parse().unwrap();
     cluster.done(changed(&cluster, |spec| {
         let mut new = spec.floating_ips[0].clone();
-        (new.name, new.address) = ("other".parse().unwrap(), "127.0.0.99".parse().unwrap());
+        new.name = "other".parse().unwrap();
+        new.address = "127.0.0.99".parse().unwrap();
         spec.floating_ips[0].name = "renamed".parse().unwrap();
         spec.floating_ips.push(new);
     }));
@@ -238,7 +240,7 @@ fn a_rollback_during_a_move_clears_the_pending_specification() {
     let before = changed(&cluster, |_| {});
     let moved = "127.0.0.99".parse().unwrap();
     cluster.done(changed(&cluster, |spec| {
-        spec.floating_ips[0].address = moved
+        spec.floating_ips[0].address = moved;
     }));
     assert_ne!(in_force(&cluster, &ip()).unwrap().address, moved);
 
@@ -255,7 +257,7 @@ fn a_rollback_during_a_move_clears_the_pending_specification() {
 fn ports_of_a_held_address_change_immediately() {
     let mut cluster = cluster();
     cluster.done(changed(&cluster, |spec| {
-        spec.floating_ips[0].ports.push(8_443)
+        spec.floating_ips[0].ports.push(8_443);
     }));
     assert!(in_force(&cluster, &ip()).unwrap().ports.contains(&8_443));
     assert_eq!(cluster.state.pending_spec, None);

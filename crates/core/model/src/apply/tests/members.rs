@@ -44,7 +44,7 @@ fn a_new_node_never_gets_the_id_of_a_member() {
     };
     cluster.done(Command::PutNode { node: moved });
     cluster.done(changed(&cluster, |spec| {
-        spec.nodes[0].name = "gra-9".parse().unwrap()
+        spec.nodes[0].name = "gra-9".parse().unwrap();
     }));
 }
 
@@ -241,7 +241,8 @@ fn an_exclusion_exposes_the_shared_secrets_from_its_format_on() {
     for command in [withdraw, Command::RetireNode { node: NodeId(4) }] {
         for format in [Format::RECORDS, Format::EXCLUSIONS] {
             let mut cluster = Cluster::new();
-            (cluster.state.format, cluster.state.acme) = (format, samples::state_with_acme().acme);
+            cluster.state.format = format;
+            cluster.state.acme = samples::state_with_acme().acme;
             cluster.done(Command::RotateTicketKey {
                 secret: crate::TicketSecret::new([1; 32]),
             });

@@ -53,7 +53,7 @@ fn a_held_address_is_neither_renamed_nor_changed_nor_given_away() {
     };
     cluster.refused(changed(&cluster, give_away), &held);
     cluster.done(changed(&cluster, |spec| {
-        spec.floating_ips[0].failback = crate::spec::Failback::Never
+        spec.floating_ips[0].failback = crate::spec::Failback::Never;
     }));
 }
 
@@ -203,7 +203,7 @@ fn the_longest_lease_outlives_the_specification_that_had_it() {
     let mut cluster = Cluster::new();
     let lease = |ms| {
         move |spec: &mut ClusterSpec| {
-            spec.timing.lease = Some(HumanDuration(Duration::from_millis(ms)))
+            spec.timing.lease = Some(HumanDuration(Duration::from_millis(ms)));
         }
     };
     cluster.done(changed(&cluster, lease(5_000)));
@@ -281,9 +281,7 @@ fn session_writers_do_not_advance_the_state_clock() {
             rooms: vec![room],
             token,
         },
-        Command::ExpireRooms {
-            before: WallTime(0),
-        },
+        Command::noop(),
     ];
 
     for command in commands {
@@ -296,12 +294,7 @@ fn session_writers_do_not_advance_the_state_clock() {
     }
 
     assert_eq!(cluster.state.sessions.pins[&room].touched, at);
-    let by_leader = Proposal::by_controller(
-        at.plus(AHEAD_MAX),
-        Command::ExpireRooms {
-            before: WallTime(0),
-        },
-    );
+    let by_leader = Proposal::by_controller(at.plus(AHEAD_MAX), Command::noop());
     cluster.apply(&by_leader);
     assert_eq!(cluster.state.wall, at.plus(AHEAD_MAX));
 }
@@ -372,7 +365,7 @@ fn the_specification_history_is_kept_and_bounded() {
 
     for number in 0..2 * u32::try_from(EARLIER_SPECS_MAX).unwrap() {
         cluster.done(changed(&cluster, |spec| {
-            spec.policy.failovers_max = 100 + number
+            spec.policy.failovers_max = 100 + number;
         }));
     }
 

@@ -43,9 +43,10 @@ fn literals(written: &str) -> Box<[String]> {
         return Box::default();
     };
 
-    let parts = sequence.asts.iter().take_while(
-        |part| !matches!(part, Ast::Flags(set) if set.flags.flag_state(Flag::IgnoreWhitespace).is_some()),
-    );
+    let parts = sequence.asts.iter().take_while(|part| match part {
+        Ast::Flags(set) => set.flags.flag_state(Flag::IgnoreWhitespace).is_none(),
+        _ => true,
+    });
     let fixed: Vec<_> = parts
         .map(|part| {
             if let Ast::Literal(it) = part {

@@ -154,24 +154,24 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
-    let is_uncovered = |host: &&String| {
-        is_public_host(host) && !certificates.iter().any(|hosts| hosts.covers(host))
-    };
-    let uncovered: BTreeSet<_> = spec.https_hosts().filter(is_uncovered).collect();
-    for host in uncovered
-        .into_iter()
-        .filter(|_| spec.certificates.is_empty())
-    {
-        let remedy = if host.starts_with('*') && acme.dns.is_none() {
-            "set `acme.dns`, which a wildcard needs"
-        } else {
-            "add it to an [[acme.certificate]]"
+    // A certificate from a file may cover any host.
+    if spec.certificates.is_empty() {
+        let is_uncovered = |host: &&String| {
+            is_public_host(host) && !certificates.iter().any(|hosts| hosts.covers(host))
         };
-        findings.add(
-            "acme",
-            format!("the route host `{host}` gets no certificate"),
-            remedy,
-        );
+        let uncovered: BTreeSet<_> = spec.https_hosts().filter(is_uncovered).collect();
+        for host in uncovered {
+            let remedy = if host.starts_with('*') && acme.dns.is_none() {
+                "set `acme.dns`, which a wildcard needs"
+            } else {
+                "add it to an [[acme.certificate]]"
+            };
+            findings.add(
+                "acme",
+                format!("the route host `{host}` gets no certificate"),
+                remedy,
+            );
+        }
     }
 
     let has_port = |port| spec.floating_ips.iter().any(|ip| ip.ports.contains(&port));

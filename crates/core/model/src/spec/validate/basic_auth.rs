@@ -50,7 +50,9 @@ fn cost(hash: &str) -> Option<u8> {
         .find_map(|version| hash.strip_prefix(version))?;
     let (cost, digest) = rest.split_once('$')?;
     let is_digit = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/');
-    cost.parse()
-        .ok()
-        .filter(|_| cost.len() == 2 && digest.len() == 53 && digest.bytes().all(is_digit))
+    let is_well_formed = cost.len() == 2 && digest.len() == 53 && digest.bytes().all(is_digit);
+    if !is_well_formed {
+        return None;
+    }
+    cost.parse().ok()
 }

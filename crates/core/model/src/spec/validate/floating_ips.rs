@@ -206,10 +206,8 @@ fn check_probe_target(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findin
         return;
     };
 
-    let (host, remedy) = (
-        target.ip(),
-        "write the address and TCP port of a host beyond the router",
-    );
+    let host = target.ip();
+    let remedy = "write the address and TCP port of a host beyond the router";
 
     if host.is_ipv4() != ip.address.is_ipv4() {
         findings.add(

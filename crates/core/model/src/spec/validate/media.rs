@@ -20,13 +20,13 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
 
     check_given(spec, findings);
-    let floats = spec
+    let announces_floating_ip = spec
         .sites
         .iter()
         .any(|site| !site.witness && site.announce == AnnounceMode::Floating);
 
     // Where every site announces an address of its own, any two instances may use the same ports.
-    if (floats || !spec.media.is_default())
+    if (announces_floating_ip || !spec.media.is_default())
         && let Err(error) = MediaPlan::of(spec)
     {
         let remedy = if spec
@@ -45,11 +45,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     let plan = MediaPlan::of(spec).unwrap_or_default();
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let taken = |port: &&u16| plan.iter().any(|(_, ports)| ports.all().contains(**port));
-        if let Some(port) = ip
-            .ports
-            .iter()
-            .find(taken)
-            .filter(|_| floats || spec.media.forward)
+        if (announces_floating_ip || spec.media.forward)
+            && let Some(port) = ip.ports.iter().find(taken)
         {
             findings.add(
                 key("floating_ip", index, &ip.name, "ports"),
@@ -96,12 +93,11 @@ fn check_given(spec: &ClusterSpec, findings: &mut Findings) {
     let mut furthest: Option<(PortRange, usize)> = None;
     for (range, index) in given {
         check_range(place(index), range, findings);
-        match furthest {
-            Some((before, other)) if before.overlaps(range) => {
-                let problem = format!("{range} overlaps {before} of {}", place(other));
-                findings.add(place(index), problem, "give each upstream ports of its own");
-            }
-            _ => {}
+        if let Some((before, other)) = furthest
+            && before.overlaps(range)
+        {
+            let problem = format!("{range} overlaps {before} of {}", place(other));
+            findings.add(place(index), problem, "give each upstream ports of its own");
         }
         if furthest.is_none_or(|(before, _)| before.last() < range.last()) {
             furthest = Some((range, index));

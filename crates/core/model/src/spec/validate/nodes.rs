@@ -44,11 +44,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         };
 
         // A prefix that covers all addresses gets a warning instead.
-        if let Some(node) = spec
-            .nodes
-            .iter()
-            .find(of_node)
-            .filter(|_| !prefix.is_everything())
+        if !prefix.is_everything()
+            && let Some(node) = spec.nodes.iter().find(of_node)
         {
             findings.add(
                 "proxy.proxy_protocol_from",
@@ -119,7 +116,6 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
         .floating_ips
         .iter()
         .filter(|ip| ip.provider.needs_calls());
-
     if node.provider_server.is_none()
         && let Some(ip) =
             routed.find(|ip| spec.candidates(ip).any(|candidate| candidate.id == node.id))

@@ -58,8 +58,8 @@ fn check_health(health: &HealthSpec, findings: &mut Findings) {
         status: health.status.clone(),
     };
     super::probes::check("health", health.probe, &written, findings);
-    findings.duration("health.interval", health.interval, 50 * MS..=HOUR);
 
+    findings.duration("health.interval", health.interval, 50 * MS..=HOUR);
     findings.duration("health.timeout", health.timeout, 10 * MS..=5 * MINUTE);
     findings.number("health.rise", health.rise.into(), 1..=100);
     findings.number("health.fall", health.fall.into(), 1..=100);
@@ -186,7 +186,6 @@ fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
         proxy.head_timeout,
         100 * MS..=10 * MINUTE,
     );
-
     findings.duration(
         "proxy.keep_alive_timeout",
         proxy.keep_alive_timeout,

@@ -117,6 +117,7 @@ fn check_route(
     }
 
     check_room_path(&key("room_path"), route, findings);
+
     findings.duration(
         key("connect_timeout"),
         route.connect_timeout,
@@ -127,7 +128,6 @@ fn check_route(
         route.response_timeout,
         10 * MS..=HOUR,
     );
-
     findings.duration(
         key("body_idle_timeout"),
         route.body_idle_timeout,
@@ -460,14 +460,16 @@ fn warn_of_idle_keys(
 
 /// Whether every request of the later route matches the earlier one.
 fn covers(earlier: &RouteSpec, later: &RouteSpec) -> bool {
-    let any =
+    let takes_any_host =
         |route: &RouteSpec| route.hosts.is_empty() || route.hosts.iter().any(|host| host == "*");
-    let hosts = any(earlier)
-        || (!any(later) && later.hosts.iter().all(|host| earlier.hosts.contains(host)));
-    let path = match earlier.path.strip_suffix('*') {
+    let covers_hosts = takes_any_host(earlier)
+        || (!takes_any_host(later) && later.hosts.iter().all(|host| earlier.hosts.contains(host)));
+    let covers_path = match earlier.path.strip_suffix('*') {
         Some(beginning) => later.path.starts_with(beginning),
         None => later.path == earlier.path,
     };
-    let spellings = earlier.normalize_path || !later.normalize_path || earlier.path == "/*";
-    hosts && path && spellings && earlier.matches.is_any()
+    // A route that normalises paths also matches other spellings of its path.
+    let covers_spellings = earlier.normalize_path || !later.normalize_path || earlier.path == "/*";
+
+    covers_hosts && covers_path && covers_spellings && earlier.matches.is_any()
 }

@@ -76,8 +76,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                     );
                 } else if let Some(ip) = spec.floating_ips.iter().find(|ip| ip.address == address) {
                     let problem = format!("{address} is the floating IP `{}`", ip.name);
-                    let remedy = "write the site's own address; `announce = \"floating\"` announces the \
-                         floating one";
+                    let remedy = "write the site's own address; `announce = \"floating\"` \
+                                  announces the floating one";
                     findings.add(announced, problem, remedy);
                 }
             }

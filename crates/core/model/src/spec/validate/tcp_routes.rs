@@ -206,7 +206,9 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             .iter()
             .filter_map(|name| spec.upstream(name));
 
-        if let Some(upstream) = upstreams.find(only_connects).filter(|_| route.primary_only) {
+        if route.primary_only
+            && let Some(upstream) = upstreams.find(only_connects)
+        {
             findings.add(
                 key("primary_only"),
                 format!(
@@ -276,8 +278,8 @@ mod tests {
         let upstream =
             "[[upstream]]\nname = 'pg'\nsite = 'gra'\naddress = '10.1.0.5:5432'\nprotocol = 'tcp'";
         let mut spec = stored_from_toml(&format!("{example}\n{upstream}\n{routes}")).unwrap();
-        (spec.floating_ips[0].ports, spec.floating_ips[0].tls_ports) =
-            (vec![80, 443, 5432], vec![443]);
+        spec.floating_ips[0].ports = vec![80, 443, 5432];
+        spec.floating_ips[0].tls_ports = vec![443];
 
         let all = validate::check(&spec)
             .into_iter()

@@ -67,7 +67,7 @@ fn sites() {
         s.sites[1].announced_ip = s.sites[0].announced_ip;
     });
     found("site[1] (gra).announced_ip", "missing", |s| {
-        s.sites[0].announced_ip = None
+        s.sites[0].announced_ip = None;
     });
     found("site[1] (gra).announced_ip", "every address", |s| {
         s.sites[0].announced_ip = Some("0.0.0.0".parse().unwrap());
@@ -122,20 +122,20 @@ fn nodes() {
         |s| s.nodes[1].id = NodeId(1),
     );
     found("node[2] (gra-2).id", "0 is not an id", |s| {
-        s.nodes[1].id = NodeId(0)
+        s.nodes[1].id = NodeId(0);
     });
     found("node[2] (gra-1).name", "already used", |s| {
-        s.nodes[1].name = s.nodes[0].name.clone()
+        s.nodes[1].name = s.nodes[0].name.clone();
     });
     found("node[2] (gra-2).site", "no site `par`", |s| {
-        s.nodes[1].site = site("par")
+        s.nodes[1].site = site("par");
     });
 
     found("node[5] (wit-1).kind", "this node is not a witness", |s| {
-        s.nodes[4].kind = NodeKind::Edge
+        s.nodes[4].kind = NodeKind::Edge;
     });
     found("node[2] (gra-2).kind", "site `gra` serves", |s| {
-        s.nodes[1].kind = NodeKind::Witness
+        s.nodes[1].kind = NodeKind::Witness;
     });
     found(
         "node[2] (gra-2).peer",
@@ -162,10 +162,10 @@ fn nodes() {
     );
 
     found("node[2] (gra-2).peer", "port 0", |s| {
-        s.nodes[1].peer.set_port(0)
+        s.nodes[1].peer.set_port(0);
     });
     found("node[2] (gra-2).http", "every address", |s| {
-        s.nodes[1].http = vec!["0.0.0.0:80".parse().unwrap()]
+        s.nodes[1].http = vec!["0.0.0.0:80".parse().unwrap()];
     });
     found("node[5] (wit-1).http", "serves no traffic", |s| {
         s.nodes[4].http = vec!["10.3.0.1:80".parse().unwrap()];
@@ -224,13 +224,13 @@ fn upstreams() {
     );
 
     found("upstream[2] (gra-meet-1).name", "already used", |s| {
-        s.upstreams[1].name = upstream("gra-meet-1")
+        s.upstreams[1].name = upstream("gra-meet-1");
     });
     found("upstream[1] (gra-meet-1).site", "no site `par`", |s| {
-        s.upstreams[0].site = site("par")
+        s.upstreams[0].site = site("par");
     });
     found("upstream[1] (gra-meet-1).site", "witness site", |s| {
-        s.upstreams[0].site = site("wit")
+        s.upstreams[0].site = site("wit");
     });
 
     found(
@@ -320,13 +320,13 @@ fn media() {
     );
 
     found(second, "out of bounds", &|s| {
-        s.upstreams[1].media_ports = range("80-1000")
+        s.upstreams[1].media_ports = range("80-1000");
     });
     found("media.ports", "no room", &|s| {
-        s.media.ports_each = Some(5_000)
+        s.media.ports_each = Some(5_000);
     });
     found("media.ports_each", "out of bounds", &|s| {
-        s.media.ports_each = Some(1)
+        s.media.ports_each = Some(1);
     });
 
     found(
@@ -384,17 +384,17 @@ fn media() {
 fn floating_ips() {
     let first = "floating_ip[1] (public)";
     found(&format!("{first}.ports"), "none", |s| {
-        s.floating_ips[0].ports.clear()
+        s.floating_ips[0].ports.clear();
     });
     found(&format!("{first}.ports"), "port 0", |s| {
-        s.floating_ips[0].ports = vec![0]
+        s.floating_ips[0].ports = vec![0];
     });
     found(&format!("{first}.ports"), "already used", |s| {
-        s.floating_ips[0].ports = vec![80, 80]
+        s.floating_ips[0].ports = vec![80, 80];
     });
 
     found(&format!("{first}.ports"), "more than 64", |s| {
-        s.floating_ips[0].ports = (1..=65).collect()
+        s.floating_ips[0].ports = (1..=65).collect();
     });
     found(
         &format!("{first}.ports"),
@@ -443,14 +443,14 @@ fn floating_ips() {
         s.floating_ips[1].name = s.floating_ips[0].name.clone();
     });
     found(&format!("{first}.sites"), "no site `par`", |s| {
-        s.floating_ips[0].sites.push(site("par"))
+        s.floating_ips[0].sites.push(site("par"));
     });
     found(&format!("{first}.sites"), "witness site", |s| {
-        s.floating_ips[0].sites.push(site("wit"))
+        s.floating_ips[0].sites.push(site("wit"));
     });
 
     found(&format!("{first}.sites"), "twice", |s| {
-        s.floating_ips[0].sites.push(site("gra"))
+        s.floating_ips[0].sites.push(site("gra"));
     });
     found(&format!("{first}.sites"), "no node may own", |s| {
         s.floating_ips[0].sites = vec![site("gra")];
@@ -558,15 +558,11 @@ fn routed_addresses() {
 fn a_gateway_and_a_prefix_must_fit_their_address() {
     let set = |s: &mut ClusterSpec, gateway: &str, prefix: &str| {
         let ip = &mut s.floating_ips[0];
-        (ip.provider, ip.interface) = (
-            ProviderKind::Netlink,
-            Some(InterfaceName::new("eth1").unwrap()),
-        );
-        (ip.address, ip.gateway, ip.prefix) = (
-            [203, 0, 113, 10].into(),
-            gateway.parse().ok(),
-            prefix.parse().ok(),
-        );
+        ip.provider = ProviderKind::Netlink;
+        ip.interface = Some(InterfaceName::new("eth1").unwrap());
+        ip.address = [203, 0, 113, 10].into();
+        ip.gateway = gateway.parse().ok();
+        ip.prefix = prefix.parse().ok();
     };
 
     for (gateway, prefix) in [("203.0.113.14", "203.0.113.8/29"), ("169.254.0.1", "")] {
@@ -590,7 +586,7 @@ fn a_gateway_and_a_prefix_must_fit_their_address() {
         ("prefix", "leaves no address", "203.0.113.14", "0.0.0.0/0"),
     ] {
         found(&format!("floating_ip[1] (public).{key}"), problem, |s| {
-            set(s, gateway, prefix)
+            set(s, gateway, prefix);
         });
     }
 
@@ -603,11 +599,10 @@ fn a_gateway_and_a_prefix_must_fit_their_address() {
 fn a_probe_target_must_be_another_host() {
     let set = |s: &mut ClusterSpec, target: &str| {
         let ip = &mut s.floating_ips[0];
-        (ip.provider, ip.interface) = (
-            ProviderKind::Netlink,
-            Some(InterfaceName::new("eth1").unwrap()),
-        );
-        (ip.address, ip.probe_target) = ([203, 0, 113, 10].into(), target.parse().ok());
+        ip.provider = ProviderKind::Netlink;
+        ip.interface = Some(InterfaceName::new("eth1").unwrap());
+        ip.address = [203, 0, 113, 10].into();
+        ip.probe_target = target.parse().ok();
     };
     assert_eq!(findings(|s| set(s, "198.51.100.20:443")), []);
 
@@ -622,7 +617,7 @@ fn a_probe_target_must_be_another_host() {
         ("is a floating IP", "203.0.113.10:443"),
     ] {
         found("floating_ip[1] (public).probe_target", problem, |s| {
-            set(s, target)
+            set(s, target);
         });
     }
 }
@@ -630,48 +625,49 @@ fn a_probe_target_must_be_another_host() {
 #[test]
 fn health_and_proxy() {
     found("health.path", "begins with", |s| {
-        s.health.path = "health".to_owned()
+        s.health.path = "health".to_owned();
     });
     found("health.path", "percent-encoded", |s| {
-        s.health.path = "/up?a b".to_owned()
+        s.health.path = "/up?a b".to_owned();
     });
     found("health.host", "not a host name", |s| {
-        s.health.host = Some("a\r\nb: c".to_owned())
+        s.health.host = Some("a\r\nb: c".to_owned());
     });
     found("health.status", "600", |s| s.health.status = vec![200, 600]);
 
     found("health.probe", "sends no request", |s| {
-        (s.health.probe, s.health.status) = (crate::spec::ProbeKind::Tcp, vec![200]);
+        s.health.probe = crate::spec::ProbeKind::Tcp;
+        s.health.status = vec![200];
     });
     found("health.path", "one path", |s| {
-        s.health.path = "/health*".to_owned()
+        s.health.path = "/health*".to_owned();
     });
     found("health.interval", "out of bounds", |s| {
-        s.health.interval = ms(1)
+        s.health.interval = ms(1);
     });
     found("health.timeout", "out of bounds", |s| {
-        s.health.timeout = ms(1)
+        s.health.timeout = ms(1);
     });
 
     found("health.rise", "0 is out of bounds", |s| s.health.rise = 0);
     found("health.fall", "101 is out of bounds", |s| {
-        s.health.fall = 101
+        s.health.fall = 101;
     });
     found("proxy.head_bytes_max", "out of bounds", |s| {
-        s.proxy.head_bytes_max = 10
+        s.proxy.head_bytes_max = 10;
     });
     found("proxy.head_timeout", "out of bounds", |s| {
-        s.proxy.head_timeout = ms(1)
+        s.proxy.head_timeout = ms(1);
     });
 
     found("proxy.keep_alive_timeout", "out of bounds", |s| {
-        s.proxy.keep_alive_timeout = ms(1)
+        s.proxy.keep_alive_timeout = ms(1);
     });
     found("proxy.connections_max", "out of bounds", |s| {
-        s.proxy.connections_max = 0
+        s.proxy.connections_max = 0;
     });
     found("proxy.idle_per_upstream_max", "out of bounds", |s| {
-        s.proxy.idle_per_upstream_max = 10_001
+        s.proxy.idle_per_upstream_max = 10_001;
     });
     found("proxy.trusted_proxies", "at most 256", |s| {
         s.proxy.trusted_proxies = vec!["10.0.0.0/8".parse().unwrap(); 257];
@@ -681,10 +677,10 @@ fn health_and_proxy() {
 #[test]
 fn sessions() {
     found("sessions.url", "missing", |s| {
-        s.sessions.store = SessionStoreKind::Redis
+        s.sessions.store = SessionStoreKind::Redis;
     });
     found("sessions.url", "embedded", |s| {
-        s.sessions.url = Some("redis://r:6379/0".to_owned())
+        s.sessions.url = Some("redis://r:6379/0".to_owned());
     });
 
     let with = |url: &str| {
@@ -718,10 +714,10 @@ fn sessions() {
     }
 
     found("sessions.room_ttl", "out of bounds", |s| {
-        s.sessions.room_ttl = ms(1)
+        s.sessions.room_ttl = ms(1);
     });
     found("sessions.placement_timeout", "out of bounds", |s| {
-        s.sessions.placement_timeout = ms(0)
+        s.sessions.placement_timeout = ms(0);
     });
 }
 
@@ -734,16 +730,16 @@ fn policy() {
     );
 
     found("policy.failovers_max", "out of bounds", |s| {
-        s.policy.failovers_max = 10_001
+        s.policy.failovers_max = 10_001;
     });
     found("policy.failover_window", "out of bounds", |s| {
-        s.policy.failover_window = ms(1)
+        s.policy.failover_window = ms(1);
     });
     found("policy.drain_timeout", "out of bounds", |s| {
-        s.policy.drain_timeout = ms(3_600_001)
+        s.policy.drain_timeout = ms(3_600_001);
     });
     found("policy.pause_default", "out of bounds", |s| {
-        s.policy.pause_default = ms(1)
+        s.policy.pause_default = ms(1);
     });
 }
 
@@ -758,24 +754,24 @@ fn timing() {
     );
 
     found("timing", "`9/4*heartbeat < election_max`", |s| {
-        s.timing.heartbeat = Some(ms(54))
+        s.timing.heartbeat = Some(ms(54));
     });
     found("timing", "`election_min < election_max`", |s| {
-        s.timing.election_min = Some(ms(120))
+        s.timing.election_min = Some(ms(120));
     });
     found("timing", "`5ms < slack`", |s| s.timing.slack = Some(ms(5)));
     found("timing", "`4ms < heartbeat`", |s| {
-        s.timing.heartbeat = Some(ms(4))
+        s.timing.heartbeat = Some(ms(4));
     });
 
     found("timing.lease", "out of bounds", |s| {
-        s.timing.lease = Some(HumanDuration(Duration::MAX))
+        s.timing.lease = Some(HumanDuration(Duration::MAX));
     });
     found("timing.election_max", "out of bounds", |s| {
         s.timing.election_max = Some(HumanDuration(Duration::MAX));
     });
     found("timing.drift_ppm", "out of bounds", |s| {
-        s.timing.drift_ppm = Some(100_001)
+        s.timing.drift_ppm = Some(100_001);
     });
 }
 
@@ -818,7 +814,7 @@ fn times_without_drills() {
         s.drills.blocked = vec![window("22:00", "02:00"), window("08:00", "08:00")];
     });
     found("drills.blocked", "there are 65", |s| {
-        s.drills.blocked = vec![window("08:00", "18:00"); 65]
+        s.drills.blocked = vec![window("08:00", "18:00"); 65];
     });
 }
 
@@ -977,12 +973,12 @@ fn weak_configurations_get_warnings() {
     });
     warned("route", "404", &|s| s.routes.clear());
     warned("policy.observe_only", "automatic failover", &|s| {
-        s.policy.observe_only = true
+        s.policy.observe_only = true;
     });
     warned("proxy.trusted_proxies", "trusts all clients", &|s| {
         s.proxy.trusted_proxies = vec!["10.0.0.0/8".parse().unwrap(), "::/0".parse().unwrap()];
     });
     warned("policy.failovers_max", "never opens", &|s| {
-        s.policy.failovers_max = 65
+        s.policy.failovers_max = 65;
     });
 }

@@ -5,15 +5,15 @@ use crate::spec::{ClusterSpec, HumanDuration};
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     let before = findings.0.len();
-    let over = &spec.timing;
+    let overrides = &spec.timing;
     let durations = [
-        ("timing.heartbeat", over.heartbeat),
-        ("timing.election_min", over.election_min),
-        ("timing.election_max", over.election_max),
-        ("timing.renew", over.renew),
-        ("timing.lease", over.lease),
-        ("timing.slack", over.slack),
-        ("timing.provider_call", over.provider_call),
+        ("timing.heartbeat", overrides.heartbeat),
+        ("timing.election_min", overrides.election_min),
+        ("timing.election_max", overrides.election_max),
+        ("timing.renew", overrides.renew),
+        ("timing.lease", overrides.lease),
+        ("timing.slack", overrides.slack),
+        ("timing.provider_call", overrides.provider_call),
     ];
 
     for (key, duration) in durations {
@@ -22,7 +22,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         }
     }
 
-    if let Some(drift) = over.drift_ppm {
+    if let Some(drift) = overrides.drift_ppm {
         findings.number("timing.drift_ppm", drift.into(), 1..=100_000);
     }
     if findings.0.len() > before {

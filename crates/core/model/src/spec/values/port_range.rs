@@ -60,8 +60,11 @@ impl FromStr for PortRange {
     fn from_str(text: &str) -> Result<Self, PortRangeError> {
         let bad = || PortRangeError(text.chars().take(60).collect());
         let number = |text: &str| {
-            let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-            text.parse().ok().filter(|_| digits).ok_or_else(bad)
+            // `parse` alone would accept a leading `+`.
+            if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+                return Err(bad());
+            }
+            text.parse().map_err(|_| bad())
         };
         let (first, last) = text.split_once('-').ok_or_else(bad)?;
         Self::new(number(first.trim())?, number(last.trim())?).ok_or_else(bad)

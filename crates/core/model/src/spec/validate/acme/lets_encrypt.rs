@@ -29,7 +29,9 @@ pub(super) fn warn(acme: &AcmeSpec, certificates: &BTreeSet<HostNames>, findings
     for (index, certificate) in acme.certificates.iter().enumerate() {
         let key = format!("acme.certificate[{}].hosts", index + 1);
         let hosts = HostNames::new(&certificate.hosts).to_vec();
-        if let Some(profile) = small_profile.filter(|_| hosts.len() > SMALL_PROFILE_HOSTS_MAX) {
+        if hosts.len() > SMALL_PROFILE_HOSTS_MAX
+            && let Some(profile) = small_profile
+        {
             let problem = format!(
                 "there are {}, and Let's Encrypt allows at most {SMALL_PROFILE_HOSTS_MAX} with \
                  the profile `{profile}`",

@@ -22,13 +22,16 @@ fn sentinel() -> RedisSentinelSpec {
 fn only_one_redis_source_is_allowed() {
     let url = || Some("redis://10.3.0.9:6379".to_owned());
     found("redis.url", "[[redis.server]] is configured too", |s| {
-        (s.redis.url, s.redis.servers) = (url(), vec![server(s, 0)]);
+        s.redis.url = url();
+        s.redis.servers = vec![server(s, 0)];
     });
     found("redis.sentinel", "another source", |s| {
-        (s.redis.url, s.redis.sentinel) = (url(), Some(sentinel()));
+        s.redis.url = url();
+        s.redis.sentinel = Some(sentinel());
     });
     found("redis.sentinel", "another source", |s| {
-        (s.redis.servers, s.redis.sentinel) = (vec![server(s, 0)], Some(sentinel()));
+        s.redis.servers = vec![server(s, 0)];
+        s.redis.sentinel = Some(sentinel());
     });
 }
 
@@ -84,7 +87,7 @@ fn servers_need_a_serving_node_and_a_reachable_address() {
 fn times_have_bounds() {
     found("redis.timeout", "", |s| s.redis.timeout = ms(100));
     found("redis.serve_stale", "", |s| {
-        s.redis.serve_stale = Some(ms(100))
+        s.redis.serve_stale = Some(ms(100));
     });
 }
 

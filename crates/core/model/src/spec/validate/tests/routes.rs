@@ -6,7 +6,7 @@ use super::*;
 fn routes() {
     let first = "route[1] (signalling)";
     found("route[2] (signalling).name", "already used", |s| {
-        s.routes[1].name = s.routes[0].name.clone()
+        s.routes[1].name = s.routes[0].name.clone();
     });
 
     for bad in [
@@ -19,7 +19,7 @@ fn routes() {
         "*x",
     ] {
         found(&format!("{first}.hosts"), "not a host name", |s| {
-            s.routes[0].hosts = vec![bad.to_owned()]
+            s.routes[0].hosts = vec![bad.to_owned()];
         });
     }
 
@@ -32,7 +32,7 @@ fn routes() {
     }
 
     found(&format!("{first}.hosts"), "more than 100", |s| {
-        s.routes[0].hosts = vec!["a".to_owned(); 101]
+        s.routes[0].hosts = vec!["a".to_owned(); 101];
     });
     for bad in ["", "socket.io", "/a*b", "/**", "/a b", "/a?b", "/ä", "/a\n"] {
         let found = findings(|s| s.routes[0].path = bad.to_owned());
@@ -41,13 +41,13 @@ fn routes() {
     }
 
     found(&format!("{first}.path"), "longer", |s| {
-        s.routes[0].path = format!("/{}", "x".repeat(1_024))
+        s.routes[0].path = format!("/{}", "x".repeat(1_024));
     });
     found("route[2] (static).upstreams", "no upstream `nope`", |s| {
         s.routes[1].upstreams.push(upstream("nope"));
     });
     found("route[2] (static).upstreams", "twice", |s| {
-        s.routes[1].upstreams.push(upstream("gra-meet-1"))
+        s.routes[1].upstreams.push(upstream("gra-meet-1"));
     });
     for bad in ["", "room id", "room&id", "ä"] {
         found(&format!("{first}.room_query"), "query parameter", |s| {
@@ -61,15 +61,15 @@ fn routes() {
         ("/doc/{room}", "no request"),
     ] {
         found(&format!("{first}.room_path"), problem, |s| {
-            s.routes[0].room_path = Some(bad.to_owned())
+            s.routes[0].room_path = Some(bad.to_owned());
         });
     }
 
     found(&format!("{first}.connect_timeout"), "out of bounds", |s| {
-        s.routes[0].connect_timeout = ms(0)
+        s.routes[0].connect_timeout = ms(0);
     });
     found(&format!("{first}.response_timeout"), "out of bounds", |s| {
-        s.routes[0].response_timeout = ms(0)
+        s.routes[0].response_timeout = ms(0);
     });
     found(
         &format!("{first}.body_idle_timeout"),
@@ -156,11 +156,11 @@ fn direct_responses_and_match_conditions() {
     });
 
     found(&key("upstreams"), "responds directly", |s| {
-        s.routes[0].respond = respond(200)
+        s.routes[0].respond = respond(200);
     });
     for bad in ["get", "", "A B"] {
         found(&key("match.methods"), "not a method", |s| {
-            s.routes[0].matches.methods = vec![bad.to_owned()]
+            s.routes[0].matches.methods = vec![bad.to_owned()];
         });
     }
 
