@@ -64,15 +64,16 @@ pub(crate) fn moved_state(observed: StepResult) -> State {
     let mut spec = spec();
     let owner = owner(3, 5);
     let at = WallTime::default();
-    (spec.floating_ips[0].provider, spec.floating_ips[0].address) =
-        (ProviderKind::Ovh, [203, 0, 113, 10].into());
+    spec.floating_ips[0].provider = ProviderKind::Ovh;
+    spec.floating_ips[0].address = [203, 0, 113, 10].into();
 
     let mut operation = moving(OperationKind::Switchover, &[Step::Drain, Step::Observe]);
     operation
         .steps
         .iter_mut()
         .for_each(|step| step.finished = Some((at, observed)));
-    (operation.token, operation.ended) = (Some(owner.token), Some((at, Outcome::Unverified)));
+    operation.token = Some(owner.token);
+    operation.ended = Some((at, Outcome::Unverified));
 
     let entry = FloatingIpState {
         owner: Some(owner),

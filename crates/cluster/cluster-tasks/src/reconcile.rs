@@ -35,7 +35,7 @@ use twinsite_rooms::Sessions;
 /// Maximum number of waiting changes that are applied together.
 const BATCH_MAX: usize = 256;
 /// Time allowed for closing client connections after an address is routed elsewhere.
-const GOODBYE: Duration = Duration::from_millis(500);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The parts of a node that follow the state, and the kernel calls that the end of a move needs.
 pub trait NodeHooks: Send + 'static {
@@ -90,20 +90,18 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         outside: Arc<ExternalProber>,
         traffic: Option<ClientTraffic>,
     ) -> Self {
-        let (ip_supervisor, applied, arrivals, drains) = Default::default();
-        let started_at = M::boot_now();
         Self {
             context,
             hooks,
             sessions,
             outside,
             traffic,
-            ip_supervisor,
-            applied,
-            arrivals,
-            drains,
+            ip_supervisor: FloatingIpSupervisor::default(),
+            applied: Arc::default(),
+            arrivals: Arrivals::default(),
+            drains: Drains::default(),
             closed: BTreeSet::new(),
-            started_at,
+            started_at: M::boot_now(),
         }
     }
 
@@ -116,13 +114,17 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         let mut checked_at = M::boot_now();
         loop {
             record_success();
+
             // A route changes without a new revision. Its readings arrive with the responses to
             // reports.
             let until_check = (checked_at + report_interval(&timing(&raft))).since(M::boot_now());
+            let needs_check =
+                !self.arrivals.are_completed() || closures::has_closure(&self.applied);
+
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                () = M::sleep(until_check), if !self.arrivals.are_completed() || closures::has_closure(&self.applied) => {
+                () = M::sleep(until_check), if needs_check => {
                     checked_at = M::boot_now();
                     self.check_observations();
                 }
@@ -132,6 +134,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                         if raft.status().borrow().stopped.is_some() {
                             break;
                         }
+
+                        // The subscription has missed changes, so it restarts at the newest state.
                         let (state, again) = raft.subscribe();
                         changes = again;
                         self.begin(&state);
@@ -139,6 +143,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                 }
             }
         }
+
         self.ip_supervisor.end().await;
     }
 
@@ -180,7 +185,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         let state = Arc::clone(&self.applied);
         let has_changed =
             self.observe_arrivals(&state) || self.closed_entrances(&state) != self.closed;
-        if self.complete_arrivals(&state) || has_changed {
+        let has_completed = self.complete_arrivals(&state);
+        if has_completed || has_changed {
             self.reconcile(&state);
         } else {
             // A client may have returned before the listeners were closed.
@@ -198,7 +204,10 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     }
 
     fn disconnect_closed(&self) {
-        let Some(traffic) = self.traffic.as_ref().filter(|_| !self.closed.is_empty()) else {
+        if self.closed.is_empty() {
+            return;
+        }
+        let Some(traffic) = &self.traffic else {
             return;
         };
 
@@ -211,8 +220,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             let connections = Arc::clone(&traffic.connections);
             let closing = async move {
                 connections
-                    .close(&ip, LeaseStopReason::Planned, GOODBYE)
-                    .await
+                    .close(&ip, LeaseStopReason::Planned, CLOSE_TIMEOUT)
+                    .await;
             };
             drop(M::spawn(
                 self.context
@@ -222,19 +231,23 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         }
     }
 
+    /// Runs one pass: brings the drivers, the data plane, the relay and the ports in line with a
+    /// state.
     fn reconcile(&mut self, state: &Arc<State>) {
         let before = std::mem::replace(&mut self.applied, Arc::clone(state));
         self.context.quorum.applied(state);
-        let is_new = before.spec.is_none() || before.spec_changed() != state.spec_changed();
-        let new_spec = state.spec.as_ref().filter(|_| is_new);
         self.observe_arrivals(state);
-        if let Some(spec) = new_spec {
+
+        let is_new_spec = before.spec.is_none() || before.spec_changed() != state.spec_changed();
+        if is_new_spec && let Some(spec) = &state.spec {
             self.hooks.configure(spec);
         }
 
         let closed = self.closed_entrances(state);
-        let has_new_closures = std::mem::replace(&mut self.closed, closed) != self.closed;
-        self.reconcile_drivers(state, is_new, has_new_closures);
+        let has_new_closures = closed != self.closed;
+        self.closed = closed;
+        self.reconcile_drivers(state, is_new_spec, has_new_closures);
+
         self.context.raft.set_election_order(&election_order(state));
         self.hooks.follow(&before, state, &self.arrivals);
         self.follow_upstreams(&before, state);
@@ -254,7 +267,10 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             self.drains.reconcile(state, &self.context, traffic);
         }
 
-        if let Some(spec) = state.spec.as_ref().filter(|_| is_new || has_new_closures) {
+        // The ports open last, because the proxy must first know which of them use TLS.
+        if (is_new_spec || has_new_closures)
+            && let Some(spec) = &state.spec
+        {
             self.ip_supervisor.reconcile_ports(spec, &self.closed);
             self.disconnect_closed();
         }
@@ -344,11 +360,10 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     /// Does this node's part for each address that has arrived at its owner. Returns whether there
     /// was one.
     fn complete_arrivals(&mut self, state: &State) -> bool {
-        let Some(spec) = state
-            .spec
-            .as_ref()
-            .filter(|_| !self.arrivals.are_completed())
-        else {
+        if self.arrivals.are_completed() {
+            return false;
+        }
+        let Some(spec) = &state.spec else {
             return false;
         };
 
@@ -362,35 +377,35 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
 
         let mut has_completed = false;
         for ip in &spec.floating_ips {
-            let Some(owner) = state
-                .owner(&ip.name)
-                .filter(|_| self.arrivals.of(&ip.name) == Arrival::Observed)
-            else {
+            if self.arrivals.of(&ip.name) != Arrival::Observed {
+                continue;
+            }
+            let Some(owner) = state.owner(&ip.name) else {
                 continue;
             };
 
-            match lost_owner::stale_connections(state, &ip.name, &reachable) {
-                Some(stale) if has_pinged => self.hooks.abort_connections(stale),
-                Some(_) => continue,
-                None => {}
+            if let Some(stale) = lost_owner::stale_connections(state, &ip.name, &reachable) {
+                // Before the first pings have returned, every node looks lost.
+                if !has_pinged {
+                    continue;
+                }
+                self.hooks.abort_connections(stale);
             }
 
-            match self.traffic.as_ref().filter(|_| ip.provider.is_routed()) {
-                // A provider that filters sources drops the close frames of earlier owners.
-                Some(_)
-                    if (owner.node, owner.incarnation)
-                        == (self.context.me, self.context.incarnation) =>
-                {
-                    self.hooks.reset_earlier_clients(ip, owner.token);
-                }
-                Some(traffic) if owner.node != self.context.me => {
-                    let closing = traffic.route_left::<M>(&ip.name, GOODBYE);
+            if ip.provider.is_routed()
+                && let Some(traffic) = &self.traffic
+            {
+                if owner.node != self.context.me {
+                    let closing = traffic.route_left::<M>(&ip.name, CLOSE_TIMEOUT);
                     drop(M::spawn(
                         self.context.supervisor.step("the end of a move", closing),
                     ));
+                } else if owner.incarnation == self.context.incarnation {
+                    // A provider that filters sources drops the close frames of earlier owners.
+                    self.hooks.reset_earlier_clients(ip, owner.token);
                 }
-                _ => {}
             }
+
             self.arrivals.complete(&ip.name);
             has_completed = true;
         }

@@ -235,6 +235,7 @@ impl Relay {
 
             self.0.keeper.lock().watch(now, self.timeout());
             self.0.forwarder.lock().tick(now);
+
             let peers = self.peers();
             for peer in &peers {
                 if !self.0.keeper.lock().is_linked(*peer, &self.0.roles)
@@ -294,14 +295,21 @@ impl Relay {
     fn record_delivery(&self, end: RelayEnd, delivers: bool, keeper: NodeId) {
         let mut faults = self.0.faults.lock();
         let is_own = keeper == self.0.me;
-        match (end, delivers) {
-            (RelayEnd::Keeper, _) if !is_own => false,
+        let is_evidence = match end {
+            RelayEnd::Keeper => is_own,
             // A firewall knows the connections that began here, so they prove nothing about those
             // of other hosts.
-            (RelayEnd::Owner, true) if is_own => false,
-            (_, true) => faults.remove(&end),
-            (_, false) => faults.insert(end),
+            RelayEnd::Owner => !(delivers && is_own),
         };
+        if !is_evidence {
+            return;
+        }
+
+        if delivers {
+            faults.remove(&end);
+        } else {
+            faults.insert(end);
+        }
     }
 
     /// Returns the forwarders that the keeper needs.
@@ -336,6 +344,7 @@ impl Relay {
                 .flatten(),
         };
 
+        // The dial has succeeded only when the forwarder's first status arrives.
         let mut is_dialling = true;
         if let Some(channel) = channel {
             let (id, outbox) = self.0.keeper.lock().connect(peer, began);
@@ -347,7 +356,7 @@ impl Relay {
                 }
 
                 let now = M::boot_now();
-                let status = message.status.as_ref().map(|status| status.is_retiring);
+                let has_status = message.status.is_some();
                 let packets = self
                     .0
                     .keeper
@@ -357,13 +366,15 @@ impl Relay {
                     self.0.kernel.deliver(packet);
                 }
 
-                if status.is_some() {
-                    if std::mem::take(&mut is_dialling) {
+                if has_status {
+                    if is_dialling {
+                        is_dialling = false;
                         self.0.dialling.lock().remove(&peer);
                     }
                     self.0.links_changed.send_replace(());
                 }
 
+                // The link ends once it is unneeded or replaced. One check in a tick is enough.
                 if now.since(checked_at) < TICK {
                     return true;
                 }

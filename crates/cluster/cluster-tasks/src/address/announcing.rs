@@ -22,13 +22,13 @@ use twinsite_consensus::Consensus;
 use twinsite_controller::{OutsideView, RoutingView};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    ClusterSpec, DisabledRule, DisabledRules, FloatingIpName, NodeId, SiteName, State, Step,
-    StepResult, Token, UpstreamName,
+    ClusterSpec, DisabledRule, FloatingIpName, NodeId, SiteName, State, Step, StepResult, Token,
+    UpstreamName,
 };
 
 /// Interval between comparisons of the announced and the desired address when no event triggers
 /// one.
-const COMPARE_EVERY: Duration = Duration::from_secs(1);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Client for the meeting instances of this node's site.
 pub trait InstanceClient: Send + 'static {
@@ -90,7 +90,7 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
                 () = self.again.notified() => {}
                 Ok(()) = self.outside.changed() => {}
                 Ok(()) = route_changes.changed() => {}
-                () = M::sleep(COMPARE_EVERY) => {}
+                () = M::sleep(COMPARE_INTERVAL) => {}
             }
         }
     }
@@ -140,31 +140,28 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
         let state = self.raft.state();
         let spec = state.spec.as_ref()?;
 
+        let lease = spec.timing().lease;
+        let held = |ip: &FloatingIpName| self.ip_driver.of(ip)?.observe().attached;
+        let outside = self
+            .outside
+            .borrow_and_update()
+            .iter()
+            .map(|(ip, result)| (ip.clone(), result.view(&spec.cluster)))
+            .collect();
+        let routed_to = |ip: &FloatingIpName| {
+            let routing = self.provider_statuses.of::<M>(ip).routing;
+            match routing.filter(RoutingView::is_current) {
+                Some(view) => view.to,
+                None => self.routes.of::<M>(ip, lease),
+            }
+        };
+        let cut_off = self.quorum.age::<M>().is_some_and(|age| age > lease);
+
         let seen = AddressObservations {
-            held: |ip: &FloatingIpName| {
-                self.ip_driver
-                    .of(ip)
-                    .and_then(|ip_driver| ip_driver.observe().attached)
-            },
-            outside: self
-                .outside
-                .borrow_and_update()
-                .iter()
-                .map(|(ip, result)| (ip.clone(), result.view(&spec.cluster)))
-                .collect(),
-            routed_to: |ip: &FloatingIpName| match self
-                .provider_statuses
-                .of::<M>(ip)
-                .routing
-                .filter(RoutingView::is_current)
-            {
-                Some(seen) => seen.to,
-                None => self.routes.of::<M>(ip, spec.timing().lease),
-            },
-            cut_off: self
-                .quorum
-                .age::<M>()
-                .is_some_and(|age| age > spec.timing().lease),
+            held,
+            outside,
+            routed_to,
+            cut_off,
         };
         desired_announcement(&state, self.me, &seen)
     }
@@ -186,7 +183,7 @@ struct AddressObservations<H, R> {
 fn desired_announcement(
     state: &State,
     me: NodeId,
-    sight: &AddressObservations<
+    observations: &AddressObservations<
         impl Fn(&FloatingIpName) -> Option<Token>,
         impl Fn(&FloatingIpName) -> Option<NodeId>,
     >,
@@ -194,7 +191,7 @@ fn desired_announcement(
     let spec = state.spec.as_ref()?;
     let site = spec.site(&spec.node(me)?.site)?;
     let observed = spec.first_entrances().map(|ip| {
-        let seen = observed_location(state, spec, &site.name, ip, sight);
+        let seen = observed_location(state, spec, &site.name, ip, observations);
         FloatingIpObservation {
             address: ip.address,
             seen,
@@ -219,7 +216,7 @@ fn observed_location(
     spec: &ClusterSpec,
     here: &SiteName,
     ip: &FloatingIpSpec,
-    sight: &AddressObservations<
+    observations: &AddressObservations<
         impl Fn(&FloatingIpName) -> Option<Token>,
         impl Fn(&FloatingIpName) -> Option<NodeId>,
     >,
@@ -237,11 +234,12 @@ fn observed_location(
     };
 
     let is_newest = |token: Token| {
-        owner.is_none_or(|owner| token >= owner.token)
-            || DisabledRules::for_thread().has(DisabledRule::OldAnswerCounts)
+        let is_newest = owner.is_none_or(|owner| token >= owner.token);
+        DisabledRule::OldAnswerCounts.hook(is_newest, true)
     };
-    if let Some(owner) =
-        owner.filter(|_| DisabledRules::for_thread().has(DisabledRule::AnnounceFromIntention))
+
+    if DisabledRule::AnnounceFromIntention.is_seeded()
+        && let Some(owner) = owner
     {
         return at(is_at(owner.node));
     }
@@ -255,10 +253,10 @@ fn observed_location(
         // as another site owns it, because it notices the new route only after its participants
         // have reconnected.
         let stays = owner.is_none_or(|owner| is_at(owner.node));
-        return (sight.routed_to)(ip).map_or(nowhere, |node| at(is_at(node) && stays));
+        return (observations.routed_to)(ip).map_or(nowhere, |node| at(is_at(node) && stays));
     }
 
-    match ((sight.held)(ip), sight.outside.get(ip)) {
+    match ((observations.held)(ip), observations.outside.get(ip)) {
         (Some(token), _) if is_newest(token) => ObservedLocation::Here,
         (None, Some(OutsideView::Answered { node, token })) if is_newest(*token) => {
             at(is_at(*node))
@@ -266,7 +264,9 @@ fn observed_location(
         // An owner needs a quorum to renew. The probe got no response and no quorum was seen for a
         // whole lease, so this site is partitioned. It does not hold the address, whether or not
         // another site does.
-        (None, Some(OutsideView::Silent { .. })) if sight.cut_off => ObservedLocation::Elsewhere,
+        (None, Some(OutsideView::Silent { .. })) if observations.cut_off => {
+            ObservedLocation::Elsewhere
+        }
         // A node whose own public path is broken never reaches the address, so it uses the leader's
         // observation.
         (None, Some(OutsideView::Silent { .. }))
@@ -282,11 +282,11 @@ fn observed_location(
 fn observed_owner(state: &State, ip: &FloatingIpName) -> Option<NodeId> {
     let owner = state.owner(ip)?;
     let running = state.floating_ips.get(ip)?.operation.as_ref();
-    let made = running
-        .filter(|made| made.token == Some(owner.token))
+    let operation = running
+        .filter(|operation| operation.token == Some(owner.token))
         .or_else(|| state.move_to(ip, owner))?;
     matches!(
-        made.step(Step::Observe)?.finished,
+        operation.step(Step::Observe)?.finished,
         Some((_, StepResult::Done))
     )
     .then_some(owner.node)
@@ -309,8 +309,8 @@ mod tests {
         let text = include_str!("../../../../../deploy/example/cluster.toml");
         let mut spec = twinsite_model::spec::from_toml(text).unwrap();
         let mut second = spec.floating_ips[0].clone();
-        (second.name, second.address) =
-            ("second".parse().unwrap(), "203.0.113.99".parse().unwrap());
+        second.name = "second".parse().unwrap();
+        second.address = "203.0.113.99".parse().unwrap();
         spec.floating_ips.truncate(1);
         spec.floating_ips.push(second);
         for site in spec.sites.iter_mut().filter(|site| !site.witness) {
@@ -447,7 +447,7 @@ mod tests {
         let located = |owner, observed: Option<StepResult>, has_ended| {
             let now = WallTime::default();
             let finished = observed.map(|result| (now, result));
-            let made = Operation {
+            let operation = Operation {
                 id: OperationId(1),
                 ip: ip.name.clone(),
                 kind: OperationKind::Failover,
@@ -472,13 +472,13 @@ mod tests {
 
             let mut state = owned(&spec, 4, &[(owner, 4)]);
             if has_ended {
-                state.history = [Arc::new(made)].into_iter().collect();
+                state.history = [Arc::new(operation)].into_iter().collect();
             } else {
                 let entry = state.floating_ips.get(&ip.name).unwrap().clone();
                 state.floating_ips.insert(
                     ip.name.clone(),
                     FloatingIpState {
-                        operation: Some(made),
+                        operation: Some(operation),
                         ..entry
                     },
                 );
@@ -487,13 +487,13 @@ mod tests {
             let outside = BTreeMap::from([(ip.name.clone(), silent())]);
             let held = |_: &FloatingIpName| None;
             let routed_to = |_: &FloatingIpName| None;
-            let sight = AddressObservations {
+            let observations = AddressObservations {
                 held,
                 outside,
                 routed_to,
                 cut_off: false,
             };
-            observed_location(&state, &spec, site, ip, &sight)
+            observed_location(&state, &spec, site, ip, &observations)
         };
 
         let nowhere = |expected_here| ObservedLocation::Nowhere { expected_here };

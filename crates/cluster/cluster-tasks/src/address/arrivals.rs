@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use twinsite_controller::RoutingView;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    DisabledRule, DisabledRules, FloatingIpName, Operation, Owner, State, Step, StepResult, Token,
+    DisabledRule, FloatingIpName, Operation, Owner, State, Step, StepResult, Token,
 };
 
 /// The progress of an address towards the owner of one token. It only advances.
@@ -109,10 +109,10 @@ fn has_arrived(
         .get(&ip.name)
         .map(|entry| entry.last_call);
     let is_final = |view: &RoutingView| !view.busy && Some(view.after) == last_call;
-    readings()
+    let is_routed_to_owner = readings()
         .iter()
-        .any(|view| is_final(view) && view.to == Some(owner.node))
-        && !DisabledRules::for_thread().has(DisabledRule::LateRouteIgnored)
+        .any(|view| is_final(view) && view.to == Some(owner.node));
+    DisabledRule::LateRouteIgnored.hook(is_routed_to_owner, false)
 }
 
 #[cfg(test)]

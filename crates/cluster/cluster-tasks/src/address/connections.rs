@@ -31,16 +31,16 @@ use twinsite_model::{BootTime, FloatingIpName, NodeId, Token};
 pub use connection_log::{PIECE_MAX, SyncChunk};
 
 /// Interval at which the proxy is polled for changes. Peers may lag by this much.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between messages for an unchanged log, so that a lost replica is detected.
-const SAY_AGAIN: Duration = Duration::from_secs(5);
+const RESEND_INTERVAL: Duration = Duration::from_secs(5);
 /// Retry delay after a peer failed to respond.
-const TRY_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Timeout for one message to one peer.
 const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Retention of a log that is no longer updated. Clients of a failed owner time out long before
 /// that (Socket.IO: within 45 s).
-const KEPT: Duration = Duration::from_secs(120);
+const RETENTION_TIME: Duration = Duration::from_secs(120);
 /// Number of replicas kept per address; the newest tokens win. After more moves within the
 /// retention time, the oldest connections are not reset.
 const TOKENS_MAX: usize = 4;
@@ -140,8 +140,8 @@ struct PeerSyncState {
 impl PeerSyncState {
     fn is_due(&self, connection_log: &ConnectionLog, now: BootTime) -> bool {
         let every = match (self.silent, self.cursor.is_up_to_date(connection_log)) {
-            (true, _) => TRY_AGAIN,
-            (false, true) => SAY_AGAIN,
+            (true, _) => RETRY_DELAY,
+            (false, true) => RESEND_INTERVAL,
             (false, false) => Duration::ZERO,
         };
         now.since(self.sent_at) >= every
@@ -234,10 +234,10 @@ impl Connections {
         let mut known = self.lock();
         known
             .connection_logs
-            .retain(|_, own| now.since(own.served_at) < KEPT);
+            .retain(|_, own| now.since(own.served_at) < RETENTION_TIME);
         known
             .copies
-            .retain(|_, theirs| now.since(theirs.heard_at) < KEPT);
+            .retain(|_, theirs| now.since(theirs.heard_at) < RETENTION_TIME);
 
         let own: usize = known
             .connection_logs
@@ -275,29 +275,18 @@ impl Connections {
             .connection_logs
             .iter_mut()
             .filter(|((ip, _), _)| of.contains(ip));
-        let due = connection_logs.filter_map(
-            |(
-                key,
-                LocalLog {
-                    connection_log,
-                    listeners,
-                    ..
-                },
-            )| {
-                let listener = listeners.entry(to).or_default();
-                listener
-                    .is_due(connection_log, now)
-                    .then_some((key, connection_log, listener))
-            },
-        );
-        let ((ip, token), connection_log, listener) =
-            due.min_by_key(|(.., listener)| listener.sent_at)?;
-        listener.sent_at = now;
+        let due = connection_logs.filter_map(|(key, log)| {
+            let peer = log.listeners.entry(to).or_default();
+            let is_due = peer.is_due(&log.connection_log, now);
+            is_due.then_some((key, &log.connection_log, peer))
+        });
+        let ((ip, token), connection_log, peer) = due.min_by_key(|(.., peer)| peer.sent_at)?;
+        peer.sent_at = now;
 
         Some(SyncMessage {
             ip: ip.clone(),
             token: *token,
-            piece: listener.cursor.next(connection_log),
+            piece: peer.cursor.next(connection_log),
         })
     }
 
@@ -307,14 +296,14 @@ impl Connections {
         let own = known
             .connection_logs
             .get_mut(&(call.ip.clone(), call.token));
-        let Some(listener) = own.and_then(|own| own.listeners.get_mut(&by)) else {
+        let Some(peer) = own.and_then(|own| own.listeners.get_mut(&by)) else {
             return;
         };
 
-        listener.silent = match has {
-            Some(has) => !listener.cursor.record_ack(&call.piece, has),
+        peer.silent = match has {
+            Some(has) => !peer.cursor.record_ack(&call.piece, has),
             None => {
-                listener.cursor.record_failure();
+                peer.cursor.record_failure();
                 true
             }
         };
@@ -326,9 +315,11 @@ impl ConnectionTables {
     fn make_room(&mut self, key: &Key) -> Result<(), SyncError> {
         let of_ip = |(ip, _): &&Key| *ip == key.0;
         let tokens: Vec<_> = self.copies.keys().filter(of_ip).cloned().collect();
-        let Some(oldest) = tokens.first().filter(|_| tokens.len() >= TOKENS_MAX) else {
+        if tokens.len() < TOKENS_MAX {
             return Ok(());
-        };
+        }
+
+        let oldest = &tokens[0];
         if key < oldest {
             return Err(SyncError::Old);
         }
@@ -361,12 +352,14 @@ impl<S: OpenConnections, L: SyncTargets, W: ConnectionSync> ConnectionReplicator
             }
             self.connections.record_served(self.source.served(), now);
             self.connections.expire(now);
+
             self.send_to_all_peers::<M>(&busy);
             record_success();
+
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = M::sleep(LOOK_EVERY) => {}
+                () = M::sleep(POLL_INTERVAL) => {}
             }
         }
     }

@@ -20,12 +20,10 @@ use twinsite_floating_ip::{
     AddressProvider, AddressProviderError, Fencing, Observation, ProviderFuture,
 };
 use twinsite_guardian::{GuardianError, HeldAddress};
-use twinsite_model::{
-    BootTime, DisabledRule, DisabledRules, FloatingIpName, InterfaceName, Timing, Token,
-};
+use twinsite_model::{BootTime, DisabledRule, FloatingIpName, InterfaceName, Timing, Token};
 
 /// Retry delay after an incomplete release.
-const RELEASE_AGAIN: Duration = Duration::from_millis(20);
+const RELEASE_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Time in which a fenced holder must close at least one more connection. Otherwise it hangs, and
 /// its guardian kills it.
 const CLOSE_STALL_MAX: Duration = Duration::from_secs(2);
@@ -93,7 +91,7 @@ impl FloatingIpHandles {
 
 /// Handle to the driver task of one address.
 pub struct FloatingIpHandle {
-    orders: Arc<CommandQueue>,
+    commands: Arc<CommandQueue>,
     provider: Arc<dyn AddressProvider>,
     /// The token under which the worker has taken the address.
     held: Arc<Mutex<Option<Token>>>,
@@ -125,10 +123,10 @@ struct PendingCommands {
     ports: Option<ServedPorts>,
     /// The latest grant, received after any pending stop.
     hold: Option<(Token, BootTime)>,
-    /// Number of involuntary stops so far. A grant in progress is void if this has increased since
-    /// it was taken.
-    void: u64,
-    over: bool,
+    /// Number of involuntary stops so far. A grant in progress is cancelled if this has increased
+    /// since it was taken.
+    cancel_count: u64,
+    is_closed: bool,
 }
 
 struct StopRequest {
@@ -141,11 +139,11 @@ enum DriverCommand {
     Hold {
         token: Token,
         until: BootTime,
-        void: u64,
+        cancel_count: u64,
     },
     Serve {
         ports: ServedPorts,
-        void: u64,
+        cancel_count: u64,
     },
     Stop(StopRequest),
     End,
@@ -170,9 +168,10 @@ impl CommandQueue {
         let mut waiting = self.pending();
         waiting.hold = None;
         if why == LeaseStopReason::Involuntary {
-            waiting.void += 1;
+            waiting.cancel_count += 1;
         }
 
+        // Pending stops merge into one, with the newest token and the more urgent reason.
         let stop = waiting.stop.get_or_insert_with(|| StopRequest {
             token,
             why,
@@ -195,7 +194,7 @@ impl CommandQueue {
         if let Some(ports) = waiting.ports.take() {
             return Some(DriverCommand::Serve {
                 ports,
-                void: waiting.void,
+                cancel_count: waiting.cancel_count,
             });
         }
 
@@ -203,17 +202,17 @@ impl CommandQueue {
             return Some(DriverCommand::Hold {
                 token,
                 until,
-                void: waiting.void,
+                cancel_count: waiting.cancel_count,
             });
         }
 
-        waiting.over.then_some(DriverCommand::End)
+        waiting.is_closed.then_some(DriverCommand::End)
     }
 
     async fn next(&self) -> DriverCommand {
         loop {
-            if let Some(order) = self.take() {
-                return order;
+            if let Some(command) = self.take() {
+                return command;
             }
             self.changed.notified().await;
         }
@@ -227,24 +226,24 @@ impl FloatingIpHandle {
         ip: FloatingIpName,
         ports: ServedPorts,
         timing: Timing,
-        tools: FloatingIpDeps,
+        deps: FloatingIpDeps,
         changed: Arc<Notify>,
         supervisor: &Supervisor,
     ) -> Arc<Self> {
-        let orders = Arc::new(CommandQueue::default());
+        let commands = Arc::new(CommandQueue::default());
         let timing = watch::Sender::new(timing);
         let (failing, failed) = watch::channel(None);
-        let provider = Arc::clone(&tools.provider);
+        let provider = Arc::clone(&deps.provider);
         let held = Arc::default();
         let name = format!("the driver of {ip}");
         let worker = Worker {
             ip,
             ports,
             timing: timing.subscribe(),
-            tools,
+            deps,
             changed,
             held: Arc::clone(&held),
-            orders: Arc::clone(&orders),
+            commands: Arc::clone(&commands),
             failing_since: None,
             failing,
         };
@@ -253,7 +252,7 @@ impl FloatingIpHandle {
         ));
 
         Arc::new(Self {
-            orders,
+            commands,
             provider,
             held,
             drained: Mutex::default(),
@@ -270,7 +269,7 @@ impl FloatingIpHandle {
     /// Changes the served ports. A held address stays held, and unchanged ports are not
     /// interrupted.
     pub fn serve(&self, ports: ServedPorts) {
-        self.orders.serve(ports);
+        self.commands.serve(ports);
     }
 
     /// See [`AddressProvider::announce_again`].
@@ -302,25 +301,25 @@ impl FloatingIpHandle {
 
 impl Drop for FloatingIpHandle {
     fn drop(&mut self) {
-        self.orders.pending().over = true;
-        self.orders.changed.notify_one();
+        self.commands.pending().is_closed = true;
+        self.commands.changed.notify_one();
     }
 }
 
 impl FloatingIpDriver for FloatingIpHandle {
     fn hold(&self, token: Token, until: BootTime) {
-        self.orders.hold(token, until);
+        self.commands.hold(token, until);
     }
 
     fn stop(&self, token: Token, why: LeaseStopReason) -> BoxFuture<'static, ()> {
         let (done, stopped) = oneshot::channel();
-        self.orders.stop(token, why, done);
+        self.commands.stop(token, why, done);
         if why == LeaseStopReason::Involuntary {
             // Stop responding immediately, even if the worker is busy.
             self.provider.end(token);
         }
 
-        if DisabledRules::for_thread().has(DisabledRule::StopNotWaitedFor) {
+        if DisabledRule::StopNotWaitedFor.is_seeded() {
             return Box::pin(std::future::ready(()));
         }
 
@@ -341,10 +340,10 @@ struct Worker {
     ip: FloatingIpName,
     ports: ServedPorts,
     timing: watch::Receiver<Timing>,
-    tools: FloatingIpDeps,
+    deps: FloatingIpDeps,
     changed: Arc<Notify>,
     held: Arc<Mutex<Option<Token>>>,
-    orders: Arc<CommandQueue>,
+    commands: Arc<CommandQueue>,
     /// The granted token that cannot be held, and the time of the first failure.
     failing_since: Option<(Token, BootTime)>,
     failing: watch::Sender<Option<Token>>,
@@ -354,28 +353,35 @@ impl Worker {
     async fn run<M: NodeRuntime>(mut self) {
         loop {
             record_success();
-            match self.orders.next().await {
-                DriverCommand::Hold { token, until, void } => {
-                    let held = self.hold(token, until, void).await;
+            match self.commands.next().await {
+                DriverCommand::Hold {
+                    token,
+                    until,
+                    cancel_count,
+                } => {
+                    let held = self.hold(token, until, cancel_count).await;
                     self.handle_hold_result(M::boot_now(), token, held);
                 }
-                DriverCommand::Serve { ports, void } => {
+                DriverCommand::Serve {
+                    ports,
+                    cancel_count,
+                } => {
                     tracing::info!(
                         ip = %self.ip,
                         ports = ?ports.ports,
                         "floating IP ports changed"
                     );
-                    self.tools.provider.set_ports(&ports.ports);
+                    self.deps.provider.set_ports(&ports.ports);
                     self.ports = ports;
 
                     // Repeats the current hold, as a grant does, so that the guardian learns the
                     // ports before they open.
                     let held = *self.held.lock();
-                    let held =
-                        held.and_then(|token| Some((token, self.tools.provider.until(token)?)));
-                    if let Some((token, until)) = held {
-                        let held = self.hold(token, until, void).await;
-                        self.handle_hold_result(M::boot_now(), token, held);
+                    if let Some(token) = held
+                        && let Some(until) = self.deps.provider.until(token)
+                    {
+                        let result = self.hold(token, until, cancel_count).await;
+                        self.handle_hold_result(M::boot_now(), token, result);
                     }
                 }
                 DriverCommand::Stop(StopRequest { token, why, done }) => {
@@ -392,26 +398,34 @@ impl Worker {
 
     /// Holds the address. The guardian is notified first, because an unwatched owner that hangs
     /// could keep responding indefinitely.
-    async fn hold(&mut self, token: Token, until: BootTime, void: u64) -> Result<(), HoldError> {
-        let overtaken = || self.orders.pending().void > void;
-        if overtaken() {
+    async fn hold(
+        &mut self,
+        token: Token,
+        until: BootTime,
+        cancel_count: u64,
+    ) -> Result<(), HoldError> {
+        let is_cancelled = || self.commands.pending().cancel_count > cancel_count;
+        if is_cancelled() {
             return Ok(());
         }
 
-        let too_late = DisabledRules::for_thread().has(DisabledRule::HoldBeforeGuardian);
-        if !too_late {
+        let notifies_first = DisabledRule::HoldBeforeGuardian.hook(true, false);
+        if notifies_first {
             self.notify_guardian(token, until)?;
         }
 
-        let held = self.tools.provider.hold(token, until).await;
-        if overtaken() {
-            self.tools.provider.end(token);
+        let held = self.deps.provider.hold(token, until).await;
+        if is_cancelled() {
+            // A stop arrived during the call, and this hold must not undo it.
+            self.deps.provider.end(token);
         }
         held?;
-        if too_late {
+        if !notifies_first {
             self.notify_guardian(token, until)?;
         }
-        if self.held.lock().replace(token) != Some(token) {
+
+        let previous = self.held.lock().replace(token);
+        if previous != Some(token) {
             tracing::info!(ip = %self.ip, %token, "holding a floating IP");
             self.changed.notify_one();
         }
@@ -420,7 +434,7 @@ impl Worker {
 
     fn notify_guardian(&self, token: Token, until: BootTime) -> Result<(), GuardianError> {
         let addresses = self.ports.to_be_free.clone();
-        let interface = self.tools.interface.clone();
+        let interface = self.deps.interface.clone();
         let holding = HeldAddress {
             ip: self.ip.clone(),
             addresses,
@@ -428,8 +442,8 @@ impl Worker {
             token,
         };
         let (until, slack) =
-            guardian_deadline(self.tools.provider.fencing(), until, &self.timing.borrow());
-        self.tools.guard.holding(holding, until, slack)
+            guardian_deadline(self.deps.provider.fencing(), until, &self.timing.borrow());
+        self.deps.guard.holding(holding, until, slack)
     }
 
     /// Handles the result of a hold. After a failure the address is or will be unreachable, and no
@@ -470,6 +484,7 @@ impl Worker {
         }
     }
 
+    /// Releases the address, and only then tells the guardian to stop watching it.
     async fn stop<M: NodeRuntime>(&self, token: Token, why: LeaseStopReason) {
         let mut release = pin!(self.close_and_release::<M>(token, why));
         tokio::select! {
@@ -480,7 +495,7 @@ impl Worker {
 
         *self.held.lock() = None;
 
-        if let Err(error) = self.tools.guard.released(&self.ip, token) {
+        if let Err(error) = self.deps.guard.released(&self.ip, token) {
             // Harmless: the guardian checks the kernel's list when this process exits and reaches
             // the same result.
             tracing::debug!(%error, "guardian release notification failed");
@@ -490,18 +505,18 @@ impl Worker {
     /// Closes the listeners and the connections, and then releases the address. The time grows with
     /// the connections.
     async fn close_and_release<M: NodeRuntime>(&self, token: Token, why: LeaseStopReason) {
-        self.tools.provider.close().await;
+        self.deps.provider.close().await;
 
         tracing::debug!(ip = %self.ip, ?why, "closing connections");
-        self.tools
+        self.deps
             .data_plane
             .close(&self.ip, why, self.grace_period(M::boot_now(), token))
             .await;
         tracing::debug!(ip = %self.ip, "connections are closed");
 
-        while let Err(error) = self.tools.provider.release().await {
+        while let Err(error) = self.deps.provider.release().await {
             tracing::error!(ip = %self.ip, %token, %error, "floating IP release failed; retrying");
-            M::sleep(RELEASE_AGAIN).await;
+            M::sleep(RELEASE_RETRY_DELAY).await;
         }
     }
 
@@ -515,11 +530,11 @@ impl Worker {
         let Some(token) = *self.held.lock() else {
             return;
         };
-        if let Some(lease_end) = self.tools.provider.until(token) {
+        if let Some(lease_end) = self.deps.provider.until(token) {
             M::sleep(lease_end.since(M::boot_now())).await;
         }
 
-        if let Err(error) = self.tools.provider.fence(token).await {
+        if let Err(error) = self.deps.provider.fence(token).await {
             tracing::error!(ip = %self.ip, %token, %error, "fencing a floating IP failed");
             return;
         }
@@ -527,7 +542,7 @@ impl Worker {
         // The count can also rise once, when a closing listener hands over its queue.
         let mut last_count = None;
         loop {
-            let count = Some(self.tools.data_plane.open_connections(&self.ip));
+            let count = Some(self.deps.data_plane.open_connections(&self.ip));
             if count != last_count
                 && let Err(error) = self.notify_guardian(token, M::boot_now() + CLOSE_STALL_MAX)
             {
@@ -543,7 +558,7 @@ impl Worker {
     /// guardian would act, which leaves time to abort the rest and release the address.
     fn grace_period(&self, now: BootTime, token: Token) -> Duration {
         let rest = self
-            .tools
+            .deps
             .provider
             .until(token)
             .map_or(Duration::ZERO, |until| until.since(now));

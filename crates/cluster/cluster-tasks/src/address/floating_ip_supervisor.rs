@@ -18,11 +18,11 @@ use twinsite_model::{ClusterSpec, FloatingIpName, InterfaceName};
 
 /// Manages the lease tasks of the floating IPs. A started task runs until this incarnation ends.
 pub(crate) struct FloatingIpSupervisor<M: NodeRuntime> {
-    appointed: BTreeMap<FloatingIpName, FloatingIpTask>,
+    tasks: BTreeMap<FloatingIpName, FloatingIpTask>,
     /// Started with the first lease task.
     owners: Option<OwnerWatches>,
     /// Join handles of the lease tasks.
-    holding: Vec<M::JoinHandle<()>>,
+    join_handles: Vec<M::JoinHandle<()>>,
     /// Aborts the lease tasks, without a release, when this supervisor is dropped.
     orphaned: CancellationToken,
     _orphans: DropGuard,
@@ -31,10 +31,14 @@ pub(crate) struct FloatingIpSupervisor<M: NodeRuntime> {
 /// Returns the ports of an address. The ports of a routed address need not be free, because every
 /// candidate serves it all the time.
 fn served_ports(ip: &FloatingIpSpec) -> ServedPorts {
-    let exclusive = ip.ports.iter().filter(|_| !ip.provider.is_routed());
-    let to_be_free = exclusive
-        .map(|port| SocketAddr::new(ip.address, *port))
-        .collect();
+    let to_be_free = if ip.provider.is_routed() {
+        Vec::new()
+    } else {
+        ip.ports
+            .iter()
+            .map(|port| SocketAddr::new(ip.address, *port))
+            .collect()
+    };
     ServedPorts {
         ports: ip.ports.clone(),
         to_be_free,
@@ -67,7 +71,7 @@ impl AddressBinding {
 
 /// A held address with its ports and its driver.
 struct ActiveDriver {
-    place: AddressBinding,
+    binding: AddressBinding,
     ports: ServedPorts,
     ip_driver: Arc<FloatingIpHandle>,
 }
@@ -76,14 +80,14 @@ struct ActiveDriver {
 struct FloatingIpTask {
     assigned_driver: watch::Sender<AssignedDriver>,
     /// Address settings and driver; `None` while this node must not hold the address.
-    holds: Option<ActiveDriver>,
+    driver: Option<ActiveDriver>,
     stop: CancellationToken,
 }
 
 impl FloatingIpTask {
     /// Releases the address until a driver is assigned again.
     fn withdraw(&mut self) {
-        if self.holds.take().is_some() {
+        if self.driver.take().is_some() {
             self.assigned_driver.send_replace(None);
         }
     }
@@ -94,9 +98,9 @@ impl<M: NodeRuntime> Default for FloatingIpSupervisor<M> {
         let orphaned = CancellationToken::new();
         let orphans = orphaned.clone().drop_guard();
         Self {
-            appointed: BTreeMap::new(),
+            tasks: BTreeMap::new(),
             owners: None,
-            holding: Vec::new(),
+            join_handles: Vec::new(),
             orphaned,
             _orphans: orphans,
         }
@@ -110,24 +114,24 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
         &mut self,
         spec: &ClusterSpec,
         node_context: &NodeContext<M, P>,
-        mut tools: impl FnMut(&FloatingIpSpec) -> Option<FloatingIpDeps>,
+        mut deps: impl FnMut(&FloatingIpSpec) -> Option<FloatingIpDeps>,
     ) {
         for ip in &spec.floating_ips {
-            let holds = self
-                .appointed
+            let driver = self
+                .tasks
                 .get(&ip.name)
-                .and_then(|agent| agent.holds.as_ref());
-            if let Some(holds) = holds.filter(|holds| holds.place == AddressBinding::of(ip)) {
-                holds.ip_driver.set_timing(spec.timing());
+                .and_then(|task| task.driver.as_ref());
+            if let Some(driver) = driver.filter(|driver| driver.binding == AddressBinding::of(ip)) {
+                driver.ip_driver.set_timing(spec.timing());
                 continue;
             }
 
             // Another address or interface under the same name: the old one is released before the
             // new driver starts.
-            if (holds.is_some() || spec.is_candidate(ip, node_context.me))
-                && let Some(tools) = tools(ip)
+            if (driver.is_some() || spec.is_candidate(ip, node_context.me))
+                && let Some(deps) = deps(ip)
             {
-                self.start_driver(spec, ip, tools, node_context);
+                self.start_driver(spec, ip, deps, node_context);
             }
         }
     }
@@ -154,9 +158,9 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
 
         let mut has_withdrawn = false;
         for (ip, task) in self
-            .appointed
+            .tasks
             .iter_mut()
-            .filter(|(ip, task)| task.holds.is_some() && !kept.contains(ip))
+            .filter(|(ip, task)| task.driver.is_some() && !kept.contains(ip))
         {
             task.withdraw();
             node_context.ip_driver.lock().remove(ip);
@@ -174,24 +178,30 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
         closed: &BTreeSet<FloatingIpName>,
     ) {
         for ip in &spec.floating_ips {
-            let holds = self
-                .appointed
+            let driver = self
+                .tasks
                 .get_mut(&ip.name)
-                .and_then(|agent| agent.holds.as_mut());
+                .and_then(|task| task.driver.as_mut());
             let mut wanted = served_ports(ip);
-            wanted.ports.retain(|_| !closed.contains(&ip.name));
-            if let Some(holds) = holds.filter(|holds| holds.ports != wanted) {
-                holds.ip_driver.serve(wanted.clone());
-                holds.ports = wanted;
+            if closed.contains(&ip.name) {
+                wanted.ports.clear();
+            }
+
+            if let Some(driver) = driver
+                && driver.ports != wanted
+            {
+                driver.ip_driver.serve(wanted.clone());
+                driver.ports = wanted;
             }
         }
     }
 
+    /// Starts a driver for an address, and passes it to the lease task, which starts on first use.
     fn start_driver<P: PeerRpc>(
         &mut self,
         spec: &ClusterSpec,
         ip: &FloatingIpSpec,
-        tools: FloatingIpDeps,
+        deps: FloatingIpDeps,
         node_context: &NodeContext<M, P>,
     ) {
         let NodeContext {
@@ -210,7 +220,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             ip.name.clone(),
             served_ports(ip),
             spec.timing(),
-            tools,
+            deps,
             Arc::clone(report_soon),
             supervisor,
         );
@@ -227,7 +237,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             owners
         });
 
-        let agent = self.appointed.entry(ip.name.clone()).or_insert_with(|| {
+        let task = self.tasks.entry(ip.name.clone()).or_insert_with(|| {
             let assigned_driver = watch::Sender::new(held.clone());
             let is_reloading = Arc::clone(&node_context.is_reloading);
             let identity = LeaseIdentity {
@@ -237,14 +247,11 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
                 is_reloading,
             };
 
-            let raft = raft.clone();
-            let controller_task = controller_task.clone();
-            let peers = peers.clone();
-            let agent = LeaseTask::new(
+            let task = LeaseTask::new(
                 identity,
-                raft,
-                controller_task,
-                peers,
+                raft.clone(),
+                controller_task.clone(),
+                peers.clone(),
                 assigned_driver.subscribe(),
                 spec.timing(),
                 node_context.margins.clone(),
@@ -254,27 +261,27 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             let span = tracing::debug_span!("lease", ip = %ip.name);
             let run = supervisor.transient(
                 format!("the lease of {}", ip.name),
-                agent
-                    .run(owners.watch(&ip.name), stop.clone())
+                task.run(owners.watch(&ip.name), stop.clone())
                     .instrument(span),
             );
 
             let orphaned = self.orphaned.clone();
-            self.holding.push(M::spawn_urgent(async move {
+            self.join_handles.push(M::spawn_urgent(async move {
                 let _orphaned = orphaned.run_until_cancelled(run).await;
             }));
             FloatingIpTask {
                 assigned_driver,
-                holds: None,
+                driver: None,
                 stop,
             }
         });
 
-        if agent.holds.is_some() || agent.assigned_driver.borrow().is_none() {
-            agent.assigned_driver.send_replace(held);
+        // A new task has its driver already, and would take a second notice for a replacement.
+        if task.driver.is_some() || task.assigned_driver.borrow().is_none() {
+            task.assigned_driver.send_replace(held);
         }
-        agent.holds = Some(ActiveDriver {
-            place: AddressBinding::of(ip),
+        task.driver = Some(ActiveDriver {
+            binding: AddressBinding::of(ip),
             ports: served_ports(ip),
             ip_driver,
         });
@@ -282,11 +289,11 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
 
     /// Releases every floating IP gracefully.
     pub(crate) async fn end(mut self) {
-        for agent in self.appointed.values() {
-            agent.stop.cancel();
+        for task in self.tasks.values() {
+            task.stop.cancel();
         }
-        for agent in self.holding.drain(..) {
-            let _ended = agent.await;
+        for task in self.join_handles.drain(..) {
+            let _ended = task.await;
         }
     }
 }

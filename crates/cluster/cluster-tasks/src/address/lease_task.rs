@@ -28,10 +28,10 @@ mod tests;
 const INPUTS_MAX: usize = 256;
 /// The longest wait of a stopping node for the next owner. It fits into the time for the whole
 /// shutdown.
-const REASSIGNMENT_MAX: Duration = Duration::from_secs(10);
+const REASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same wait in a reload, once the leader knows the release. Perhaps only the successor can
 /// take the address.
-const RELOAD_REASSIGNMENT: Duration = Duration::from_millis(300);
+const RELOAD_REASSIGNMENT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Driver that holds an address, using the provider, the guardian and the proxy.
 pub trait FloatingIpDriver: Send + Sync + 'static {
@@ -111,21 +111,23 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             incarnation,
             ..
         } = self.identity.clone();
-        let mut holder = LeaseClient::new(ip, node, incarnation, self.timing);
+        let mut client = LeaseClient::new(ip, node, incarnation, self.timing);
         let (results, mut inputs) = mpsc::channel(INPUTS_MAX);
         self.switch_driver();
 
-        let mut changing = false;
         let owner = watch.owner.borrow_and_update().clone();
-        self.step(&mut holder, LeaseClientInput::State { owner }, &results);
+        self.step(&mut client, LeaseClientInput::State { owner }, &results);
 
         let mut shutting_down = false;
         let mut shutdown_at = M::boot_now();
+        // A new driver takes over only after the old one has released the address.
+        let mut is_replacing_driver = false;
+        // The number of the newest stop, until the driver has completed it.
+        let mut pending_stop = None;
 
-        let mut stopping = None;
         loop {
             let now = M::boot_now();
-            let wake = holder.next_wake();
+            let wake = client.next_wake();
             let tick = async {
                 match wake {
                     Some(at) => M::sleep(at.since(now)).await,
@@ -141,9 +143,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                     LeaseClientInput::Shutdown
                 }
                 Some(input) = inputs.recv() => input,
-                Ok(()) = self.assigned_driver.changed(), if !changing => {
+                Ok(()) = self.assigned_driver.changed(), if !is_replacing_driver => {
                     if self.ip_driver.is_some() {
-                        changing = true;
+                        is_replacing_driver = true;
                         LeaseClientInput::Release
                     } else {
                         self.switch_driver();
@@ -151,7 +153,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                     }
                 }
                 token = cannot_hold(&mut self.failed) => {
-                    if holder.token() != Some(token) {
+                    if client.token() != Some(token) {
                         continue;
                     }
                     LeaseClientInput::Release
@@ -171,25 +173,29 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 () = tick => LeaseClientInput::Tick,
             };
 
-            self.follow_timing(&mut holder);
-            if matches!(input, LeaseClientInput::Stopped { number, .. } if stopping == Some(number))
+            self.follow_timing(&mut client);
+            if let LeaseClientInput::Stopped { number, .. } = input
+                && pending_stop == Some(number)
             {
-                stopping = None;
+                pending_stop = None;
             }
-            stopping = self.step(&mut holder, input, &results).or(stopping);
-            if changing || self.ip_driver.is_none() {
-                // Without a usable driver, any token assigned meanwhile must be given up.
-                stopping = self
-                    .step(&mut holder, LeaseClientInput::Release, &results)
-                    .or(stopping);
+            if let Some(number) = self.step(&mut client, input, &results) {
+                pending_stop = Some(number);
             }
 
-            if changing && stopping.is_none() {
-                self.switch_driver();
-                changing = false;
+            if is_replacing_driver || self.ip_driver.is_none() {
+                // Without a usable driver, any token assigned meanwhile must be given up.
+                let started = self.step(&mut client, LeaseClientInput::Release, &results);
+                pending_stop = started.or(pending_stop);
             }
+
+            if is_replacing_driver && pending_stop.is_none() {
+                self.switch_driver();
+                is_replacing_driver = false;
+            }
+
             record_success();
-            if shutting_down && stopping.is_none() && self.is_release_settled(shutdown_at) {
+            if shutting_down && pending_stop.is_none() && self.is_release_settled(shutdown_at) {
                 return;
             }
         }
@@ -220,18 +226,18 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             owner.node == self.identity.node && owner.incarnation == self.identity.incarnation
         });
         let is_late =
-            M::boot_now().since(shutdown_at) >= REASSIGNMENT_MAX.min(2 * self.timing.lease);
+            M::boot_now().since(shutdown_at) >= REASSIGNMENT_TIMEOUT.min(2 * self.timing.lease);
         !owns || is_late || self.is_reload_settled.load(Ordering::Relaxed)
     }
 
-    fn follow_timing(&mut self, holder: &mut LeaseClient) {
+    fn follow_timing(&mut self, client: &mut LeaseClient) {
         let state = self.raft.state();
         let Some(spec) = &state.spec else { return };
-        holder.set_address_count(spec.floating_ips.len());
+        client.set_address_count(spec.floating_ips.len());
         let timing = spec.timing();
         if timing != self.timing {
             self.timing = timing;
-            holder.set_timing(timing);
+            client.set_timing(timing);
         }
     }
 
@@ -239,12 +245,12 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     /// started, if any.
     fn step(
         &self,
-        holder: &mut LeaseClient,
+        client: &mut LeaseClient,
         input: LeaseClientInput,
         results: &mpsc::Sender<LeaseClientInput>,
     ) -> Option<u64> {
         let mut stop = None;
-        for output in holder.step(M::boot_now(), input) {
+        for output in client.step(M::boot_now(), input) {
             match output {
                 LeaseClientAction::SendRenew(renewal) => self.renew(renewal, results.clone()),
                 LeaseClientAction::Hold { token, until } => {
@@ -279,7 +285,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             }
         }
 
-        if let Some(delay) = holder.take_renewal_delay() {
+        if let Some(delay) = client.take_renewal_delay() {
             self.margins.record_renewal(M::boot_now(), delay);
         }
         stop
@@ -292,8 +298,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         let peers = self.peers.clone();
         let leader = self.leader();
         let me = self.identity.node;
-
         let timeout = self.timing.lease;
+
         drop(M::spawn(async move {
             let token = renewal.token;
             let seq = renewal.seq;
@@ -337,6 +343,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         let me = self.identity.node;
         let leader = self.leader();
         let timeout = self.timing.lease;
+
+        // The successor of a reload can serve a routed address here, without a provider call.
         let is_reloading = self.identity.is_reloading.load(Ordering::Relaxed);
         let state = self.raft.state();
         let ip = state
@@ -352,22 +360,25 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         drop(M::spawn(async move {
             let is_known = match leader {
                 Some(leader) if leader == me => controller_task.released(release).await.is_ok(),
-                Some(leader) => {
-                    let noted = peers.release(leader, &release, timeout).await;
-                    noted
-                        .inspect_err(|error| tracing::debug!(%error, "release notice failed"))
-                        .is_ok_and(|it| it.leads)
-                }
+                Some(leader) => match peers.release(leader, &release, timeout).await {
+                    Ok(response) => response.leads,
+                    Err(error) => {
+                        tracing::debug!(%error, "release notice failed");
+                        false
+                    }
+                },
                 None => false,
             };
 
             if is_reloading && is_known {
-                M::sleep(if stays_here {
+                let delay = if stays_here {
                     Duration::ZERO
                 } else {
-                    RELOAD_REASSIGNMENT
-                })
-                .await;
+                    RELOAD_REASSIGNMENT_TIMEOUT
+                };
+                M::sleep(delay).await;
+
+                // The tick wakes the task, which may now end.
                 is_settled.store(true, Ordering::Relaxed);
                 drop(results.send(LeaseClientInput::Tick).await);
             }

@@ -27,16 +27,16 @@ use tracing::Instrument;
 use twinsite_consensus::Consensus;
 use twinsite_controller::RoutingView;
 use twinsite_model::{
-    BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, ProviderCall,
-    ProviderCallId, ProviderCallOutcome, State,
+    BootTime, DisabledRule, FloatingIpName, Incarnation, NodeId, ProviderCall, ProviderCallId,
+    ProviderCallOutcome, State,
 };
 use twinsite_providers::{RoutedApi, RoutedError};
 
 /// Shortest idle polling interval, as a divisor of the provider call timeout.
-const LOOK_SHARE: u32 = 2;
+const IDLE_POLL_DIVISOR: u32 = 2;
 /// Shortest polling interval while a routing change is expected, as a divisor of the provider call
 /// timeout.
-const LOOK_SOON_SHARE: u32 = 8;
+const AWAITED_POLL_DIVISOR: u32 = 8;
 /// Time allowed for a read at a provider with a rate limit, before the next node takes over.
 const READ_ALLOWANCE: Duration = Duration::from_secs(1);
 
@@ -120,25 +120,24 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let is_at_owner =
             |view: &RoutingView| view.after >= last_call && view.to.is_some() && view.to == owner;
         self.update_status(|status| {
-            status
-                .call_error
-                .take_if(|_| status.routing.as_ref().is_some_and(is_at_owner));
+            if status.routing.as_ref().is_some_and(is_at_owner) {
+                status.call_error = None;
+            }
         });
 
         let status = self.provider_statuses.of::<M>(&self.ip);
         let now = M::boot_now();
         if schedule.last_call.0 != last_call {
-            *schedule = PollSchedule {
-                last_call: (last_call, now),
-                attempt: schedule.attempt,
-            };
+            schedule.last_call = (last_call, now);
             // The caller reads its result without a back-off.
-            schedule
-                .attempt
-                .take_if(|_| status.call.is_some_and(|(call, _)| call == last_call));
+            if status.call.is_some_and(|(call, _)| call == last_call) {
+                schedule.attempt = None;
+            }
         }
 
-        if let (Some((_, failures)), None) = (&mut schedule.attempt, &status.read_error) {
+        if status.read_error.is_none()
+            && let Some((_, failures)) = &mut schedule.attempt
+        {
             *failures = 0;
         }
 
@@ -156,14 +155,12 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             .poll_routing(last_call, schedule.is_awaited(status.routing.as_ref()))
             .await;
         let failures = schedule.attempt.map_or(0, |(_, failures)| failures);
-        schedule.attempt = Some((
-            now,
-            if has_failed {
-                failures.saturating_add(1)
-            } else {
-                0
-            },
-        ));
+        let failures = if has_failed {
+            failures.saturating_add(1)
+        } else {
+            0
+        };
+        schedule.attempt = Some((now, failures));
         Duration::ZERO
     }
 
@@ -171,9 +168,9 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let timing = timing(&self.raft);
         let idle = self.api.poll_interval(false);
         let after_call = self.api.poll_interval(true);
-        let shortest = timing.provider_call / LOOK_SOON_SHARE;
+        let shortest = timing.provider_call / AWAITED_POLL_DIVISOR;
         PollIntervals {
-            idle: idle.max(timing.provider_call / LOOK_SHARE),
+            idle: idle.max(timing.provider_call / IDLE_POLL_DIVISOR),
             awaited: if after_call.is_zero() {
                 shortest
             } else {
@@ -219,13 +216,13 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
     /// Returns the call that is assigned to this incarnation and has not been made yet.
     fn assigned_call(&self, state: &State) -> Option<ProviderCall> {
         let call = state.floating_ips.get(&self.ip)?.call.as_ref()?;
-        let mine = (call.by, call.incarnation) == (self.me, self.incarnation);
-        let gone = self
+        let is_mine = (call.by, call.incarnation) == (self.me, self.incarnation);
+        let is_made = self
             .provider_statuses
             .of::<M>(&self.ip)
             .call
             .is_some_and(|(last, _)| last >= call.id);
-        (mine && !gone).then(|| call.clone())
+        (is_mine && !is_made).then(|| call.clone())
     }
 
     /// Returns the latest call ID, the pending call and the owner of the address.
@@ -262,10 +259,11 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             }
         };
 
-        let late = || RoutedError::Unanswered(format!("within {} ms", timeout.as_millis()));
+        let timeout_error =
+            || RoutedError::Unanswered(format!("within {} ms", timeout.as_millis()));
         let read = M::timeout(timeout, read)
             .await
-            .unwrap_or_else(|_| Err(late()));
+            .unwrap_or_else(|_| Err(timeout_error()));
 
         self.update_status(|status| match &read {
             Ok(routing) => {
@@ -282,18 +280,22 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                     age: Duration::ZERO,
                     lifetime,
                 };
-                (status.routing, status.routing_at, status.read_error) =
-                    (Some(view), started, None);
+                status.routing = Some(view);
+                status.routing_at = started;
+                status.read_error = None;
             }
             Err(error) => {
                 if status.call == Some((after, ProviderCallOutcome::Refused)) {
                     keep_routing(status, after);
                 }
 
+                if matches!(error, RoutedError::Deferred(_)) {
+                    return;
+                }
+
                 // Log only the first failure, because the error text may differ each time.
-                if !matches!(error, RoutedError::Deferred(_))
-                    && status.read_error.replace(error.to_string()).is_none()
-                {
+                let previous_error = status.read_error.replace(error.to_string());
+                if previous_error.is_none() {
                     tracing::warn!(
                         ip = %self.ip,
                         why = %error,
@@ -307,32 +309,29 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
 
     /// Makes one provider call, if it is still wanted.
     async fn make_call(&self, call: &ProviderCall) -> ProviderCallOutcome {
+        // The timeout includes the quorum check, so a leader that recalls the call can wait it out.
         let until = M::boot_now() + call.timeout;
-        if !DisabledRules::for_thread().has(DisabledRule::ProviderCallWithoutRecheck)
-            && !self.is_still_wanted(call, until).await
-        {
+        let must_recheck = DisabledRule::ProviderCallWithoutRecheck.hook(true, false);
+        if must_recheck && !self.is_still_wanted(call, until).await {
             return self.skip(call);
         }
 
-        let until = if DisabledRules::for_thread().has(DisabledRule::ProviderCallWithoutEnd) {
-            until + 20 * call.timeout
-        } else {
-            until
-        };
+        let until = DisabledRule::ProviderCallWithoutEnd.hook(until, until + 20 * call.timeout);
         let rest = until.since(M::boot_now());
         if rest.is_zero() {
             return self.skip(call);
         }
 
-        let late = || RoutedError::Unanswered(format!("within {} ms", call.timeout.as_millis()));
+        let timeout_error =
+            || RoutedError::Unanswered(format!("within {} ms", call.timeout.as_millis()));
         let called = M::timeout(rest, self.api.route(call, until))
             .await
-            .unwrap_or_else(|_| Err(late()));
+            .unwrap_or_else(|_| Err(timeout_error()));
         if let Err(error) = &called {
             tracing::warn!(ip = %self.ip, errand = %call.id, %error, "provider call failed");
         }
         self.update_status(|status| {
-            status.call_error = called.as_ref().err().map(ToString::to_string)
+            status.call_error = called.as_ref().err().map(ToString::to_string);
         });
 
         match called {

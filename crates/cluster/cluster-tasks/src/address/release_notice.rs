@@ -8,10 +8,10 @@ use twinsite_controller::Release;
 use twinsite_model::NodeId;
 
 /// Timeout for sending a release to one node.
-const TELL_TIMEOUT: Duration = Duration::from_millis(500);
+const SEND_TIMEOUT: Duration = Duration::from_millis(500);
 /// Initial and maximum delay before a release is sent again.
-const AGAIN_MIN: Duration = Duration::from_millis(10);
-const AGAIN_MAX: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Sends releases to every node repeatedly, until one node knows a later token for each. Only the
 /// leader acts on them, and the leader may be changing. The guardian's own node is included,
@@ -33,10 +33,10 @@ async fn send_until_superseded<M: NodeRuntime, P: PeerRpc>(
     node: NodeId,
     mut releases: Vec<Release>,
 ) {
-    let mut pause = AGAIN_MIN;
+    let mut pause = RETRY_DELAY_MIN;
     loop {
         let mut noted = peers
-            .release_all(node, &releases, TELL_TIMEOUT)
+            .release_all(node, &releases, SEND_TIMEOUT)
             .await
             .into_iter()
             .flatten();
@@ -52,7 +52,7 @@ async fn send_until_superseded<M: NodeRuntime, P: PeerRpc>(
         M::sleep(pause).await;
         // The delay is about an eighth of the elapsed time, which bounds how late a new leader
         // receives the release.
-        pause = (pause * 9 / 8).min(AGAIN_MAX);
+        pause = (pause * 9 / 8).min(RETRY_DELAY_MAX);
     }
 }
 

@@ -26,19 +26,23 @@ impl Routes {
         self.0.send_if_modified(|snapshot| {
             snapshot.at = requested;
             let changed = snapshot.to != digest.routes;
-            (snapshot.to, snapshot.views) = (digest.routes, digest.views);
+            snapshot.to = digest.routes;
+            snapshot.views = digest.views;
             changed
         });
     }
 
-    /// Returns the node to which an address is routed, if that information is no older than `ago`.
-    pub(crate) fn of<M: NodeRuntime>(&self, ip: &FloatingIpName, ago: Duration) -> Option<NodeId> {
+    /// Returns the node to which an address is routed, if that information is no older than
+    /// `age_max`.
+    pub(crate) fn of<M: NodeRuntime>(
+        &self,
+        ip: &FloatingIpName,
+        age_max: Duration,
+    ) -> Option<NodeId> {
         let snapshot = self.0.borrow();
-        snapshot
-            .to
-            .get(ip)
-            .copied()
-            .filter(|_| M::boot_now().since(snapshot.at) <= ago)
+        let node = *snapshot.to.get(ip)?;
+        let age = M::boot_now().since(snapshot.at);
+        (age <= age_max).then_some(node)
     }
 
     /// Returns the newest reading of the provider that the leader knew, however old it is.
@@ -61,7 +65,7 @@ mod tests {
     fn routes_expire_and_only_changes_notify() {
         let routes = Routes::default();
         let ip: FloatingIpName = "public".parse().unwrap();
-        let known = |ago| routes.of::<TokioRuntime>(&ip, ago);
+        let known = |age_max| routes.of::<TokioRuntime>(&ip, age_max);
         let routed = || ProviderDigest {
             routes: [(ip.clone(), NodeId(3))].into(),
             ..ProviderDigest::default()

@@ -12,7 +12,7 @@ use twinsite_model::{FloatingIpName, NodeId, State};
 
 /// Time for which a reload waits for the end of a move.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
-const MOVE_POLL: Duration = Duration::from_millis(50);
+const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why a node does not reload.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -36,7 +36,7 @@ pub async fn admit_reload<M: NodeRuntime, P: PeerRpc>(
 ) -> Result<Arc<State>, ReloadRefusal> {
     let deadline = M::boot_now() + MOVE_TIMEOUT;
     while moving_address(&context.raft.state()).is_some() && M::boot_now() < deadline {
-        M::sleep(MOVE_POLL).await;
+        M::sleep(MOVE_POLL_INTERVAL).await;
     }
 
     let state = context.raft.state();

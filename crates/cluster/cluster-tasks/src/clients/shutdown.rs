@@ -13,10 +13,10 @@ use twinsite_floating_ip::ADMISSION_DELAY;
 use twinsite_model::ClusterSpec;
 
 /// Grace period for requests in flight at shutdown.
-const GRACE: Duration = Duration::from_secs(5);
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// The longest drain of the floating IPs, so that the service manager need not kill the node.
 pub const SHUTDOWN_DRAIN_MAX: Duration = Duration::from_secs(10);
-const DRAIN_POLL: Duration = Duration::from_millis(10);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why a node shuts down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,37 +38,46 @@ pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
 ) {
     tracing::info!(?cause, "ending");
     context.set_draining(true);
-    let keeps = cause == ShutdownCause::Reload;
-    context.is_reloading.store(keeps, Ordering::Relaxed);
-    if let Some(traffic) = traffic.filter(|_| !keeps) {
+    let keeps_connections = cause == ShutdownCause::Reload;
+    context
+        .is_reloading
+        .store(keeps_connections, Ordering::Relaxed);
+    if !keeps_connections && let Some(traffic) = traffic {
         traffic.connections.drain_own_addresses();
     }
+
     transfer_leadership(context.me, &context.raft, &context.controller_task).await;
 
-    if let Some(traffic) = traffic.filter(|_| cause != ShutdownCause::Failure) {
+    if cause != ShutdownCause::Failure
+        && let Some(traffic) = traffic
+    {
         if let Some(spec) = context.raft.state().spec.clone() {
-            traffic.drain_all::<M>(&spec, keeps).await;
+            traffic.drain_all::<M>(&spec, keeps_connections).await;
         }
-        if !keeps {
-            // while this node may still be the owner that relays them
+        if !keeps_connections {
+            // They close now, while this node may still be the owner that relays them.
             traffic.connections.close_kept().await;
         }
     }
 
     stop_reconciler.await;
     if let Some(traffic) = traffic {
-        traffic.end::<M>(keeps).await;
+        traffic.end::<M>(keeps_connections).await;
     }
+
     wait_for_redis_handover(context.me, &context.raft).await;
     context.raft.shutdown().await;
-    if let Some(Ok(relay)) = traffic.filter(|_| keeps).map(|traffic| &traffic.relay) {
+    if keeps_connections
+        && let Some(traffic) = traffic
+        && let Ok(relay) = &traffic.relay
+    {
         relay.retire();
     }
 }
 
 impl ClientTraffic {
     /// Lets the running requests finish under the lease, as a switchover does.
-    async fn drain_all<M: NodeRuntime>(&self, spec: &ClusterSpec, keeps: bool) {
+    async fn drain_all<M: NodeRuntime>(&self, spec: &ClusterSpec, keeps_connections: bool) {
         let served = self.connections.served();
         let drains = join_all(
             served
@@ -77,8 +86,8 @@ impl ClientTraffic {
                 .map(|ip| self.drain::<M>(ip)),
         );
         let kept_requests = async {
-            while !keeps && self.connections.has_kept_requests() {
-                M::sleep(DRAIN_POLL).await;
+            while !keeps_connections && self.connections.has_kept_requests() {
+                M::sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
         let timeout = spec.policy.drain_timeout.0.min(SHUTDOWN_DRAIN_MAX);
@@ -87,24 +96,24 @@ impl ClientTraffic {
 
     /// Keeps or closes what no lease covers. Traffic that a provider routes here still arrives, and
     /// was served until now.
-    async fn end<M: NodeRuntime>(&self, keeps: bool) {
-        self.connections.stop_accepting_routed(keeps);
-        if keeps && !self.connections.served().is_empty() {
+    async fn end<M: NodeRuntime>(&self, keeps_connections: bool) {
+        self.connections.stop_accepting_routed(keeps_connections);
+        if keeps_connections && !self.connections.served().is_empty() {
             M::sleep(ADMISSION_DELAY).await;
         }
 
         for ip in self.connections.served() {
-            if keeps {
-                self.finish_handover::<M>(&ip, GRACE).await;
+            if keeps_connections {
+                self.finish_handover::<M>(&ip, GRACE_PERIOD).await;
             }
             self.connections
-                .close(&ip, LeaseStopReason::Planned, GRACE)
+                .close(&ip, LeaseStopReason::Planned, GRACE_PERIOD)
                 .await;
         }
 
-        if !keeps {
+        if !keeps_connections {
             self.connections.close_kept().await;
         }
-        self.connections.end(keeps, GRACE).await;
+        self.connections.end(keeps_connections, GRACE_PERIOD).await;
     }
 }

@@ -31,7 +31,7 @@ const ORDINARY_BATCH_MAX: usize = 16;
 /// Number of notices buffered for a slow subscriber.
 const NOTICES_MAX: usize = 512;
 /// Timeout for the local state to catch up with a quorum round.
-const APPLY_MAX: Duration = Duration::from_secs(2);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A message to the controller task.
 enum Message {
@@ -214,10 +214,10 @@ impl ControllerHandle {
     /// Runs a read-only closure on the controller, for `explain` and `plan`.
     pub async fn inspect<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Controller) -> T + Send + 'static,
+        read: impl FnOnce(&Controller) -> T + Send + 'static,
     ) -> Result<T, ControllerBusy> {
         let (answer, answered) = oneshot::channel();
-        let view = move |controller: &Controller| drop(answer.send(look(controller)));
+        let view = move |controller: &Controller| drop(answer.send(read(controller)));
         self.messages
             .send(Message::View(Box::new(view)))
             .await
@@ -283,7 +283,8 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
                 () = stop.cancelled() => return,
                 Some(input) = done.recv() => {
                     self.inputs.push(input);
-                    self.inputs.extend(std::iter::from_fn(|| done.try_recv().ok()).take(INPUTS_MAX));
+                    let waiting = std::iter::from_fn(|| done.try_recv().ok());
+                    self.inputs.extend(waiting.take(INPUTS_MAX));
                 }
                 changed = status.changed() => {
                     if changed.is_err() {
@@ -359,9 +360,8 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         more: usize,
         results: &mpsc::Sender<Input>,
     ) {
-        for message in
-            std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok()).take(more))
-        {
+        let waiting = std::iter::from_fn(|| queue.try_recv().ok()).take(more);
+        for message in std::iter::once(first).chain(waiting) {
             self.receive(message, results);
         }
     }
@@ -379,9 +379,10 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
                 self.operators.insert(call, answer);
                 Input::Operator { call, request }
             }
-            Message::View(look) => {
+            Message::View(read) => {
+                // The reader must see the effect of the messages before it.
                 self.process_inputs(results);
-                return look(&self.controller);
+                return read(&self.controller);
             }
         };
         self.inputs.push(input);
@@ -397,6 +398,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         self.process_inputs(results);
     }
 
+    /// Steps the controller with the queued inputs, executes its effects, and publishes its health.
     fn process_inputs(&mut self, results: &mpsc::Sender<Input>) {
         if self.inputs.is_empty() {
             return;
@@ -430,6 +432,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
             notices::set_alarms(&digest.alarms);
             self.alarm_counts.clone_from(&digest.alarms);
         }
+        // A follower keeps the digest that it has received from the leader.
         if self.controller.term().is_some() {
             self.health.send_replace(digest);
         }
@@ -437,7 +440,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
 
     fn perform(&mut self, effect: ControllerEffect, results: &mpsc::Sender<Input>) {
         match effect {
-            // `process_inputs` proposes all of one decision together
+            // `process_inputs` proposes all commands of one decision together.
             ControllerEffect::Propose { .. } => {}
             ControllerEffect::StartRound { round } => self.start_round(round, results.clone()),
             ControllerEffect::AnswerRenewal { call, answer } => {
@@ -502,7 +505,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
             async move {
                 let caught_up = async {
                     let index = raft.read_index().await.map_err(|_| QuorumRoundError)?;
-                    raft.wait_applied(index, APPLY_MAX)
+                    raft.wait_applied(index, APPLY_TIMEOUT)
                         .await
                         .map_err(|_| QuorumRoundError)
                 };

@@ -19,9 +19,9 @@ use twinsite_consensus::{
 use twinsite_model::{ClusterSpec, Command, Event, NodeId, NodeName, Proposal, Refusal};
 
 /// Interval between comparisons of the membership with the specification.
-const COMPARE_EVERY: Duration = Duration::from_secs(1);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before the first comparison after an election.
-const SOON: Duration = Duration::from_millis(10);
+const DELAY_AFTER_ELECTION: Duration = Duration::from_millis(10);
 
 /// Input for the first start of a cluster, or of the survivor of a forced recovery.
 pub struct BootstrapInput {
@@ -57,12 +57,12 @@ pub struct MembershipReconciler<M: NodeRuntime> {
 impl<M: NodeRuntime> MembershipReconciler<M> {
     /// Reconciles until cancelled.
     pub async fn run(self, stop: CancellationToken) {
-        let mut complaints = BTreeSet::new();
+        let mut warned_nodes = BTreeSet::new();
         let mut status = self.raft.status();
         let (_, mut changes) = self.raft.subscribe();
         loop {
             let leads = status.borrow_and_update().is_leader;
-            if leads && let Err(why) = self.reconcile(&mut complaints).await {
+            if leads && let Err(why) = self.reconcile(&mut warned_nodes).await {
                 tracing::debug!(%why, "cluster reconciliation failed; retrying");
             } else {
                 record_success();
@@ -71,9 +71,9 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = leadership_changes(&mut status, leads) => M::sleep(SOON).await,
+                () = leadership_changes(&mut status, leads) => M::sleep(DELAY_AFTER_ELECTION).await,
                 () = self.members_change(&mut changes) => {}
-                () = M::sleep(if leads { COMPARE_EVERY } else { Duration::from_mins(1) }) => {}
+                () = M::sleep(if leads { COMPARE_INTERVAL } else { Duration::from_mins(1) }) => {}
             }
         }
     }
@@ -94,10 +94,10 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         }
     }
 
-    async fn reconcile(&self, complaints: &mut BTreeSet<NodeId>) -> Result<(), ReconcileError> {
+    async fn reconcile(&self, warned_nodes: &mut BTreeSet<NodeId>) -> Result<(), ReconcileError> {
         // A new leader first applies all committed entries.
         let index = self.raft.read_index().await?;
-        self.raft.wait_applied(index, COMPARE_EVERY).await?;
+        self.raft.wait_applied(index, COMPARE_INTERVAL).await?;
         let state = self.raft.state();
         if state.spec.is_none() {
             self.propose(Command::ApplySpec {
@@ -112,7 +112,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         let state = self.raft.state();
         if let Some(spec) = &state.spec {
             let status = self.raft.status().borrow().clone();
-            self.compare_members(spec, &status, complaints).await;
+            self.compare_members(spec, &status, warned_nodes).await;
         }
         Ok(())
     }

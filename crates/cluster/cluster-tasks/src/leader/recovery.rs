@@ -63,32 +63,34 @@ pub fn pending_recovery(
     state: &State,
 ) -> PendingRecovery {
     let note = note.filter(|note| note.generation == disk);
-    let mut left = PendingRecovery::default();
+    let mut pending = PendingRecovery::default();
     if state.generation < disk {
         let unknown =
             || "a forced recovery whose note is gone: what was lost is not known".to_owned();
-        left.generation = Some((disk, note.map_or_else(unknown, RecoveryNote::statement)));
+        pending.generation = Some((disk, note.map_or_else(unknown, RecoveryNote::statement)));
     }
 
-    let Some(note) = note else { return left };
-    let Some(spec) = &state.spec else { return left };
+    let Some(note) = note else { return pending };
+    let Some(spec) = &state.spec else {
+        return pending;
+    };
     if note.attested {
         let waiting = state.floating_ips.iter().filter(|(_, entry)| {
             let owner = entry.owner.as_ref();
-            let of_the_lost =
+            let is_owner_lost =
                 owner.is_some_and(|owner| owner.token.generation < disk && note.lost(owner.node));
-            of_the_lost && entry.operation.is_none()
+            is_owner_lost && entry.operation.is_none()
         });
-        left.moves = waiting.map(|(ip, _)| ip.clone()).collect();
+        pending.moves = waiting.map(|(ip, _)| ip.clone()).collect();
     }
 
-    left.retire = spec
+    pending.retire = spec
         .nodes
         .iter()
         .map(|node| node.id)
         .filter(|node| note.lost(*node))
         .collect();
-    left
+    pending
 }
 
 #[cfg(test)]
@@ -122,13 +124,13 @@ mod tests {
             pending_recovery(Some(&note), Generation(1), &state),
             PendingRecovery::default()
         );
-        let left = pending_recovery(Some(&note), Generation(2), &state);
-        assert_eq!(left.generation, Some((Generation(2), note.statement())));
-        assert_eq!(left.retire, [lost]);
+        let pending = pending_recovery(Some(&note), Generation(2), &state);
+        assert_eq!(pending.generation, Some((Generation(2), note.statement())));
+        assert_eq!(pending.retire, [lost]);
         // The generation was announced, and then the leader failed. The other steps remain.
         state.generation = Generation(2);
-        let left = pending_recovery(Some(&note), Generation(2), &state);
-        assert_eq!((left.generation, left.retire), (None, vec![lost]));
+        let pending = pending_recovery(Some(&note), Generation(2), &state);
+        assert_eq!((pending.generation, pending.retire), (None, vec![lost]));
         let mut without = spec();
         without.nodes.remove(1);
         state.spec = Some(Arc::new(without));
@@ -137,11 +139,12 @@ mod tests {
             PendingRecovery::default()
         );
         // The generation is announced even without the note.
-        let left = pending_recovery(None, Generation(3), &state);
+        let pending = pending_recovery(None, Generation(3), &state);
         assert!(
-            left.generation
+            pending
+                .generation
                 .is_some_and(|(generation, _)| generation == Generation(3))
         );
-        assert_eq!(left.retire, []);
+        assert_eq!(pending.retire, []);
     }
 }

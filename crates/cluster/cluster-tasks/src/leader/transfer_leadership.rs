@@ -12,7 +12,7 @@ use twinsite_model::{NodeId, RedisMode, State};
 
 /// Time that two Redis servers need to swap roles after the fence. A replica acknowledges at least
 /// once a second.
-const ROLE_SWAP: Duration = Duration::from_millis(1_500);
+const ROLE_SWAP_TIME: Duration = Duration::from_millis(1_500);
 
 /// Transfers the leadership of a node that could keep it. The target must first exchange a large
 /// message, because heartbeats also pass a path that drops log entries and TLS handshakes.
@@ -59,8 +59,10 @@ pub async fn transfer_leadership<M: NodeRuntime>(
         .voters()
         .filter(|node| *node != me && !is_leaving(node))
         .collect();
+
+    // The longest log takes over soonest. A leader at another site survives the loss of an owner's.
     successors.sort_by_key(|node| {
-        let lag = status
+        let matched_index = status
             .members
             .get(node)
             .and_then(|member| member.matched)
@@ -68,7 +70,7 @@ pub async fn transfer_leadership<M: NodeRuntime>(
         let is_near_owner = site(node).is_some_and(|site| owner_sites.contains(&site));
         (
             faulty.contains(node),
-            std::cmp::Reverse(lag),
+            std::cmp::Reverse(matched_index),
             is_near_owner,
             *node,
         )
@@ -99,13 +101,12 @@ async fn faulty_nodes<M: NodeRuntime>(
     let state = raft.state();
     let reports = controller
         .inspect(move |controller| controller.reports(M::boot_now(), M::wall_now(), &state));
-    let reports = M::timeout(timing(raft).election_min, reports)
-        .await
-        .ok()
-        .and_then(Result::ok);
+    let Ok(Ok(reports)) = M::timeout(timing(raft).election_min, reports).await else {
+        return Vec::new();
+    };
+
     let faulty = reports
         .into_iter()
-        .flatten()
         .filter(|report| report.leader_fault().is_some());
     faulty.map(|report| report.node).collect()
 }
@@ -124,7 +125,7 @@ pub async fn wait_for_redis_handover<M: NodeRuntime>(me: NodeId, raft: &Consensu
 
     let timing = timing(raft);
     let (_, mut changes) = raft.subscribe();
-    let timeout = timing.outlast(timing.permit()) + ROLE_SWAP;
+    let timeout = timing.outlast(timing.permit()) + ROLE_SWAP_TIME;
     if is_needed(&raft.state())
         && M::timeout(timeout, wait_for_change(raft, &mut changes, is_needed))
             .await

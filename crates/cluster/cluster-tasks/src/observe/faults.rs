@@ -20,7 +20,7 @@ impl Faults {
                 faults.insert(kind, why);
             }
             None if faults.remove(&kind).is_some() => {
-                tracing::info!(kind = kind.as_str(), "fault ended")
+                tracing::info!(kind = kind.as_str(), "fault ended");
             }
             Some(_) | None => {}
         }

@@ -29,7 +29,7 @@ use twinsite_model::{ClusterSpec, FloatingIpName};
 
 /// Time after which the probes of a silent address return to the normal pace, because the cause of
 /// a lasting silence may be a rate limit.
-const FAST_FOR: Duration = Duration::from_secs(10);
+const FAST_PACE_DURATION: Duration = Duration::from_secs(10);
 /// The shortest pause between probes.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The shortest pause between checks of the other ports.
@@ -104,6 +104,8 @@ impl ExternalProber {
             .iter()
             .filter(|ip| !(ip.provider.is_routed() && is_pointless(ip)));
         let wanted: BTreeMap<_, _> = remote.filter_map(config).collect();
+
+        // Dropping a handle stops its probe, whose last result is then outdated.
         let mut running = self.running();
         running.retain(|ip, handle| wanted.get(ip) == Some(&handle.probe.config));
         self.answers.send_if_modified(|answers| {
@@ -202,9 +204,10 @@ struct AddressProbe {
 }
 
 impl AddressProbe {
+    /// Keeps asking which node answers at the address, and does so faster while it is newly silent.
     async fn follow_identity<M: NodeRuntime>(&self) {
         let pace = self.config.pace;
-        let mut fast_until = M::boot_now() + FAST_FOR;
+        let mut fast_until = M::boot_now() + FAST_PACE_DURATION;
 
         loop {
             let began = M::boot_now();
@@ -233,19 +236,22 @@ impl AddressProbe {
                 history.record_identity(self.config.address.port(), identity);
             });
             if !silent {
-                fast_until = began + FAST_FOR;
+                fast_until = began + FAST_PACE_DURATION;
             }
 
-            let every = if silent && began < fast_until {
+            let interval = if silent && began < fast_until {
                 pace.silent_interval
             } else {
                 pace.interval
             };
+            let pause = interval
+                .saturating_sub(M::boot_now().since(began))
+                .max(PAUSE_MIN);
             tokio::select! {
                 biased;
-                () = M::sleep(every.saturating_sub(M::boot_now().since(began)).max(PAUSE_MIN)) => {}
+                () = M::sleep(pause) => {}
                 () = self.soon.notified() => {
-                    fast_until = M::boot_now() + FAST_FOR;
+                    fast_until = M::boot_now() + FAST_PACE_DURATION;
                     if !pace.move_delay.is_zero() {
                         M::sleep(pace.move_delay).await;
                     }

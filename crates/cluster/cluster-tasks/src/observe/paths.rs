@@ -95,16 +95,14 @@ struct Observer {
 
 impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
     pub fn new(context: Arc<NodeContext<M, P>>, network: N, sender: Arc<dyn ProbeSender>) -> Self {
-        let (found, own, observers) = Default::default();
-        let probes = PathProbes::new(sender);
         Self {
             context,
             network,
-            found,
-            probes,
+            found: watch::Sender::default(),
+            probes: PathProbes::new(sender),
             is_busy: false,
-            own,
-            observers,
+            own: BTreeMap::new(),
+            observers: BTreeMap::new(),
             surveyed_at: None,
         }
     }
@@ -234,9 +232,13 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
                 .is_beyond_router(address)
                 .or_else(|| before.get(&ip.name)?.beyond_router);
 
-            let owner = state
-                .owner(&ip.name)
-                .filter(|_| state.closure(&ip.name).is_none());
+            // A closed entrance refuses connections, so its owner is not probed.
+            let is_closed = state.closure(&ip.name).is_some();
+            let owner = if is_closed {
+                None
+            } else {
+                state.owner(&ip.name)
+            };
             let targets = Targets::choose(spec, ip, owner, self.context.me, &hosts);
             self.observers.insert(
                 ip.name.clone(),
@@ -256,6 +258,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         );
     }
 
+    /// Judges this node's path to the clients of each address that it may own.
     fn own_paths(
         &mut self,
         spec: &ClusterSpec,
@@ -267,8 +270,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         let ips: Vec<_> = spec.floating_ips.iter().filter(is_measured).collect();
         let mut before = std::mem::take(&mut self.own);
         let mut views = BTreeMap::new();
-
         let mut silent_target = None;
+
         for (ip, local) in ips.iter().zip(self.network.client_paths(&ips)) {
             let probed = self.observers[&ip.name].targets.probe_target;
             let target = ip

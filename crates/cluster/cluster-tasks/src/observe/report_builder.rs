@@ -117,10 +117,11 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
     fn report(&self, state: &State, seq: u64, with_rooms: bool) -> NodeReport {
         let context = &self.context;
         let facts = self.host.facts(state);
-        let not_ready = facts
-            .proxy
-            .as_ref()
-            .and_then(|_| self.not_ready(state, &facts));
+        let not_ready = if facts.proxy.is_some() {
+            self.not_ready(state, &facts)
+        } else {
+            None
+        };
 
         let proxy = facts.proxy.unwrap_or_default();
         let is_embedded = state
@@ -222,15 +223,18 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
         }
 
         // An older leader has no reasons for single addresses.
-        let for_all = state
-            .spec
-            .as_ref()
-            .filter(|_| state.format < Format::AVAILABILITY);
-        let for_all = for_all.and_then(|spec| {
-            self.unserved_route(spec)
-                .or_else(|| self.missing_certificate(spec))
-        });
-        for_all.or_else(|| unable_to_serve(state, self.context.me, &facts.obstacles))
+        if state.format < Format::AVAILABILITY
+            && let Some(spec) = &state.spec
+        {
+            let reason = self
+                .unserved_route(spec)
+                .or_else(|| self.missing_certificate(spec));
+            if reason.is_some() {
+                return reason;
+            }
+        }
+
+        unable_to_serve(state, self.context.me, &facts.obstacles)
     }
 
     /// Returns why traffic that a provider routes here would be lost.
@@ -240,18 +244,15 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
             .iter()
             .filter(|ip| ip.provider.is_routed());
         routed.find_map(|ip| {
-            Some(format!(
-                "{}: {}",
-                ip.name,
-                self.context.ip_driver.of(&ip.name)?.observe().error?
-            ))
+            let error = self.context.ip_driver.of(&ip.name)?.observe().error?;
+            Some(format!("{}: {error}", ip.name))
         })
     }
 
     fn missing_certificate(&self, spec: &ClusterSpec) -> Option<String> {
-        spec.floating_ips
-            .iter()
-            .find(|ip| !ip.tls_ports.is_empty())?;
+        if spec.floating_ips.iter().all(|ip| ip.tls_ports.is_empty()) {
+            return None;
+        }
         Some(format!(
             "it has no certificate: {}",
             self.host.missing_certificate()?
@@ -279,11 +280,8 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
         spec: &ClusterSpec,
         obstacles: &PreflightFailures,
     ) -> BTreeMap<FloatingIpName, FloatingIpView> {
-        let (outside, paths) = (
-            Arc::clone(&self.outside.borrow()),
-            Arc::clone(&self.paths.borrow()),
-        );
-
+        let outside = Arc::clone(&self.outside.borrow());
+        let paths = Arc::clone(&self.paths.borrow());
         let mut providers = self.context.provider_statuses.each::<M>();
         let mut views = BTreeMap::new();
 
@@ -302,23 +300,24 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
             if let Some(driver) = &driver {
                 let seen = driver.observe();
                 let clients = self.host.clients(ip);
-                (view.held, view.foreign_host, view.drained) =
-                    (seen.attached, seen.foreign_host, driver.drained());
-                (view.last_clients, view.last_routed_clients) =
-                    (clients.connected, clients.connected_routed);
+                view.held = seen.attached;
+                view.foreign_host = seen.foreign_host;
+                view.drained = driver.drained();
+                view.last_clients = clients.connected;
+                view.last_routed_clients = clients.connected_routed;
                 view.last_traffic = clients.acknowledged;
             }
 
-            if let Some(status) = providers
-                .remove(&ip.name)
-                .filter(|_| ip.provider.needs_calls())
+            if ip.provider.needs_calls()
+                && let Some(status) = providers.remove(&ip.name)
             {
                 let provider = status.provider();
                 let is_able = u8::from(provider == ProviderView::Able);
                 metrics::gauge!("twinsite_provider_able", "floating_ip" => ip.name.to_string())
                     .set(is_able);
-                (view.routing, view.call, view.provider) =
-                    (status.routing, status.call, Some(provider));
+                view.routing = status.routing;
+                view.call = status.call;
+                view.provider = Some(provider);
             }
 
             let ports = self.prober.ports(&ip.name);
@@ -330,7 +329,10 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
             view.observer.ports = ports.states;
 
             // The holder cannot observe traffic from outside.
-            view.media = self.host.media(&ip.name).filter(|_| view.held.is_none());
+            if view.held.is_none() {
+                view.media = self.host.media(&ip.name);
+            }
+
             if driver.is_some() || view != FloatingIpView::default() {
                 views.insert(ip.name.clone(), view);
             }

@@ -38,13 +38,15 @@ pub(crate) async fn follow_election_timing<M: NodeRuntime>(raft: Consensus<M>, m
                 tracing::info!(heartbeat = ?timing.heartbeat, "the election timings change");
                 record_success();
             }
-            Err(why) if refused.replace(timing) != Some(timing) => {
+            // A refused timing is retried, but logged only once.
+            Err(_) if refused == Some(timing) => {}
+            Err(why) => {
+                refused = Some(timing);
                 tracing::warn!(
                     %why,
                     "the former election timings stay; apply a profile with longer ones"
                 );
             }
-            Err(_) => {}
         }
         M::sleep(RETRY_PAUSE).await;
     }

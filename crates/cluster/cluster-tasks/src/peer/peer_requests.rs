@@ -13,7 +13,7 @@ use twinsite_controller::{
 use twinsite_model::{NodeId, Profile, Timing};
 
 /// Timeout for forwarding a release to the leader. The guardian retries it.
-const PASS_ON_TIMEOUT: Duration = Duration::from_millis(500);
+const FORWARD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The server side of [`PeerRpc`].
 pub struct PeerRequestHandler<M: NodeRuntime, P: PeerRpc> {
@@ -40,8 +40,8 @@ impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
     pub async fn report(&self, report: NodeReport) -> Result<ReportAck, ControllerBusy> {
         self.controller_task.report(report)?;
         let leads = self.leads();
-        let fresh = 2 * self.timing().lease;
-        let quorum_age = confirmed_ago(&self.raft).filter(|age| leads && *age < fresh);
+        let age_max = 2 * self.timing().lease;
+        let quorum_age = confirmed_ago(&self.raft).filter(|age| leads && *age < age_max);
         let providers = if leads {
             self.controller_task
                 .provider_digest::<M>(&self.raft)
@@ -102,7 +102,7 @@ impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
         {
             let peers = self.peers.clone();
             drop(M::spawn(async move {
-                drop(peers.release(leader, &release, PASS_ON_TIMEOUT).await)
+                drop(peers.release(leader, &release, FORWARD_TIMEOUT).await);
             }));
         }
     }

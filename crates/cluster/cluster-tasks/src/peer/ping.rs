@@ -33,7 +33,7 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
 ) {
     let mut last_edge = NodeId(0);
     loop {
-        let every = ping_interval(&timing(&raft));
+        let interval = ping_interval(&timing(&raft));
         let others = peers.others();
         let voters = raft.status().borrow().voters().collect::<Vec<_>>();
         margins.retain_voters(|node| voters.contains(&node));
@@ -45,10 +45,11 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
             let margins = voters.contains(&node).then(|| margins.clone());
             drop(M::spawn(async move {
                 let sent_at = M::boot_now();
-                let answered = peers.ping(node, every).await.is_ok();
-                if let Some(margins) = margins.filter(|_| answered) {
+                let answered = peers.ping(node, interval).await.is_ok();
+                if answered && let Some(margins) = margins {
                     margins.record_round_trip(node, M::boot_now().since(sent_at));
                 }
+
                 let mut heard = heard.lock();
                 if answered {
                     heard.insert(node);
@@ -62,7 +63,7 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = M::sleep(every) => {}
+            () = M::sleep(interval) => {}
         }
         heard.lock().retain(|node| others.contains(node));
     }

@@ -6,7 +6,7 @@ use twinsite_controller::QuorumGap;
 use twinsite_model::BootTime;
 
 /// Time for which a gap is reported after its end. The leader then knows of it.
-const REPORTED_FOR: Duration = Duration::from_mins(1);
+const REPORTING_PERIOD: Duration = Duration::from_mins(1);
 
 /// A node is *active* while it knows of a quorum, or serves an address without one.
 #[derive(Debug, Default)]
@@ -45,7 +45,8 @@ impl QuorumGaps {
             if is_starting || active.since(known) > length_min {
                 self.last = Some((active, active.since(known) + earlier));
             }
-            (self.active_at, self.before_start) = (Some(active), None);
+            self.active_at = Some(active);
+            self.before_start = None;
         } else if is_starting || now.since(known) > length_min {
             return Some(QuorumGap {
                 began: now.since(known) + earlier,
@@ -55,7 +56,7 @@ impl QuorumGaps {
 
         let (until, length) = self
             .last
-            .filter(|(until, _)| now.since(*until) < REPORTED_FOR)?;
+            .filter(|(until, _)| now.since(*until) < REPORTING_PERIOD)?;
         Some(QuorumGap {
             began: now.since(until) + length,
             ended: now.since(until),
@@ -64,7 +65,10 @@ impl QuorumGaps {
 
     /// Returns the last time at which this process was active.
     pub(super) fn active_at(&self) -> Option<BootTime> {
-        self.active_at.filter(|_| self.before_start.is_none())
+        if self.before_start.is_some() {
+            return None;
+        }
+        self.active_at
     }
 }
 

@@ -20,9 +20,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{Consensus, RaftStatus};
 use twinsite_controller::report::report_interval;
 use twinsite_controller::{NodeReport, ProviderDigest, UpstreamView};
-use twinsite_model::{
-    BootTime, DisabledRule, DisabledRules, Format, NodeId, State, Timing, UpstreamName,
-};
+use twinsite_model::{BootTime, DisabledRule, Format, NodeId, State, Timing, UpstreamName};
 use votes::{Recipient, VoteTracker};
 
 /// Every n-th report repeats unchanged votes, and lists the rooms in use.
@@ -35,7 +33,7 @@ const PAUSE_PER_VOTE: Duration = Duration::from_micros(50);
 const PAUSE_PER_ADDRESS: Duration = Duration::from_micros(500);
 /// Time without a change before an early report, for each ten floating IPs. The last steps of the
 /// first moves then do not compete with the takeover of the other addresses.
-const QUIET_PER_TEN_ADDRESSES: Duration = Duration::from_millis(10);
+const QUIET_TIME_PER_TEN_ADDRESSES: Duration = Duration::from_millis(10);
 
 /// Source of a node's observations.
 pub trait ProbeSource: Send + 'static {
@@ -70,7 +68,7 @@ struct PendingVotes {
 }
 
 impl PendingVotes {
-    fn taken(self) {
+    fn acknowledge(self) {
         self.acknowledged.fetch_max(self.through, Ordering::Relaxed);
     }
 }
@@ -101,7 +99,8 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         let acknowledged = Arc::new(AtomicU64::new(0));
         let mut next_votes = BootTime::default();
 
-        let resends = !DisabledRules::for_thread().has(DisabledRule::OpinionsToldOnce);
+        let resends = DisabledRule::OpinionsToldOnce.hook(true, false);
+
         loop {
             let timing = timing(&self.raft);
             let state = self.raft.state();
@@ -116,7 +115,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 tracker.changed(upstream, has_vote);
             }
             tracker.acknowledged(acknowledged.load(Ordering::Relaxed));
-            if let Some(leader) = leader.filter(|_| resends) {
+            if resends && let Some(leader) = leader {
                 tracker.set_recipient(Recipient {
                     leader,
                     term,
@@ -134,26 +133,27 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             let now = M::boot_now();
             let interval = report_interval(&timing);
             let mut next = now + interval;
+
+            // Votes have a slower pace than reports, so that close changes share a log entry.
+            let repeats_votes = repeats && resends;
+            let has_votes_to_send = tracker.has_pending() || repeats_votes;
             let mut through = 0;
             if now < next_votes && tracker.has_pending() {
                 next = next.min(next_votes);
-            } else if now >= next_votes
-                && leader.is_some()
-                && (tracker.has_pending() || (repeats && resends))
-            {
-                through =
-                    self.add_votes(&mut report, &mut tracker, state.format, repeats && resends);
+            } else if now >= next_votes && leader.is_some() && has_votes_to_send {
+                through = self.add_votes(&mut report, &mut tracker, state.format, repeats_votes);
                 let pause = PAUSE_PER_VOTE
                     .saturating_mul(u32::try_from(tracker.count()).unwrap_or(u32::MAX));
-                next_votes = now
-                    + if report.upstreams.is_some() {
-                        pause
-                    } else {
-                        pause.min(interval / 4)
-                    };
+                let is_complete_list = report.upstreams.is_some();
+                let pause = if is_complete_list {
+                    pause
+                } else {
+                    pause.min(interval / 4)
+                };
+                next_votes = now + pause;
             }
 
-            if !resends {
+            if DisabledRule::OpinionsToldOnce.is_seeded() {
                 tracker.acknowledged(through);
             }
 
@@ -173,7 +173,8 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             self.quorum.refresh(&self.raft, &timing);
             record_success();
 
-            let quiet = QUIET_PER_TEN_ADDRESSES.saturating_mul(addresses / 10);
+            // A change brings the next report forward. Further changes may delay it until `due`.
+            let quiet = QUIET_TIME_PER_TEN_ADDRESSES.saturating_mul(addresses / 10);
             let mut due = next;
             while M::boot_now() < next {
                 tokio::select! {
@@ -184,7 +185,9 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                             due = due.min(next_votes.max(earliest));
                             next = next.min(due);
                         }
-                        ObservationChange::Rest => next = due.min(earliest.max(M::boot_now() + quiet)),
+                        ObservationChange::Rest => {
+                            next = due.min(earliest.max(M::boot_now() + quiet));
+                        }
                     },
                     () = leader_changes(&mut status, leader) => break,
                     () = M::sleep(next.since(M::boot_now())) => break,
@@ -262,7 +265,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             let report = report.clone();
             let timeout = timing.lease;
             drop(M::spawn(async move {
-                drop(peers.report(voter, report, timeout).await)
+                drop(peers.report(voter, report, timeout).await);
             }));
         }
     }
@@ -283,10 +286,12 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             statuses.adopt(requested, &digest);
             routes.update(requested, digest);
         };
+
         if leader == self.me {
             if self.controller_task.report(report).is_ok() {
-                votes.taken();
+                votes.acknowledge();
             }
+
             let controller_task = self.controller_task.clone();
             let raft = self.raft.clone();
             drop(M::spawn(async move {
@@ -309,7 +314,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 quorum.record_quorum::<M>(age);
             }
             if heard.leads {
-                votes.taken();
+                votes.acknowledge();
                 adopt(heard.providers);
                 controller_task.store_health_digest(heard.health);
             }

@@ -6,7 +6,7 @@ use twinsite_model::{FloatingIpName, State};
 
 /// Time without a quorum after which a closed entrance opens. The first may be lost, and no leader
 /// could order it.
-const CLOSED_WITHOUT_QUORUM: Duration = Duration::from_mins(1);
+const QUORUM_AGE_MAX: Duration = Duration::from_mins(1);
 
 /// Whether the state has a running closure.
 pub(super) fn has_closure(state: &State) -> bool {
@@ -19,12 +19,14 @@ pub(super) fn has_closure(state: &State) -> bool {
 /// Returns the entrances that refuse clients. `quorum_age` is the time since this node last knew of
 /// a quorum.
 pub(super) fn closed_entrances(state: &State, quorum_age: Duration) -> BTreeSet<FloatingIpName> {
-    let ordered = state
+    if quorum_age >= QUORUM_AGE_MAX {
+        return BTreeSet::new();
+    }
+
+    state
         .floating_ips
         .keys()
-        .filter(|ip| state.closure(ip).is_some());
-    ordered
-        .filter(|_| quorum_age < CLOSED_WITHOUT_QUORUM)
+        .filter(|ip| state.closure(ip).is_some())
         .cloned()
         .collect()
 }

@@ -11,8 +11,7 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_model::{
-    DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Operation, OperationId,
-    State, Step, Token,
+    DisabledRule, FloatingIpName, Incarnation, NodeId, OperationId, State, Step, Token,
 };
 
 /// The running drains.
@@ -41,9 +40,13 @@ impl Drains {
         });
 
         for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
-            let due = due_drain(state, &ip.name, me).filter(|_| !self.0.contains_key(&ip.name));
-            let (Some((operation, token)), Some(ip_driver)) = (due, context.ip_driver.of(&ip.name))
-            else {
+            if self.0.contains_key(&ip.name) {
+                continue;
+            }
+            let Some((operation, token)) = due_drain(state, &ip.name, me) else {
+                continue;
+            };
+            let Some(ip_driver) = context.ip_driver.of(&ip.name) else {
                 continue;
             };
 
@@ -76,10 +79,13 @@ fn due_drain(
         .filter(|owner| (owner.node, owner.incarnation) == me)?;
 
     // The new owner must not report a drain. The next move would take that report for its own.
-    let is_former = |operation: &&Operation| {
-        operation.token.is_none() || DisabledRules::for_thread().has(DisabledRule::NewOwnerDrains)
-    };
-    let operation = entry.operation.as_ref().filter(is_former)?;
+    let operation = entry.operation.as_ref()?;
+    let is_new_owner = operation.token.is_some();
+    let is_new_owner = DisabledRule::NewOwnerDrains.hook(is_new_owner, false);
+    if is_new_owner {
+        return None;
+    }
+
     let began = operation
         .steps
         .iter()
@@ -112,7 +118,7 @@ mod tests {
     use super::*;
     use crate::example::moving;
     use twinsite_model::state::FloatingIpState;
-    use twinsite_model::{Epoch, OperationKind, Owner, WallTime};
+    use twinsite_model::{Epoch, Operation, OperationKind, Owner, WallTime};
 
     #[test]
     fn draining_lasts_until_the_owner_changes_or_the_move_ends() {

@@ -23,7 +23,9 @@ pub(super) fn stale_connections(
     let spec = state.spec.as_ref()?;
     // The calls that entered through a lost second entrance still have media, and an abort would
     // end them.
-    spec.floating_ip(ip).filter(|ip| ip.joins.is_none())?;
+    if spec.floating_ip(ip)?.joins.is_some() {
+        return None;
+    }
 
     let operation =
         assignment(state, ip).filter(|operation| operation.reason == Reason::OwnerSilent)?;

@@ -10,22 +10,22 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use twinsite_controller::report::{RedisCondition, RedisMemory, RedisProgress};
 use twinsite_controller::{RedisRole, RedisServerView};
-use twinsite_model::{BootTime, DisabledRule, DisabledRules, RedisIncarnation, Token};
+use twinsite_model::{BootTime, DisabledRule, RedisIncarnation, Token};
 
 /// A replica stops counting when it lacks a write of this age, and counts again below the second
 /// age.
-const FAR_BEHIND: Duration = Duration::from_secs(5);
-const CAUGHT_UP: Duration = Duration::from_secs(3);
+const LAG_MAX: Duration = Duration::from_secs(5);
+const RECOVERED_LAG_MAX: Duration = Duration::from_secs(3);
 /// Maximum age of the writes that are not on the disk. With `appendfsync everysec`, Redis postpones
 /// a write for up to two seconds while the last sync is still running.
-const UNSAVED_MAX: Duration = Duration::from_secs(2);
+const UNSAVED_AGE_MAX: Duration = Duration::from_secs(2);
 /// Memory counts as low from this percentage of `maxmemory`, and as sufficient again below the
 /// second one.
-const MEMORY_LOW: u64 = 90;
-const MEMORY_SUFFICIENT: u64 = 85;
+const MEMORY_LOW_PERCENT: u64 = 90;
+const MEMORY_SUFFICIENT_PERCENT: u64 = 85;
 /// Time for which memory counts as exhausted after a rejected write. Keys expire, so some writes
 /// succeed.
-const EXHAUSTED_FOR: Duration = Duration::from_secs(10);
+const EXHAUSTED_HOLD_TIME: Duration = Duration::from_secs(10);
 /// Maximum number of recorded offsets of the primary.
 const SAMPLES_MAX: usize = 600;
 
@@ -84,13 +84,14 @@ impl ConditionTracker {
     ) -> RedisServerView {
         let mut server = seen.server;
         if let RedisRole::Primary { replicas } = &mut server.part {
-            if self.replica_lags(at, seen)
-                && !DisabledRules::for_thread().has(DisabledRule::RedisLagIgnored)
-            {
+            let replica_lags = self.replica_lags(at, seen);
+            let replica_lags = DisabledRule::RedisLagIgnored.hook(replica_lags, false);
+            if replica_lags {
                 *replicas = 0;
             }
 
-            if let Some(token) = token.filter(|_| seen.persistent && !seen.disk_fails) {
+            let saves_to_disk = seen.persistent && !seen.disk_fails;
+            if saves_to_disk && let Some(token) = token {
                 let incarnation = server.incarnation;
                 let had_keys = server.keys > 0;
                 self.checkpoint = Some(DiskCheckpoint {
@@ -127,15 +128,15 @@ impl ConditionTracker {
         });
         while samples
             .get(1)
-            .is_some_and(|second| at.since(second.at) > FAR_BEHIND)
+            .is_some_and(|second| at.since(second.at) > LAG_MAX)
         {
             samples.pop_front();
         }
 
         let limit = if self.replica_lags {
-            CAUGHT_UP
+            RECOVERED_LAG_MAX
         } else {
-            FAR_BEHIND
+            LAG_MAX
         };
         let missing = samples
             .iter()
@@ -169,23 +170,23 @@ impl ConditionTracker {
             .filter(|saved| saved.incarnation != seen.server.incarnation)?;
         (seen.server.keys > 0 || !saved.had_keys).then(|| RedisProgress {
             token: saved.token,
-            behind: at.since(saved.at) + UNSAVED_MAX,
+            behind: at.since(saved.at) + UNSAVED_AGE_MAX,
         })
     }
 
     fn memory(&mut self, at: BootTime, seen: &RedisObservation) -> RedisMemory {
-        self.memory_low = seen.memory_percent
-            >= if self.memory_low {
-                MEMORY_SUFFICIENT
-            } else {
-                MEMORY_LOW
-            };
+        let threshold = if self.memory_low {
+            MEMORY_SUFFICIENT_PERCENT
+        } else {
+            MEMORY_LOW_PERCENT
+        };
+        self.memory_low = seen.memory_percent >= threshold;
 
         if seen.out_of_memory {
             self.exhausted_at = Some(at);
         }
         self.exhausted_at
-            .take_if(|last| !self.memory_low || at.since(*last) > EXHAUSTED_FOR);
+            .take_if(|last| !self.memory_low || at.since(*last) > EXHAUSTED_HOLD_TIME);
         match (self.exhausted_at, self.memory_low) {
             (Some(_), _) => RedisMemory::Exhausted,
             (None, true) => RedisMemory::Low,
@@ -295,7 +296,8 @@ mod tests {
     fn a_restarted_primary_has_what_it_wrote_while_its_disk_worked() {
         let restarted = |keys| {
             let mut seen = replica(0);
-            (seen.server.incarnation, seen.server.keys) = (RedisIncarnation(2), keys);
+            seen.server.incarnation = RedisIncarnation(2);
+            seen.server.keys = keys;
             seen
         };
         let mut tracker = ConditionTracker::default();

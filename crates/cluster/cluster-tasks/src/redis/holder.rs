@@ -12,7 +12,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
-use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, Token};
+use twinsite_model::{BootTime, DisabledRule, NodeId, Token};
 
 /// A node's response to the endpoint of any host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,13 +62,12 @@ impl PermitHolder {
                 token,
                 until,
             } => {
-                let is_stopped = Some(token) <= self.stopped
-                    && !DisabledRules::for_thread().has(DisabledRule::PermitAfterStop);
-                if !is_stopped
-                    && self
-                        .permit
-                        .is_none_or(|held| (held.token, held.until) < (token, until))
-                {
+                let is_stopped = Some(token) <= self.stopped;
+                let is_stopped = DisabledRule::PermitAfterStop.hook(is_stopped, false);
+                let is_newer = self
+                    .permit
+                    .is_none_or(|held| (held.token, held.until) < (token, until));
+                if !is_stopped && is_newer {
                     self.permit = Some(HeldPermit {
                         server,
                         token,
@@ -130,11 +129,7 @@ pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
                     return;
                 };
 
-                let start = if DisabledRules::for_thread().has(DisabledRule::PermitFromReceipt) {
-                    M::boot_now()
-                } else {
-                    sent
-                };
+                let start = DisabledRule::PermitFromReceipt.hook(sent, M::boot_now());
                 client.apply(&RedisRouteUpdate::Use {
                     server,
                     token,

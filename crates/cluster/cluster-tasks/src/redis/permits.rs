@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
 use twinsite_controller::EndpointView;
 use twinsite_model::{
-    BootTime, DisabledRule, DisabledRules, Format, Incarnation, NodeId, RedisPrimary, State, Token,
+    BootTime, DisabledRule, Format, Incarnation, NodeId, RedisPrimary, State, Token,
 };
 
 /// Number of renewals per permit duration.
@@ -56,7 +56,7 @@ struct StoppedTokens {
     /// No more permits are issued for primaries up to this token.
     stopped: Option<Token>,
     /// The endpoint has confirmed that it stopped using primaries up to this token.
-    obeyed: Option<Token>,
+    confirmed: Option<Token>,
 }
 
 impl PermitIssuer {
@@ -64,7 +64,7 @@ impl PermitIssuer {
     pub fn new(changed: Arc<Notify>) -> Self {
         let known = StoppedTokens {
             stopped: None,
-            obeyed: None,
+            confirmed: None,
         };
         let route_update = watch::Sender::new(RedisRouteUpdate::Stop { upto: None });
         Self(Arc::new(IssuerState {
@@ -86,7 +86,7 @@ impl PermitIssuer {
     /// Records that the endpoint has permanently stopped using primaries up to this token.
     pub fn confirm_stopped(&self, upto: Token) {
         let mut known = self.stopped_tokens();
-        known.obeyed = known.obeyed.max(Some(upto));
+        known.confirmed = known.confirmed.max(Some(upto));
         self.0.changed.notify_one();
     }
 
@@ -94,11 +94,7 @@ impl PermitIssuer {
     /// permits too.
     pub fn view(&self) -> EndpointView {
         let known = self.stopped_tokens();
-        let stopped = if DisabledRules::for_thread().has(DisabledRule::EndpointNotWaitedFor) {
-            known.stopped
-        } else {
-            known.obeyed
-        };
+        let stopped = DisabledRule::EndpointNotWaitedFor.hook(known.confirmed, known.stopped);
         stopped.map_or(EndpointView::InUse, EndpointView::Stopped)
     }
 
@@ -148,7 +144,7 @@ impl PermitIssuer {
         loop {
             let state = raft.state();
             let primary = state.redis.usable().cloned();
-            let again = primary
+            let pause = primary
                 .as_ref()
                 .map_or_else(|| timing(&raft).lease, |primary| primary.permit / RENEWALS);
             let work = async {
@@ -157,7 +153,7 @@ impl PermitIssuer {
                     Some(primary) => self.renew(me, &raft, &peers, primary).await,
                 }
                 record_success();
-                M::sleep(again).await;
+                M::sleep(pause).await;
             };
 
             tokio::select! {
@@ -181,11 +177,7 @@ impl PermitIssuer {
             return;
         };
 
-        let requested_at = if DisabledRules::for_thread().has(DisabledRule::PermitFromReceipt) {
-            M::boot_now()
-        } else {
-            requested_at
-        };
+        let requested_at = DisabledRule::PermitFromReceipt.hook(requested_at, M::boot_now());
 
         // Until this incarnation is committed, the leader may still rely on the previous
         // incarnation's report about the endpoint.
@@ -211,10 +203,15 @@ pub(crate) async fn grant<M: NodeRuntime, P: PeerRpc>(
 ) -> Option<PermitGrant> {
     let timeout = raft.state().redis.usable()?.permit;
     let state = confirmed_state(raft, peers, me, timeout).await?;
+
     // An older node reports its endpoint as stopped when its own permits have expired.
     let is_allowed =
         state.format >= Format::MEETINGS && state.spec.as_ref()?.node(node)?.kind.serves();
-    let primary = state.redis.usable().filter(|_| is_allowed)?;
+    if !is_allowed {
+        return None;
+    }
+
+    let primary = state.redis.usable()?;
     Some(PermitGrant {
         server: address(&state, primary.node)?,
         token: primary.token,

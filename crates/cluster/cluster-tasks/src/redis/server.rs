@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
 use twinsite_controller::RedisRole;
-use twinsite_model::{DisabledRule, DisabledRules, Incarnation, NodeId, RedisMode, State};
+use twinsite_model::{DisabledRule, Incarnation, NodeId, RedisMode, State};
 
 /// Timeout for a response from the server. A hung server counts as absent.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -69,7 +69,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
                 .switch
                 .as_ref()
                 .is_some_and(|switch| switch.fenced && switch.to.is_some());
-            let again = if is_swapping {
+            let pause = if is_swapping {
                 INTERVAL_MIN
             } else {
                 (timing(&self.raft).renew * 2).clamp(INTERVAL_MIN, INTERVAL_MAX)
@@ -78,7 +78,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             tokio::select! {
                 biased;
                 () = wait_for_change(&self.raft, &mut changes, |now| now.redis == state.redis) => {}
-                () = M::sleep(again) => {}
+                () = M::sleep(pause) => {}
             }
         }
     }
@@ -104,7 +104,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
     }
 
     async fn inspect(&self, state: &State, at: SocketAddr) -> Option<RedisObservation> {
-        let looked = M::boot_now();
+        let inspected_at = M::boot_now();
         let seen = M::timeout(ANSWER_TIMEOUT, self.control.inspect(at))
             .await
             .ok()
@@ -116,10 +116,11 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             .as_ref()
             .filter(|primary| Some((primary.node, primary.incarnation)) == inspected);
 
-        if self
-            .beside
-            .record(looked, seen.as_ref(), primary.map(|primary| primary.token))
-        {
+        if self.beside.record(
+            inspected_at,
+            seen.as_ref(),
+            primary.map(|primary| primary.token),
+        ) {
             let role = seen
                 .as_ref()
                 .map_or("not responding", |seen| match seen.server.part {
@@ -158,16 +159,18 @@ fn wanted(state: &State, me: NodeId, seen: &RedisObservation) -> Option<RedisRol
     let address = |node| spec.redis_server(node).map(|server| server.address);
     let last = state.redis.primary.as_ref()?;
     let leads = matches!(seen.server.part, RedisRole::Primary { .. });
-    let ignores_incarnation =
-        DisabledRules::for_thread().has(DisabledRule::RedisIncarnationIgnored);
-    let is_last =
-        last.node == me && (last.incarnation == seen.server.incarnation || ignores_incarnation);
+    let is_same_incarnation = last.incarnation == seen.server.incarnation;
+    let is_same_incarnation = DisabledRule::RedisIncarnationIgnored.hook(is_same_incarnation, true);
+    let is_last = last.node == me && is_same_incarnation;
+
     if let Some(switch) = &state.redis.switch {
         // Until the next primary is chosen, all roles stay as they are, so that the replicas keep
         // receiving the old primary's data.
-        let to = switch
-            .to
-            .filter(|to| switch.fenced && *to != me && is_last && leads)?;
+        let to = switch.to?;
+        let must_hand_over = switch.fenced && is_last && leads && to != me;
+        if !must_hand_over {
+            return None;
+        }
         return address(to).map(RedisRoleChange::HandOver);
     }
 

@@ -31,9 +31,9 @@ impl LocalRedisStatus {
 
     /// Returns the status from the last inspection.
     pub fn latest<M: NodeRuntime>(&self) -> Option<RedisServerView> {
-        let (looked, server) = self.known().server?;
+        let (inspected_at, server) = self.known().server?;
         Some(RedisServerView {
-            age: M::boot_now().since(looked),
+            age: M::boot_now().since(inspected_at),
             ..server
         })
     }
@@ -43,29 +43,33 @@ impl LocalRedisStatus {
     pub fn view<M: NodeRuntime>(&self) -> RedisView {
         let server = self.latest::<M>();
         let known = self.known();
-        let access = known
-            .access
-            .iter()
-            .filter(|_| known.endpoint != RedisEndpointStatus::Absent);
-        RedisView {
+        let mut view = RedisView {
             server,
             endpoint_waits: known.endpoint == RedisEndpointStatus::Waiting,
             endpoint_silent: known.endpoint == RedisEndpointStatus::Silent,
-            access: access.map(|(node, (_, access))| (*node, *access)).collect(),
             ..RedisView::default()
+        };
+
+        if known.endpoint != RedisEndpointStatus::Absent {
+            view.access = known
+                .access
+                .iter()
+                .map(|(node, (_, access))| (*node, *access))
+                .collect();
         }
+        view
     }
 
-    /// Stores the result of an inspection that started at `looked`. Returns whether it must be
-    /// reported immediately. `token` is set if the inspected incarnation is the primary.
+    /// Stores the result of an inspection that started at `inspected_at`. Returns whether it must
+    /// be reported immediately. `token` is set if the inspected incarnation is the primary.
     pub(super) fn record(
         &self,
-        looked: BootTime,
+        inspected_at: BootTime,
         seen: Option<&RedisObservation>,
         token: Option<Token>,
     ) -> bool {
         let known = &mut *self.known();
-        let seen = seen.map(|seen| known.tracker.observe(looked, seen, token));
+        let seen = seen.map(|seen| known.tracker.observe(inspected_at, seen, token));
         let kind = |server: RedisServerView| {
             (
                 server.incarnation,
@@ -74,7 +78,7 @@ impl LocalRedisStatus {
                 server.condition.memory,
             )
         };
-        let before = std::mem::replace(&mut known.server, seen.map(|seen| (looked, seen)));
+        let before = std::mem::replace(&mut known.server, seen.map(|seen| (inspected_at, seen)));
         before.map(|(_, before)| kind(before)) != seen.map(kind)
     }
 

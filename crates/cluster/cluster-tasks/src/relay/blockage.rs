@@ -40,7 +40,9 @@ impl Blockage {
             earlier
         };
         let is_blocked = dropped.is_some_and(|(first, last)| last.since(first) >= BLOCKED_TIME);
-        self.dropped = dropped.filter(|_| !is_blocked);
+        if !is_blocked {
+            self.dropped = dropped;
+        }
         is_blocked
     }
 }

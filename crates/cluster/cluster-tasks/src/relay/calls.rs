@@ -12,7 +12,7 @@ use twinsite_floating_ip::IceCheck;
 
 /// Time from the opening of a tunnel until its call has certainly sent a check that this host has
 /// seen.
-const FIRST_CHECK: Duration = Duration::from_secs(10);
+const FIRST_CHECK_DELAY: Duration = Duration::from_secs(10);
 
 /// The addresses from which one instance gets forwarded media.
 #[derive(Debug, Default)]
@@ -62,7 +62,7 @@ impl CallClients {
         // enough of them.
         let are_explained =
             self.following.difference(&known).count() >= known.difference(&self.following).count();
-        let may_be_unseen = |tunnel: &CallTunnel| tunnel.age < FIRST_CHECK && !are_explained;
+        let may_be_unseen = |tunnel: &CallTunnel| tunnel.age < FIRST_CHECK_DELAY && !are_explained;
         let must_close = |tunnel: &CallTunnel| match tunnel.client {
             None => !self.stranded.is_empty(),
             Some(client) if self.stranded.contains(&client) => true,
@@ -85,7 +85,9 @@ mod tests {
 
     fn check(host: u8, transport: u8, nominates: bool) -> IceCheck {
         let mut request = [&[0; 20][..], &[0, 6, 0, 4], &[transport; 4]].concat();
-        request.extend([0, 0x25, 0, 0].iter().filter(|_| nominates));
+        if nominates {
+            request.extend([0, 0x25, 0, 0]);
+        }
         IceCheck {
             flow: Flow::new(
                 (address(host), 5_000).into(),

@@ -66,7 +66,8 @@ impl Sender {
     /// Records a packet. If it repeats the last segment, returns the time at which that was last
     /// sent.
     fn record(&mut self, header: &TcpHeader, now: BootTime) -> Option<BootTime> {
-        (self.sent_at, self.is_full) = (Some(now), header.window == 0);
+        self.sent_at = Some(now);
+        self.is_full = header.window == 0;
         if !self.has_acknowledged(header.acknowledged) {
             self.acknowledged = Some(header.acknowledged);
         }
@@ -76,12 +77,15 @@ impl Sender {
             return None;
         }
 
-        let repeated = self
-            .segment
-            .replace((header.sequence, now))
-            .filter(|(last, _)| *last == header.sequence);
-        self.repeats = self.repeats.filter(|_| repeated.is_some());
-        repeated.map(|(_, sent_at)| sent_at)
+        let previous = self.segment.replace((header.sequence, now));
+        if let Some((sequence, sent_at)) = previous
+            && sequence == header.sequence
+        {
+            return Some(sent_at);
+        }
+
+        self.repeats = None;
+        None
     }
 
     fn count_repeat(&mut self, now: BootTime, steady_since: BootTime) {
@@ -240,7 +244,8 @@ impl PathDelivery {
 
     /// Discards the signs of a fault, because the link explains them.
     pub(super) const fn record_break(&mut self, now: BootTime) {
-        (self.steady_since, self.unsent_since) = (now, None);
+        self.steady_since = now;
+        self.unsent_since = None;
     }
 
     fn allows_probe(&mut self, now: BootTime) -> bool {
@@ -255,7 +260,8 @@ impl PathDelivery {
 
     fn record_answer(&mut self, now: BootTime, has_new_data: bool) {
         if now >= self.moved_at + LATE_ANSWERS {
-            (self.answered_at, self.has_stopped_with_move) = (Some(now), false);
+            self.answered_at = Some(now);
+            self.has_stopped_with_move = false;
             self.delivered_at = self.delivered_at.or_else(|| has_new_data.then_some(now));
         }
     }
@@ -263,7 +269,11 @@ impl PathDelivery {
     /// Records a round of probes. `is_sent` is false if no socket could send one.
     pub(super) fn record_probes(&mut self, now: BootTime, is_sent: bool) {
         self.probed_at = Some(now);
-        self.unsent_since = self.unsent_since.or(Some(now)).filter(|_| is_sent);
+        if !is_sent {
+            self.unsent_since = None;
+        } else if self.unsent_since.is_none() {
+            self.unsent_since = Some(now);
+        }
     }
 
     /// Returns whether a stuck connection blames a host. One that stalls alone, long after the
@@ -271,7 +281,9 @@ impl PathDelivery {
     pub(super) fn record_stall(&mut self, since: BootTime, end: RelayEnd, is_shared: bool) -> bool {
         let is_blamed =
             end == RelayEnd::Keeper || since < self.moved_at + VERDICT_AFTER || is_shared;
-        self.fault = Some(end).filter(|_| is_blamed).or(self.fault);
+        if is_blamed {
+            self.fault = Some(end);
+        }
         is_blamed
     }
 
@@ -313,9 +325,11 @@ impl PathDelivery {
             let has_lasted = self
                 .delivered_at
                 .is_some_and(|at| self.answered_at >= Some(at + PROOF_TIME));
-            let is_new =
-                has_lasted && self.fault.is_none() && !std::mem::replace(&mut self.is_proven, true);
-            return is_new.then_some(Verdict::Proven);
+            if has_lasted && self.fault.is_none() && !self.is_proven {
+                self.is_proven = true;
+                return Some(Verdict::Proven);
+            }
+            return None;
         }
 
         let fault = if self
@@ -333,6 +347,7 @@ impl PathDelivery {
         } else {
             return None;
         };
+
         self.record_break(now);
         self.has_stopped_with_move = false;
         Some(Verdict::Broken(fault))

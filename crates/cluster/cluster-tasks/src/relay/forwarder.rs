@@ -91,9 +91,12 @@ impl Link {
 
     /// Tells the keeper if the status has changed.
     fn update_status(&mut self, roles: &AddressRoles) {
-        let Some(confirmed) = self.version.filter(|_| roles.are_known()) else {
+        let Some(confirmed) = self.version else {
             return;
         };
+        if !roles.are_known() {
+            return;
+        }
 
         let held = self
             .granted_addresses()
@@ -311,8 +314,12 @@ impl Forwarder {
         Ok(())
     }
 
+    /// Applies the changes of a keeper's list, and updates the kernel's diversions to match.
     fn apply(&mut self, id: u64, changes: &[(Flow, FlowChange)], now: BootTime) -> io::Result<()> {
-        let Some(link) = self.links.get_mut(&id).filter(|_| !changes.is_empty()) else {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let Some(link) = self.links.get_mut(&id) else {
             return Ok(());
         };
 
@@ -338,7 +345,9 @@ impl Forwarder {
                 FlowChange::Aborted => self.orphans.insert(*flow, now),
                 FlowChange::Added | FlowChange::Closed => self.orphans.remove(flow),
             };
-            touched.extend(Some(*flow).filter(|flow| self.prepared.contains(&flow.address)));
+            if self.prepared.contains(&flow.address) {
+                touched.push(*flow);
+            }
         }
 
         if link.flows.values().map(BTreeSet::len).sum::<usize>() > FLOWS_MAX {
@@ -347,6 +356,7 @@ impl Forwarder {
             )));
         }
 
+        // Another link may still list a connection that this one has dropped.
         let (listed, unlisted): (Vec<_>, Vec<_>) =
             touched.into_iter().partition(|flow| self.diverts(*flow));
         self.kernel.divert(&listed, true)?;
@@ -406,16 +416,17 @@ impl Forwarder {
             self.repeat_checks(address, now);
         }
 
+        // `None` marks an address that is not held here. Its orphans wait for it to arrive.
         let mut due: BTreeMap<IpAddr, Option<Vec<_>>> = BTreeMap::new();
         self.orphans.retain(|flow, lost_at| {
             let clients = due
                 .entry(flow.address)
                 .or_insert_with(|| self.roles.holds(flow.address).then(Vec::new));
-            clients
-                .as_mut()
-                .map(|clients| clients.push(flow.tuple))
-                .is_none()
-                && now.since(*lost_at) < ORPHAN_TIME
+            if let Some(clients) = clients {
+                clients.push(flow.tuple);
+                return false;
+            }
+            now.since(*lost_at) < ORPHAN_TIME
         });
 
         for (address, clients) in due
@@ -443,27 +454,32 @@ impl Forwarder {
     /// their connections up.
     pub(super) fn review_blockage(&mut self, now: BootTime) -> bool {
         let diverted = self.kernel.diverted_packets();
-        if diverted > std::mem::replace(&mut self.diverted_packets, diverted) {
+        let diverted_before = std::mem::replace(&mut self.diverted_packets, diverted);
+        if diverted > diverted_before {
             self.requests.record(false);
         }
-        let is_blocked = [self.requests.review(now), self.replies.review(now)].contains(&true);
-        for link in self.links.values().filter(|_| is_blocked) {
+
+        let are_requests_blocked = self.requests.review(now);
+        let are_replies_blocked = self.replies.review(now);
+        if !are_requests_blocked && !are_replies_blocked {
+            return false;
+        }
+
+        for link in self.links.values() {
             link.outbox
                 .write(|message| message.delivers.extend([(RelayEnd::Owner, false)]));
         }
-        is_blocked
+        true
     }
 
     /// Restores the rules that another program has removed.
     pub(super) fn repair(&self) {
         let of_each_family = [IpAddr::is_ipv4, IpAddr::is_ipv6]
             .map(|is| self.prepared.iter().find(|address| is(address)));
-        for error in of_each_family
-            .into_iter()
-            .flatten()
-            .filter_map(|address| self.kernel.prepare(*address).err())
-        {
-            tracing::debug!(%error, "restoring the relay's rules failed");
+        for address in of_each_family.into_iter().flatten() {
+            if let Err(error) = self.kernel.prepare(*address) {
+                tracing::debug!(%error, "restoring the relay's rules failed");
+            }
         }
     }
 }

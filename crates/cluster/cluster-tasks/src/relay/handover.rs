@@ -23,8 +23,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_controller::keeps_connections;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Operation, OperationId,
-    Reason, State, Step,
+    DisabledRule, FloatingIpName, Incarnation, NodeId, Operation, OperationId, Reason, State, Step,
 };
 
 /// Interval at which new connections are bound. A provider's switch resets those that are newer.
@@ -34,7 +33,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 const SOCKETS_PER_INTERVAL: usize = 500;
 /// Pause while a connection is between its accept and its first read, or between its close and its
 /// end.
-const DETACH_RETRY: Duration = Duration::from_millis(1);
+const DETACH_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// The data plane, as a handover uses it.
 pub trait ClientSockets: Send + Sync {
@@ -175,6 +174,8 @@ impl Relay {
         }
     }
 
+    /// Binds the open sockets, reports that on `ready`, and then binds new ones until it is
+    /// dropped.
     async fn keep_binding<M: NodeRuntime>(
         &self,
         sweep: &Sweep,
@@ -204,6 +205,7 @@ impl Relay {
             bound = self.bind::<M>(sweep, sockets, &sweep.targets) => bound?,
             never = list_newer => never,
         };
+
         self.0
             .keeper
             .lock()
@@ -242,12 +244,11 @@ impl Relay {
         self.0.busy.notify_one();
         self.confirmed::<M>(version, targets).await?;
 
-        let bound = sockets
-            .iter()
-            .try_for_each(|socket| self.0.keeper.lock().bind(socket.flow()));
-        bound
-            .map(|()| version)
-            .map_err(|error| HandoverError::Local(error.to_string()))
+        for socket in &sockets {
+            let bound = self.0.keeper.lock().bind(socket.flow());
+            bound.map_err(|error| HandoverError::Local(error.to_string()))?;
+        }
+        Ok(version)
     }
 
     /// Waits until this host and `targets` divert the connections of this version.
@@ -311,7 +312,7 @@ impl Relay {
             let finish = async {
                 let version = relay.detach::<M>(&sweep).await?;
                 is_kept = true;
-                if DisabledRules::for_thread().has(DisabledRule::LastConnectionsUnconfirmed) {
+                if DisabledRule::LastConnectionsUnconfirmed.is_seeded() {
                     return Ok(());
                 }
                 relay.confirmed::<M>(version, &sweep.targets).await
@@ -357,7 +358,7 @@ impl Relay {
             if self.0.sockets.detach(&sweep.ip) {
                 return Ok(version);
             }
-            M::sleep(DETACH_RETRY).await;
+            M::sleep(DETACH_RETRY_DELAY).await;
         }
     }
 }
@@ -372,9 +373,12 @@ fn move_to_prepare<'a>(
     if let Some(draining) = running.filter(|operation| operation.current() == Some(Step::Drain)) {
         return Some(draining);
     }
+
     // A provider takes its time, so a node that has missed the drain can still hand over.
-    (ip.provider.is_routed() && arrivals.of(&ip.name) == Arrival::Pending)
-        .then(|| assignment(state, &ip.name))?
+    if ip.provider.is_routed() && arrivals.of(&ip.name) == Arrival::Pending {
+        return assignment(state, &ip.name);
+    }
+    None
 }
 
 /// Returns the node that gets the connections of a handover; `None` if its move is over. A move of
@@ -388,11 +392,8 @@ fn next_owner(
     let entry = state.floating_ips.get(ip)?;
     match &entry.operation {
         Some(running) if running.id == operation => Some(running.target),
-        _ => entry
-            .owner
-            .as_ref()
-            .map(|owner| owner.node)
-            .filter(|_| is_routed_here),
+        _ if is_routed_here => entry.owner.as_ref().map(|owner| owner.node),
+        _ => None,
     }
 }
 

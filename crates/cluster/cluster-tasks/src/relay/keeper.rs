@@ -160,12 +160,12 @@ struct ReplyPath {
 
 impl ReplyPath {
     fn is_lost(&self, now: BootTime, timeout: Duration) -> bool {
-        now.since(self.alive_at)
-            > if self.state == PathState::Vacant {
-                VACANCY_TIMEOUTS * timeout
-            } else {
-                timeout
-            }
+        let limit = if self.state == PathState::Vacant {
+            VACANCY_TIMEOUTS * timeout
+        } else {
+            timeout
+        };
+        now.since(self.alive_at) > limit
     }
 
     const fn link(&self) -> Option<u64> {
@@ -177,7 +177,8 @@ impl ReplyPath {
     }
 
     fn switch_to(&mut self, id: u64, link: &Link, now: BootTime) {
-        (self.state, self.alive_at) = (PathState::Served(id), now);
+        self.state = PathState::Served(id);
+        self.alive_at = now;
         if self.peer.replace(link.peer) != Some(link.peer) {
             self.delivery.record_move(now);
         }
@@ -403,10 +404,16 @@ impl Keeper {
             return Vec::new();
         };
 
-        link.heard_at = link.heard_at.map(|_| now);
-        let held_before = message
-            .status
-            .map(|status| link.status.replace(status).unwrap_or_default().held);
+        if let Some(heard_at) = &mut link.heard_at {
+            *heard_at = now;
+        }
+        let mut held_before = None;
+        if let Some(status) = message.status {
+            let previous = link.status.replace(status);
+            held_before = Some(previous.unwrap_or_default().held);
+        }
+
+        // Replies go through the forwarder that has most recently claimed their address.
         for (address, path) in &mut self.paths {
             let is_new = held_before
                 .as_ref()
@@ -486,8 +493,9 @@ impl Keeper {
             .iter_mut()
             .filter(|(_, path)| path.is_lost(now, timeout))
         {
-            (path.state, path.alive_at, path.waiting) =
-                (PathState::Unserved, now, PacketQueue::default());
+            path.state = PathState::Unserved;
+            path.alive_at = now;
+            path.waiting = PacketQueue::default();
             lost.push(*address);
         }
 

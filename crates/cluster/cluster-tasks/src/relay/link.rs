@@ -127,12 +127,8 @@ impl RelayChannel {
             () = sending => {}
         }
 
-        M::boot_now()
-            + if is_reset {
-                REDIAL_TIME
-            } else {
-                Duration::ZERO
-            }
+        let now = M::boot_now();
+        if is_reset { now + REDIAL_TIME } else { now }
     }
 }
 
@@ -230,8 +226,10 @@ impl Outbox {
         };
 
         for _ in 0..MESSAGE_PACKETS_MAX {
-            let next = window.has_room(SMALL_BYTES_MAX).then(|| queue.pop_small());
-            let Some((_, packet)) = next.flatten() else {
+            if !window.has_room(SMALL_BYTES_MAX) {
+                break;
+            }
+            let Some((_, packet)) = queue.pop_small() else {
                 break;
             };
             *large_credit += packet.len().cast_signed();
@@ -251,9 +249,13 @@ impl Outbox {
         // Unused credit is not saved, or a later download would flood the line.
         *large_credit = (*large_credit).min(0);
         window.end_message(now);
-        *congested_since = congested_since
-            .or(Some(now))
-            .filter(|_| queue.has_small() || queue.has_large());
+
+        if queue.has_small() || queue.has_large() {
+            congested_since.get_or_insert(now);
+        } else {
+            *congested_since = None;
+        }
+
         *acknowledged_bytes = *received_bytes;
         RelayMessage {
             packets,

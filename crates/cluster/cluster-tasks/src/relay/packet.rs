@@ -29,24 +29,23 @@ impl TcpHeader {
                 let header = packet.first_chunk::<20>()?;
                 let length = usize::from(packet[0] & 0x0f) * 4;
                 let is_fragment = u16::from_be_bytes([header[6], header[7]]) & FRAGMENT_BITS != 0;
-                let segment = packet
-                    .get(length..)
-                    .filter(|_| header[9] == TCP && !is_fragment && length >= 20)?;
-                (
-                    (*header[12..].first_chunk::<4>()?).into(),
-                    (*header.last_chunk::<4>()?).into(),
-                    segment,
-                )
+                if header[9] != TCP || is_fragment || length < 20 {
+                    return None;
+                }
+
+                let source = *header[12..].first_chunk::<4>()?;
+                let destination = *header.last_chunk::<4>()?;
+                (source.into(), destination.into(), packet.get(length..)?)
             }
             6 => {
-                let (header, segment) = packet
-                    .split_first_chunk::<40>()
-                    .filter(|(header, _)| header[6] == TCP)?;
-                (
-                    (*header[8..].first_chunk::<16>()?).into(),
-                    (*header.last_chunk::<16>()?).into(),
-                    segment,
-                )
+                let (header, segment) = packet.split_first_chunk::<40>()?;
+                if header[6] != TCP {
+                    return None;
+                }
+
+                let source = *header[8..].first_chunk::<16>()?;
+                let destination = *header.last_chunk::<16>()?;
+                (source.into(), destination.into(), segment)
             }
             _ => return None,
         };

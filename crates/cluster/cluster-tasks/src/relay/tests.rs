@@ -94,9 +94,9 @@ impl RelayKernel for FakeKernel {
 
     fn divert(&self, flows: &[Flow], is_diverted: bool) -> io::Result<()> {
         self.diverted.lock().retain(|flow| !flows.contains(flow));
-        self.diverted
-            .lock()
-            .extend(flows.iter().filter(|_| is_diverted));
+        if is_diverted {
+            self.diverted.lock().extend(flows);
+        }
         Ok(())
     }
 

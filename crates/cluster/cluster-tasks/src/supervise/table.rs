@@ -28,7 +28,7 @@ tokio::task_local! {
 pub fn record_success() {
     let _unlisted = CURRENT.try_with(|row| {
         row.succeeded_at
-            .store(nanos((row.clock)()), Ordering::Relaxed)
+            .store(nanos((row.clock)()), Ordering::Relaxed);
     });
 }
 
@@ -69,13 +69,12 @@ impl TaskTable {
     }
 
     pub(super) fn add(&self, name: String, is_vital: bool) -> Entry {
-        let (succeeded_at, failure) = Default::default();
         let row = Arc::new(Row {
             name,
             is_vital,
             clock: self.clock,
-            succeeded_at,
-            failure,
+            succeeded_at: AtomicU64::new(0),
+            failure: Mutex::default(),
         });
 
         let mut rows = self.rows.lock();

@@ -235,7 +235,8 @@ impl PeerCursor {
                 true
             }
             SyncChunk::Part { at, .. } => {
-                (self.parts, self.has) = (None, has);
+                self.parts = None;
+                self.has = has;
                 has == *at
             }
             SyncChunk::Changes { from, changes, .. } => {
@@ -280,7 +281,7 @@ impl ConnectionReplica {
     pub(super) fn apply(&mut self, piece: SyncChunk) -> Result<u64, TooManyConnections> {
         match piece {
             SyncChunk::Changes { from, changes, sum } if from == self.number => {
-                self.change(changes, sum)?
+                self.change(changes, sum)?;
             }
             // Out of sequence. The response gives the sender the right position.
             SyncChunk::Changes { .. } => {}
@@ -314,7 +315,9 @@ impl ConnectionReplica {
                         return Err(TooManyConnections);
                     }
                     if last && let Some(filled) = self.filling.take() {
-                        (self.open, self.number, self.mixed_until) = (filled.open, at, until);
+                        self.open = filled.open;
+                        self.number = at;
+                        self.mixed_until = until;
                     }
                 }
             }

@@ -80,7 +80,8 @@ proptest! {
     #[test]
     fn a_replica_converges_to_the_log(history in prop::collection::vec(sync_event(), 0..200), changes in 1_usize..12, piece in 1_usize..5) {
         let mut connection_log = log_with_limits(changes, piece);
-        let (mut cursor, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
+        let mut cursor = PeerCursor::default();
+        let mut copy = ConnectionReplica::default();
         let mut late = Vec::new();
         for event in history {
             match event {
@@ -309,9 +310,9 @@ fn lookup_returns_older_tokens_and_eviction_keeps_the_newest() {
         connections.receive(NodeId(2), call, now),
         Err(SyncError::NotTheHolder)
     );
-    connections.expire(now + KEPT / 2);
+    connections.expire(now + RETENTION_TIME / 2);
     assert_eq!(connections.before(&public(), token(9)), all);
-    connections.expire(now + KEPT);
+    connections.expire(now + RETENTION_TIME);
     assert_eq!(connections.before(&public(), token(9)), []);
 }
 

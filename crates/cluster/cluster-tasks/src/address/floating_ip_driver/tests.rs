@@ -34,12 +34,14 @@ fn only_the_latest_grant_is_queued() {
         orders.hold(token(1), until(number));
     }
     let Some(DriverCommand::Hold {
-        until: end, void, ..
+        until: end,
+        cancel_count,
+        ..
     }) = orders.take()
     else {
         panic!("no grant waits")
     };
-    assert_eq!((end, void), (until(1_000), 0));
+    assert_eq!((end, cancel_count), (until(1_000), 0));
     assert!(orders.take().is_none());
 
     orders.hold(token(1), until(2_000));
@@ -57,18 +59,18 @@ fn only_the_latest_grant_is_queued() {
     );
     let Some(DriverCommand::Hold {
         token: granted,
-        void,
+        cancel_count,
         ..
     }) = orders.take()
     else {
         panic!("no grant waits")
     };
     assert_eq!(
-        (granted, void),
+        (granted, cancel_count),
         (token(3), 1),
         "a grant before the stop must not come after it"
     );
-    orders.pending().over = true;
+    orders.pending().is_closed = true;
     assert!(matches!(orders.take(), Some(DriverCommand::End)));
 }
 

@@ -59,27 +59,26 @@ impl PollSchedule {
             } else {
                 idle
             };
-            return at
-                + awaited
-                    .saturating_mul(1 << (failures - 1).min(8))
-                    .min(longest);
+            let back_off = awaited.saturating_mul(1 << (failures - 1).min(8));
+            return at + back_off.min(longest);
         }
 
         let (call, ended) = self.last_call;
-        let due = match view {
+        let mut rank_delay = stagger.saturating_mul(rank);
+        let reader_due = match view {
             None => ended,
-            Some(view) if view.after < call => ended + if rank == 0 { after_call } else { awaited },
-            Some(view) => now + if view.busy { awaited } else { idle }.saturating_sub(view.age),
+            Some(view) if view.after < call && rank == 0 => ended + after_call,
+            Some(view) if view.after < call => ended + awaited,
+            Some(view) => {
+                let interval = if view.busy { awaited } else { idle };
+                // An overdue view has used up a part of the stagger.
+                let overdue = view.age.saturating_sub(interval);
+                rank_delay = rank_delay.saturating_sub(overdue);
+                now + interval.saturating_sub(view.age)
+            }
         };
 
-        // An overdue view has used up a part of the stagger.
-        let overdue = view
-            .filter(|view| view.after >= call)
-            .map_or(Duration::ZERO, |view| {
-                view.age
-                    .saturating_sub(if view.busy { awaited } else { idle })
-            });
-        let due = due + stagger.saturating_mul(rank).saturating_sub(overdue);
+        let due = reader_due + rank_delay;
         self.attempt.map_or(due, |(at, _)| due.max(at + awaited))
     }
 }

@@ -125,6 +125,7 @@ impl ProviderStatusMap {
                 continue;
             };
 
+            // Two ages are comparable only at the same instant.
             let at = requested.max(status.routing_at);
             let shared = shared.older_by(at.since(requested));
             if status
@@ -132,7 +133,8 @@ impl ProviderStatusMap {
                 .routing
                 .is_none_or(|own| shared.rank() > own.rank())
             {
-                (status.routing, status.routing_at) = (Some(shared), at);
+                status.routing = Some(shared);
+                status.routing_at = at;
             }
         }
     }
@@ -143,7 +145,8 @@ impl ProviderStatusMap {
         self.update(ip, |status| {
             if findings.is_empty() && !status.findings.is_empty() {
                 // The operator has repaired the cause, so earlier errors must not delay a move.
-                (status.read_error, status.call_error) = (None, None);
+                status.read_error = None;
+                status.call_error = None;
             }
             status.findings = findings;
         })

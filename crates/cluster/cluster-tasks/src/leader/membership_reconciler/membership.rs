@@ -6,10 +6,10 @@ use crate::runtime::NodeRuntime;
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_consensus::{MemberRole, RaftStatus};
 use twinsite_controller::{Contact, Controller};
-use twinsite_model::{ClusterSpec, DisabledRule, DisabledRules, NodeId};
+use twinsite_model::{ClusterSpec, DisabledRule, NodeId};
 
 /// Maximum lag, in log entries, at which a learner is promoted to voter.
-const CAUGHT_UP: u64 = 20;
+const PROMOTION_LAG_MAX: u64 = 20;
 
 impl<M: NodeRuntime> MembershipReconciler<M> {
     /// Completes an interrupted membership change. Only this task changes the membership on the
@@ -44,12 +44,13 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         &self,
         spec: &ClusterSpec,
         status: &RaftStatus,
-        complaints: &mut BTreeSet<NodeId>,
+        warned_nodes: &mut BTreeSet<NodeId>,
     ) {
         if status.is_changing {
-            if !DisabledRules::for_thread().has(DisabledRule::HalfDoneChangeStays) {
-                self.finish_change().await;
+            if DisabledRule::HalfDoneChangeStays.is_seeded() {
+                return;
             }
+            self.finish_change().await;
             return;
         }
 
@@ -62,11 +63,11 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                     self.raft.change_address(*id, &address).await
                 }
                 Some(member) if member.role == MemberRole::Learner && node.kind.votes() => {
-                    let known = member.matched.map(|index| index.0);
                     let newest = status.last_log.map_or(0, |index| index.0);
-                    if known.is_none_or(|known| known + CAUGHT_UP < newest)
-                        || !self.is_connected(*id, status).await
-                    {
+                    let has_caught_up = member
+                        .matched
+                        .is_some_and(|matched| matched.0 + PROMOTION_LAG_MAX >= newest);
+                    if !has_caught_up || !self.is_connected(*id, status).await {
                         continue;
                     }
                     self.raft.promote(*id).await
@@ -76,7 +77,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
 
             match changed {
                 Ok(()) => {
-                    complaints.remove(id);
+                    warned_nodes.remove(id);
                     tracing::info!(
                         node = %node.name,
                         "membership updated to match the specification"
@@ -86,11 +87,11 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                     }
                 }
                 // A change that fails (for a retired ID, for example) must not block the others.
-                Err(error) if complaints.insert(*id) => {
+                Err(error) if warned_nodes.insert(*id) => {
                     tracing::warn!(node = %node.name, %error, "membership change failed; retrying");
                 }
                 Err(error) => {
-                    tracing::debug!(node = %node.name, %error, "membership change failed")
+                    tracing::debug!(node = %node.name, %error, "membership change failed");
                 }
             }
         }

@@ -13,8 +13,8 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
     /// pass.
     pub(super) async fn finish_recovery(&self) -> Result<(), ReconcileError> {
         let note = self.bootstrap_input.recovery.as_ref();
-        let left = pending_recovery(note, self.raft.generation(), &self.raft.state());
-        if let Some((generation, statement)) = left.generation {
+        let pending = pending_recovery(note, self.raft.generation(), &self.raft.state());
+        if let Some((generation, statement)) = pending.generation {
             self.propose(Command::RaiseGeneration {
                 generation,
                 statement: statement.clone(),
@@ -23,8 +23,8 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             tracing::warn!(%generation, %statement, "forced recovery completed");
         }
 
-        let left = pending_recovery(note, self.raft.generation(), &self.raft.state());
-        for ip in left.moves {
+        let pending = pending_recovery(note, self.raft.generation(), &self.raft.state());
+        for ip in pending.moves {
             let request = OperatorRequest {
                 by: "recovery".to_owned(),
                 request: None,
@@ -43,7 +43,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             }
         }
 
-        for node in left.retire {
+        for node in pending.retire {
             self.propose(Command::RetireNode { node }).await?;
         }
         Ok(())
@@ -63,6 +63,11 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             self.propose(Command::RetireNode { node }).await?;
         }
 
+        // Older formats cannot record a withdrawal.
+        if state.format < Format::AVAILABILITY {
+            return Ok(());
+        }
+
         // A full list must not block the rest of the leader's duties.
         let room = WITHDRAWN_MAX.saturating_sub(state.withdrawn_certificates.len());
         let missing = known
@@ -70,10 +75,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             .iter()
             .filter(|(serial, _)| !state.withdrawn_certificates.contains_key(serial));
 
-        for (serial, withdrawal) in missing
-            .take(room)
-            .filter(|_| state.format >= Format::AVAILABILITY)
-        {
+        for (serial, withdrawal) in missing.take(room) {
             let command = Command::WithdrawCertificate {
                 serial: serial.clone(),
                 reason: withdrawal.reason.clone(),

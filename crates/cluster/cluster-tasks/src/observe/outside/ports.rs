@@ -44,8 +44,9 @@ impl PortHistory {
 
     pub(super) fn record(&mut self, results: impl IntoIterator<Item = (u16, Option<String>)>) {
         for (port, error) in results {
-            self.reached
-                .extend((error.is_none() && !self.is_local).then_some(port));
+            if error.is_none() && !self.is_local {
+                self.reached.insert(port);
+            }
             self.errors.insert(port, error);
         }
     }

@@ -60,7 +60,9 @@ fn start(
     let mut spec = example::spec();
     let owner = Arc::new(Owner(Mutex::new((1, closed))));
     let ip = &mut spec.floating_ips[0];
-    (ip.ports, ip.tls_ports, ip.provider) = (vec![80, 443], vec![443], provider);
+    ip.ports = vec![80, 443];
+    ip.tls_ports = vec![443];
+    ip.provider = provider;
     let prober = ExternalProber::new(Arc::clone(&owner) as _);
     prober.configure::<TokioRuntime>(&spec, |_| is_bound_here);
     (prober, owner)

@@ -66,12 +66,12 @@ pub(super) async fn probe_path<M: NodeRuntime, F: Future<Output = ProbeOutcome>>
         publish(history.record(outcome));
 
         let is_undecided = history.is_in_doubt() && !history.quality.is_bad();
-        let next = began
-            + if is_undecided {
-                interval() / DOUBT_FACTOR
-            } else {
-                interval()
-            };
+        let pause = if is_undecided {
+            interval() / DOUBT_FACTOR
+        } else {
+            interval()
+        };
+        let next = began + pause;
         M::sleep(next.max(M::boot_now()).since(M::boot_now())).await;
     }
 }
@@ -104,12 +104,15 @@ impl ProbeHistory {
 
         let quality = self.judge();
         if quality == PathQuality::Good && (self.quality.is_bad() || is_first_contact) {
+            // Earlier failures must not count against a path that has just begun to work.
             self.recent.clear();
         }
         self.quality = quality;
 
         let is_success = outcome == ProbeOutcome::Complete;
-        self.interruptions += usize::from(!is_success && self.successes > 0);
+        if !is_success && self.successes > 0 {
+            self.interruptions += 1;
+        }
         self.successes = if is_success {
             self.successes.saturating_add(1)
         } else {

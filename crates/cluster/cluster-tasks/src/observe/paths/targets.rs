@@ -37,8 +37,12 @@ impl Targets {
             probe_target,
             ..Self::default()
         };
+
         let is_observer = !is_here && spec.node(me).is_some_and(|node| node.kind.votes());
-        let Some(port) = ip.probe_port().filter(|_| is_observer) else {
+        if !is_observer {
+            return targets;
+        }
+        let Some(port) = ip.probe_port() else {
             return targets;
         };
 

@@ -116,7 +116,9 @@ fn outcome(
     loss: Loss,
     lost_steps: std::ops::Range<u32>,
 ) -> Option<(Duration, Option<RelayEnd>)> {
-    let (flow, path, now) = Default::default();
+    let flow = FlowDelivery::default();
+    let path = PathDelivery::default();
+    let now = BootTime::default();
     let mut it = Connection {
         flow,
         path,
@@ -131,14 +133,12 @@ fn outcome(
     let mut pause = 4;
 
     for step in 0..2_400 {
-        (it.now, it.loss) = (
-            BootTime(step * STEP),
-            if lost_steps.contains(&step) {
-                loss
-            } else {
-                Loss::Nowhere
-            },
-        );
+        it.now = BootTime(step * STEP);
+        it.loss = if lost_steps.contains(&step) {
+            loss
+        } else {
+            Loss::Nowhere
+        };
         if step == MOVE_STEP {
             it.path.record_move(it.now);
         }

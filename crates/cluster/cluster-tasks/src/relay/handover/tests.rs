@@ -64,8 +64,8 @@ impl RelayDialer for LaggingOwner {
 async fn finish(has_late_client: bool, timeout: Duration) -> (Duration, bool) {
     let spec = include_str!("../../../../../../deploy/example/cluster.toml");
     let mut spec = twinsite_model::spec::from_toml(spec).unwrap();
-    (spec.floating_ips[0].address, spec.floating_ips[0].ports) =
-        (flow(1).address, vec![flow(1).tuple.port]);
+    spec.floating_ips[0].address = flow(1).address;
+    spec.floating_ips[0].ports = vec![flow(1).tuple.port];
 
     let ip = &spec.floating_ips[0];
     let sockets = Arc::new(NewSockets::default());

@@ -12,7 +12,7 @@ use twinsite_model::BootTime;
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// The connections whose common silence blames a host. Fewer may be those of one client on a bad
 /// line.
-const SHARED: usize = 3;
+const SHARED_FLOWS_MIN: usize = 3;
 const UNDELIVERED: &str = "their packets do not arrive";
 
 impl Keeper {
@@ -91,7 +91,10 @@ impl Keeper {
 
     /// Probes the next connections in turn. A whole sample also has the one that was heard last.
     fn probe(&mut self, address: IpAddr, count: usize, now: BootTime) {
-        let Some(path) = self.paths.get_mut(&address).filter(|_| count > 0) else {
+        if count == 0 {
+            return;
+        }
+        let Some(path) = self.paths.get_mut(&address) else {
             return;
         };
 
@@ -109,8 +112,9 @@ impl Keeper {
         }
 
         let last_heard = path.last_heard.and_then(|flow| self.flows.get(&flow));
-        if let Some(kept) =
-            last_heard.filter(|kept| count == SAMPLE && kept.state == FlowState::Bound)
+        if count == SAMPLE
+            && let Some(kept) = last_heard
+            && kept.state == FlowState::Bound
         {
             is_sent |= kept.socket.probe();
         }
@@ -131,13 +135,16 @@ impl Keeper {
             };
 
             let is_silent = path.delivery.is_silent_since(*since);
-            silent.extend(is_silent.then_some(flow.address));
+            if is_silent {
+                silent.insert(flow.address);
+            }
+
             let is_shared = is_silent
                 && self
                     .flows
                     .keys()
                     .filter(|it| it.address == flow.address)
-                    .nth(SHARED - 1)
+                    .nth(SHARED_FLOWS_MIN - 1)
                     .is_some();
             if path.delivery.record_stall(*since, *end, is_shared) {
                 self.report(flow.address, *end, false);

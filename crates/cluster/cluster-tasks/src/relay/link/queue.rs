@@ -49,7 +49,9 @@ impl PacketQueue {
         }
 
         self.backlog_bytes += packet.len();
-        self.turns.extend((waiting == 0).then_some(flow));
+        if waiting == 0 {
+            self.turns.push_back(flow);
+        }
         self.backlogs.entry(flow).or_default().push_back(packet);
     }
 

@@ -22,7 +22,7 @@ fn downloads(bytes_per_step: usize, delay_steps: u32) -> (f64, usize) {
     for step in 0..3_000 {
         let now = BootTime(step * MILLISECOND);
         (0..=bytes_per_step / 1_000).for_each(|index| {
-            sender.push(flow((step as usize + index) as u16 % 20), vec![0; 1_280])
+            sender.push(flow((step as usize + index) as u16 % 20), vec![0; 1_280]);
         });
         sender.push(flow(99), vec![0; ECHO_BYTES]);
 
@@ -43,12 +43,9 @@ fn downloads(bytes_per_step: usize, delay_steps: u32) -> (f64, usize) {
         longest_wait = longest_wait.max(queued / bytes_per_step);
         queued = queued.saturating_sub(bytes_per_step);
         while let Some((_, message)) = there.pop_front_if(|(due, _)| *due <= step) {
-            arrived += message
-                .packets
-                .iter()
-                .filter(|_| step >= 2_000)
-                .map(Vec::len)
-                .sum::<usize>();
+            if step >= 2_000 {
+                arrived += message.packets.iter().map(Vec::len).sum::<usize>();
+            }
             receiver.acknowledge(&message, now);
         }
 

@@ -64,8 +64,12 @@ impl Window {
     }
 
     pub(super) fn end_message(&mut self, now: BootTime) {
-        let bytes = self.sent - std::mem::replace(&mut self.ended, self.sent);
-        if let Some(acknowledged) = self.acknowledged.filter(|_| bytes > 0) {
+        let bytes = self.sent - self.ended;
+        self.ended = self.sent;
+
+        if bytes > 0
+            && let Some(acknowledged) = self.acknowledged
+        {
             let is_timed = bytes >= ACKNOWLEDGED_BYTES as u64;
             let is_limited = self.sent - acknowledged > self.size / 2;
             self.in_transit.push_back(SentMessage {
