@@ -27,11 +27,12 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
 
 /// Interval between admission checks.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const ADMISSION_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which a changed admission has taken effect.
-pub const ADMISSION_DELAY: Duration = LOOK_EVERY.saturating_add(Duration::from_millis(20));
+pub const ADMISSION_DELAY: Duration =
+    ADMISSION_CHECK_INTERVAL.saturating_add(Duration::from_millis(20));
 /// Number of admission checks between checks that the address is assigned.
-const SEEK_EVERY: u32 = 10;
+const CHECKS_PER_ASSIGNMENT_CHECK: u32 = 10;
 
 /// The clients that a host serves at a routed address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,7 +108,7 @@ impl State {
                 tracing::error!(ip = %self.ip, %why, "routed floating IP cannot be served");
             }
             None if before.is_some() => {
-                tracing::info!(ip = %self.ip, "routed floating IP is served")
+                tracing::info!(ip = %self.ip, "routed floating IP is served");
             }
             Some(_) | None => {}
         }
@@ -131,10 +132,10 @@ pub fn preflight_check_routed(
     address: IpAddr,
     interface: Option<&InterfaceName>,
 ) -> Result<(), AddressProviderError> {
-    interface.map_or_else(
-        || netlink::check_assigned(address),
-        |on| netlink::check_assignable(address, on),
-    )
+    match interface {
+        Some(interface) => netlink::check_assignable(address, interface),
+        None => netlink::check_assigned(address),
+    }
 }
 
 /// One routed address on this host, with its ports.
@@ -190,7 +191,7 @@ struct AddressListeners {
 
 impl AddressListeners {
     async fn run(mut self, admission: impl Fn() -> Admission + Send, stop: CancellationToken) {
-        let mut looks = 0_u32;
+        let mut check_count = 0_u32;
         loop {
             let wanted = admission();
             self.state.admission.store(wanted as u8, Ordering::Release);
@@ -199,19 +200,19 @@ impl AddressListeners {
                 // Closed on purpose, so this is not logged.
                 *self.state.error() =
                     Some("no quorum is known, or this node is stopping".to_owned());
-                looks = 0;
-            } else if looks.is_multiple_of(SEEK_EVERY) || !self.are_open() {
+                check_count = 0;
+            } else if check_count.is_multiple_of(CHECKS_PER_ASSIGNMENT_CHECK) || !self.are_open() {
                 let served = self.open().await;
                 self.state
                     .set_error(served.err().map(|error| error.to_string()));
             }
 
-            looks = looks.wrapping_add(1);
+            check_count = check_count.wrapping_add(1);
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
                 () = self.state.ports_changed.notified() => {}
-                () = sleep(LOOK_EVERY) => {}
+                () = sleep(ADMISSION_CHECK_INTERVAL) => {}
             }
         }
 
@@ -229,8 +230,8 @@ impl AddressListeners {
     async fn open(&mut self) -> Result<(), AddressProviderError> {
         let state = Arc::clone(&self.state);
         // The netlink request may block briefly.
-        let there = tokio::task::spawn_blocking(move || state.ensure_assigned()).await;
-        there.unwrap_or(Ok(()))?; // the process is shutting down
+        let assigned = tokio::task::spawn_blocking(move || state.ensure_assigned()).await;
+        assigned.unwrap_or(Ok(()))?; // the process is shutting down
 
         let addresses = self.state.addresses().clone();
         let opened = self
@@ -264,6 +265,7 @@ impl AddressProvider for RoutedAddress {
         let failure = self.state.error().clone();
         if failure.is_none() {
             let mut lease = self.state.lease();
+            // An ended lease has the deadline zero, and cannot be extended.
             match lease
                 .as_ref()
                 .filter(|lease| lease.token() == token && lease.until() > BootTime::default())
@@ -275,9 +277,10 @@ impl AddressProvider for RoutedAddress {
 
         let first = self.state.addresses().first().copied();
         let address = first.unwrap_or_else(|| SocketAddr::new(self.state.address, 0));
-        let held = failure.map_or(Ok(()), |why| {
-            Err(AddressProviderError::Refused { address, why })
-        });
+        let held = match failure {
+            Some(why) => Err(AddressProviderError::Refused { address, why }),
+            None => Ok(()),
+        };
         Box::pin(std::future::ready(held))
     }
 
@@ -328,7 +331,7 @@ impl AddressProvider for RoutedAddress {
             .as_ref()
             .filter(|lease| lease.holds())
             .map(Lease::token);
-        let attached = held.filter(|_| error.is_none());
+        let attached = if error.is_none() { held } else { None };
         Observation {
             attached,
             error: error.or_else(|| self.state.closed_port().clone()),

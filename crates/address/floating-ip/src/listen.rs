@@ -21,11 +21,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 const BACKLOG: u32 = 16_384;
 /// Connections that are accepted before other tasks get their turn. On a busy thread, a turn comes
 /// only every few milliseconds.
-const BATCH: u32 = 256;
+const ACCEPT_BATCH_MAX: u32 = 256;
 /// An interface index that is never in use, because the kernel counts up from one.
 const NO_INTERFACE: Option<NonZeroU32> = NonZeroU32::new(i32::MAX.unsigned_abs());
 /// Time allowed for handshakes in progress to finish. On loopback they take microseconds.
-const HANDSHAKES_END: Duration = Duration::from_millis(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(2);
 /// Socket filter that drops the first packet of a connection, so that handshakes in progress still
 /// finish. It reads the TCP flags; a filter's data begins at the TCP header (`tcp_filter` in
 /// `net/ipv4/tcp_ipv4.c`).
@@ -44,7 +44,7 @@ const NO_NEW_CONNECTIONS: [SockFilter; 5] = {
 /// Pause after `accept` fails for lack of descriptors or memory.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
 /// Minimum interval between warnings about that failure.
-const WARN_EVERY: Duration = Duration::from_secs(30);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A listening socket, and the handler of its connections.
 struct Listener {
@@ -137,7 +137,7 @@ impl ActiveListener {
     }
 
     async fn drain_queue(self) -> Arc<Listener> {
-        tokio::time::sleep(HANDSHAKES_END).await;
+        tokio::time::sleep(HANDSHAKE_TIMEOUT).await;
         drop(self.stop);
         drop(self.task.await); // the task never panics and is never aborted
         drop(self.listener.accept_queued(BACKLOG)); // it ends with an empty queue
@@ -166,7 +166,8 @@ impl Listener {
 
         #[allow(
             deprecated,
-            reason = "it is sound for a socket that owns its descriptor, and its successor is unsafe"
+            reason = "it is sound for a socket that owns its descriptor, \
+                      and its successor is unsafe"
         )]
         let socket = AsyncFd::with_interest(TcpListener::from(socket), Interest::READABLE)?;
         Ok(Self {
@@ -180,14 +181,14 @@ impl Listener {
     async fn accept(self: Arc<Self>) {
         let mut warned: Option<Instant> = None;
         while let Ok(mut ready) = self.socket.readable().await {
-            match self.accept_queued(BATCH) {
+            match self.accept_queued(ACCEPT_BATCH_MAX) {
                 Ok(()) => tokio::task::yield_now().await,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready.clear_ready(),
                 // Running out of descriptors must not make this loop spin.
                 Err(error) => {
                     metrics::counter!("twinsite_accept_failures_total", "at" => "floating_ip")
                         .increment(1);
-                    if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+                    if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
                         warned = Some(Instant::now());
                         tracing::warn!(
                             %error,

@@ -28,7 +28,7 @@ use tokio::runtime::Handle;
 use twinsite_model::{BootTime, Token};
 
 /// Timeout for the kernel to remove a socket after its last descriptor was closed.
-const GONE_TIMEOUT: Duration = Duration::from_millis(200);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// One floating IP on loopback, with its ports.
 pub struct Loopback {
@@ -46,7 +46,7 @@ struct State {
     lease: Option<Lease>,
     /// Locks, held while any connection may still respond, even on a port closed since. Released
     /// last.
-    exclusions: BTreeMap<SocketAddr, AddressLock>,
+    locks: BTreeMap<SocketAddr, AddressLock>,
     listening: PortListeners,
     /// Socket addresses that had a listener and are not yet confirmed as closed.
     opened: BTreeSet<SocketAddr>,
@@ -57,9 +57,8 @@ impl State {
     /// Acquires the missing locks. After an error, the locks acquired earlier are still held.
     fn acquire_locks(&mut self) -> Result<(), AddressProviderError> {
         for address in &self.addresses {
-            if !self.exclusions.contains_key(address) {
-                self.exclusions
-                    .insert(*address, AddressLock::take(*address)?);
+            if !self.locks.contains_key(address) {
+                self.locks.insert(*address, AddressLock::take(*address)?);
             }
         }
         Ok(())
@@ -116,11 +115,11 @@ impl Loopback {
             return Ok(Vec::new());
         }
 
-        let excluded = state.acquire_locks();
+        let locked = state.acquire_locks();
         let State {
             addresses,
             lease: Some(lease),
-            exclusions,
+            locks,
             listening,
             opened,
             ..
@@ -132,11 +131,11 @@ impl Loopback {
         let ours: Vec<_> = addresses
             .iter()
             .copied()
-            .filter(|address| exclusions.contains_key(address))
+            .filter(|address| locks.contains_key(address))
             .collect();
         listening.open(&ours, &(self.accepted)(lease.clone()), &self.runtime)?;
         opened.extend(listening.addresses());
-        if let Err(error) = excluded {
+        if let Err(error) = locked {
             listening.note(Some(error));
         }
         Ok(listening.take_others(addresses))
@@ -154,19 +153,21 @@ impl Loopback {
         let opened = state
             .acquire_locks()
             .and_then(|()| listening.open(&state.addresses, &acceptor, &self.runtime));
+
         if opened.is_ok() {
             state.opened.extend(listening.addresses());
             state.listening = listening;
             state.lease = Some(lease);
         } else if state.opened.is_empty() {
-            state.exclusions.clear();
+            // No earlier listener can have left connections, so the locks protect nothing.
+            state.locks.clear();
         }
         opened
     }
 
     /// Waits until the kernel shows none of the dropped listeners.
     async fn wait_until_closed(&self) -> Result<(), AddressProviderError> {
-        let deadline = tokio::time::Instant::now() + GONE_TIMEOUT;
+        let deadline = tokio::time::Instant::now() + CLOSE_TIMEOUT;
         let opened = self.state().opened.clone();
 
         loop {
@@ -260,9 +261,9 @@ impl AddressProvider for Loopback {
             }
             // Without the locks this node held no port, and any listener belongs to another
             // process.
-            if !self.state().exclusions.is_empty() {
+            if !self.state().locks.is_empty() {
                 self.wait_until_closed().await?;
-                self.state().exclusions.clear();
+                self.state().locks.clear();
             }
             Ok(())
         })

@@ -90,13 +90,13 @@ struct State {
     /// Socket addresses to serve.
     addresses: Vec<SocketAddr>,
     /// `None` until the takeover succeeds. Every grant retries it.
-    context: Option<Arc<FirewallRefresher>>,
+    refresher: Option<Arc<FirewallRefresher>>,
     /// Why the takeover failed.
-    not_taken: Option<String>,
+    takeover_error: Option<String>,
     lease: Option<Lease>,
     listening: PortListeners,
     /// Former listeners, kept until the address is blocked or held again.
-    deaf: Vec<InactiveListener>,
+    inactive_listeners: Vec<InactiveListener>,
 }
 
 impl Netlink {
@@ -147,26 +147,26 @@ impl Netlink {
     /// Returns the firewall refresher, and starts it if needed.
     fn refresher(&self) -> Result<Arc<FirewallRefresher>, AddressProviderError> {
         let mut state = self.state();
-        if let Some(context) = state
-            .context
+        if let Some(refresher) = state
+            .refresher
             .as_ref()
-            .filter(|context| !context.has_ended())
+            .filter(|refresher| !refresher.has_ended())
         {
-            return Ok(Arc::clone(context));
+            return Ok(Arc::clone(refresher));
         }
 
         let started =
             FirewallRefresher::start(self.place.clone(), self.layers, Arc::clone(&self.earlier))
                 .map_err(|error| self.refused(&error));
-        state.not_taken = started.as_ref().err().map(ToString::to_string);
+        state.takeover_error = started.as_ref().err().map(ToString::to_string);
 
-        let context = Arc::new(started?);
-        state.context = Some(Arc::clone(&context));
-        Ok(context)
+        let refresher = Arc::new(started?);
+        state.refresher = Some(Arc::clone(&refresher));
+        Ok(refresher)
     }
 
     fn started(&self) -> Option<Arc<FirewallRefresher>> {
-        self.state().context.clone()
+        self.state().refresher.clone()
     }
 
     fn refused(&self, error: &io::Error) -> AddressProviderError {
@@ -186,25 +186,25 @@ impl Netlink {
     }
 
     async fn attach(&self, token: Token, until: BootTime) -> Result<(), AddressProviderError> {
-        let context = self.refresher()?;
+        let refresher = self.refresher()?;
         if self.extend(token, until) {
             self.follow_ports().await?;
-            return context
-                .error()
-                .map_or(Ok(()), |why| Err(self.refused(&io::Error::other(why))));
+            return match refresher.error() {
+                Some(why) => Err(self.refused(&io::Error::other(why))),
+                None => Ok(()),
+            };
         }
 
         // Listeners of another lease would keep serving under that lease.
         self.stop_listening().await;
-        self.state().deaf.clear();
-        let lease = Lease::new(token, until);
-
+        self.state().inactive_listeners.clear();
         // Store the lease first, so that `end` can end it during the setup.
+        let lease = Lease::new(token, until);
         self.state().lease = Some(lease.clone());
-        let result = self.activate(&context, lease).await;
+        let result = self.activate(&refresher, lease).await;
         if result.is_err() {
             // The next grant starts over.
-            context.block_in_background();
+            refresher.block_in_background();
             self.stop_listening().await;
             if let Some(lease) = self.state().lease.take() {
                 lease.end();
@@ -244,10 +244,10 @@ impl Netlink {
 
     async fn activate(
         &self,
-        context: &FirewallRefresher,
+        refresher: &FirewallRefresher,
         lease: Lease,
     ) -> Result<(), AddressProviderError> {
-        context
+        refresher
             .prepare(lease.clone())
             .await
             .map_err(|error| self.refused(&error))?;
@@ -264,7 +264,7 @@ impl Netlink {
             listening.open(addresses, &acceptor, &self.runtime)?;
         }
 
-        context
+        refresher
             .unblock(lease)
             .await
             .map_err(|error| self.refused(&error))
@@ -276,23 +276,27 @@ impl Netlink {
             .iter()
             .for_each(ActiveListener::ignore_new_clients);
 
+        // A client with a SYN-ACK believes that it is connected, and the next owner would reset it.
         let until = self
             .state()
             .lease
             .as_ref()
             .filter(|lease| lease.holds())
             .map(Lease::until);
-        if let Some(until) = until.filter(|_| !listening.is_empty()) {
+        if !listening.is_empty()
+            && let Some(until) = until
+        {
             let limit = until.since(boot_now()) / HANDSHAKE_LEASE_DIVISOR;
             handshakes::finish_handshakes(self.place.address, limit, &self.runtime).await;
         }
+
         for listening in listening {
-            let deaf = listening.deactivate().await;
-            self.state().deaf.push(deaf);
+            let inactive_listeners = listening.deactivate().await;
+            self.state().inactive_listeners.push(inactive_listeners);
         }
     }
 
-    fn is_over(&self) -> bool {
+    fn has_lease_ended(&self) -> bool {
         self.state()
             .lease
             .as_ref()
@@ -321,8 +325,8 @@ impl AddressProvider for Netlink {
         let state = self.state();
         if let Some(lease) = state.lease.as_ref().filter(|lease| lease.token() == token) {
             lease.end();
-            if let Some(context) = &state.context {
-                context.block_in_background();
+            if let Some(refresher) = &state.refresher {
+                refresher.block_in_background();
             }
         }
     }
@@ -350,23 +354,25 @@ impl AddressProvider for Netlink {
     }
 
     fn announce_again(&self) {
-        if let Some(context) = self.started() {
-            context.announce_again();
+        if let Some(refresher) = self.started() {
+            refresher.announce_again();
         }
     }
 
     fn close(&self) -> ProviderFuture<'_, ()> {
         Box::pin(async move {
-            if let Some(context) = self.started().filter(|_| self.is_over()) {
+            if let Some(refresher) = self.started()
+                && self.has_lease_ended()
+            {
                 // Connections that close now must not send packets, because another host may
                 // already answer.
-                if let Err(error) = context.block().await {
+                if let Err(error) = refresher.block().await {
                     tracing::error!(
                         ip = %self.place.address,
                         %error,
                         "blocking a floating IP failed; waiting for its window to expire"
                     );
-                    // the kernel blocks the address after this time
+                    // The kernel blocks the address after this time.
                     tokio::time::sleep(UNBLOCK_WINDOW_MAX).await;
                 }
             }
@@ -382,14 +388,14 @@ impl AddressProvider for Netlink {
             }
 
             let removed = match self.started() {
-                Some(context) if context.has_ended() => {
+                Some(refresher) if refresher.has_ended() => {
                     fence::firewall_refresher::clear(&self.place)
                 }
-                Some(context) => context.remove().await,
+                Some(refresher) => refresher.remove().await,
                 None => Ok(()), // the address was never held
             };
             removed.map_err(|error| self.refused(&error))?;
-            self.state().deaf.clear();
+            self.state().inactive_listeners.clear();
             Ok(())
         })
     }
@@ -397,22 +403,22 @@ impl AddressProvider for Netlink {
     fn observe(&self) -> Observation {
         let state = self.state();
         let is_unblocked = state
-            .context
+            .refresher
             .as_ref()
-            .is_some_and(|context| context.is_unblocked());
+            .is_some_and(|refresher| refresher.is_unblocked());
         let answers = state.listening.are_listening() && is_unblocked;
         let error = state
-            .context
+            .refresher
             .as_ref()
-            .and_then(|context| context.error())
-            .or_else(|| state.not_taken.clone());
+            .and_then(|refresher| refresher.error())
+            .or_else(|| state.takeover_error.clone());
 
         let is_held = |lease: &&Lease| answers && error.is_none() && lease.holds();
         let attached = state.lease.as_ref().filter(is_held).map(Lease::token);
         let foreign_host = state
-            .context
+            .refresher
             .as_ref()
-            .and_then(|context| context.conflicting_host());
+            .and_then(|refresher| refresher.conflicting_host());
         let error = error.or_else(|| state.listening.error());
         Observation {
             attached,
@@ -522,7 +528,7 @@ fn if_missing(
     interface: &InterfaceName,
     then: impl FnOnce(&mut AddressHandle) -> io::Result<()>,
 ) -> Result<(), AddressProviderError> {
-    let look = || {
+    let ensure = || {
         let mut address = AddressHandle::open(ip, interface.as_str())?;
         if address.is_assigned()? {
             Ok(())
@@ -531,7 +537,7 @@ fn if_missing(
         }
     };
 
-    look().map_err(|error: io::Error| {
+    ensure().map_err(|error: io::Error| {
         let why = match error.raw_os_error().map(Errno::from_raw_os_error) {
             Some(Errno::PERM | Errno::ACCESS) => {
                 "not allowed: give this program CAP_NET_ADMIN, or add the address to the host's \

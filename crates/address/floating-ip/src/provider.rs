@@ -3,11 +3,12 @@
 //! The trait is level-triggered: each call states the wanted state, may be repeated at any time,
 //! and checks the actual state itself. It has three implementations:
 //!
-//! | provider | attach | fencing | detach |
-//! |---|---|---|---|
-//! | loopback | binds a name that only one process can hold, then listens | that name; the guardian kills a hung holder | closes, waits, releases the name last |
-//! | netlink | rules, then the address, then announcements; every call extends the kernel's deadline | the kernel drops all traffic after the deadline | blocks, then removes the address |
-//! | routed (OVH, Hetzner, a program) | none: every possible owner always has the address; provider calls are journaled | the provider routes to one server only | none: the next provider call detaches |
+//! - **Loopback** binds a name that only one process can hold, and then listens. That name is the
+//!   fence, and the guardian kills a hung holder. A release closes, waits, and frees the name last.
+//! - **Netlink** installs the rules, adds the address, and then announces it. Every call extends
+//!   the deadline after which the kernel drops all traffic. A release blocks, and then removes.
+//! - **Routed** (OVH, Hetzner, a program) attaches nothing, because every possible owner always has
+//!   the address. The provider routes to one server only, which the next journaled call changes.
 
 use std::future::Future;
 use std::io;

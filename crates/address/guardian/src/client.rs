@@ -14,13 +14,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 
 /// Timeout for the guardian to acknowledge a new connection.
-const WATCHED_TIMEOUT: Duration = Duration::from_millis(500);
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Heartbeat interval while no address is held.
-const IDLE_BEAT: Duration = Duration::from_millis(100);
+const IDLE_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Shortest heartbeat interval: one tick of the runtime's timer plus a margin for the scheduler.
-const BEAT_MIN: Duration = Duration::from_millis(2);
+const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// Heartbeats per slack. The guardian treats half a slack of silence as a hang.
-const BEATS_IN_SLACK: u32 = 5;
+const HEARTBEATS_PER_SLACK: u32 = 5;
 /// Lowest descriptor of the connection. It is above the node's devices, and below the usual limit
 /// on open files.
 const HIGH_DESCRIPTOR: i32 = 1_000;
@@ -31,7 +31,7 @@ pub type LeasedAddress = (HeldAddress, BootTime, Duration);
 /// The connection to the guardian. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct GuardianClient {
-    line: Arc<ClientState>,
+    state: Arc<ClientState>,
     _task: DropGuard,
 }
 
@@ -48,17 +48,17 @@ impl GuardianConnection {
         holds: impl IntoIterator<Item = LeasedAddress>,
     ) -> Result<GuardianClient, GuardianError> {
         let lost = CancellationToken::new();
-        let line = Arc::new(ClientState {
+        let state = Arc::new(ClientState {
             stream: self.0,
             held: Mutex::default(),
             lost,
         });
 
         {
-            let mut held = line.held();
+            let mut held = state.held();
             for (holding, until, slack) in holds {
                 held.insert(holding.ip.clone(), (holding.token, slack));
-                line.send(
+                state.send(
                     &held,
                     &Frame::Holding {
                         holding,
@@ -67,13 +67,13 @@ impl GuardianConnection {
                     },
                 )?;
             }
-            line.send(&held, &Frame::Complete)?;
+            state.send(&held, &Frame::Complete)?;
         }
 
         let stop = CancellationToken::new();
-        tokio::spawn(send_heartbeats(Arc::clone(&line), stop.clone()));
+        tokio::spawn(send_heartbeats(Arc::clone(&state), stop.clone()));
         Ok(GuardianClient {
-            line,
+            state,
             _task: stop.drop_guard(),
         })
     }
@@ -111,7 +111,7 @@ impl GuardianClient {
                 .await?;
             stream.read_u8().await
         };
-        match tokio::time::timeout(WATCHED_TIMEOUT, introduced).await {
+        match tokio::time::timeout(ACKNOWLEDGEMENT_TIMEOUT, introduced).await {
             Ok(Ok(WATCHED)) => Ok(GuardianConnection(stream)),
             _ => Err(GuardianError::Lost),
         }
@@ -125,9 +125,9 @@ impl GuardianClient {
         until: BootTime,
         slack: Duration,
     ) -> Result<(), GuardianError> {
-        let mut held = self.line.held();
+        let mut held = self.state.held();
         held.insert(holding.ip.clone(), (holding.token, slack));
-        self.line.send(
+        self.state.send(
             &held,
             &Frame::Holding {
                 holding,
@@ -139,9 +139,9 @@ impl GuardianClient {
 
     /// Reports that an address was released and verified absent.
     pub fn released(&self, ip: &FloatingIpName, token: Token) -> Result<(), GuardianError> {
-        let mut held = self.line.held();
+        let mut held = self.state.held();
         held.retain(|name, (held, _)| name != ip || *held != token);
-        self.line.send(
+        self.state.send(
             &held,
             &Frame::Released {
                 ip: ip.clone(),
@@ -152,7 +152,7 @@ impl GuardianClient {
 
     /// Completes when the connection to the guardian is lost.
     pub async fn lost(&self) {
-        self.line.lost.cancelled().await;
+        self.state.lost.cancelled().await;
     }
 }
 
@@ -163,7 +163,7 @@ impl ClientState {
 
     /// Writes a whole frame or abandons the connection, because a partial frame would corrupt the
     /// stream.
-    fn send<T>(&self, _whole: &MutexGuard<'_, T>, frame: &Frame) -> Result<(), GuardianError> {
+    fn send<T>(&self, _write_lock: &MutexGuard<'_, T>, frame: &Frame) -> Result<(), GuardianError> {
         let bytes = encode(frame);
         match self.stream.try_write(&bytes) {
             Ok(written) if written == bytes.len() => Ok(()),
@@ -185,23 +185,25 @@ fn with_high_descriptor(stream: UnixStream) -> io::Result<UnixStream> {
 }
 
 /// Sends heartbeats, and detects the loss of the guardian.
-async fn send_heartbeats(line: Arc<ClientState>, stop: CancellationToken) {
+async fn send_heartbeats(state: Arc<ClientState>, stop: CancellationToken) {
     loop {
-        let slack = line.held().values().map(|(_, slack)| *slack).min();
-        let every = slack.map_or(IDLE_BEAT, |slack| {
-            (slack / BEATS_IN_SLACK).max(BEAT_MIN).min(IDLE_BEAT)
+        let slack = state.held().values().map(|(_, slack)| *slack).min();
+        let interval = slack.map_or(IDLE_HEARTBEAT_INTERVAL, |slack| {
+            (slack / HEARTBEATS_PER_SLACK)
+                .max(HEARTBEAT_INTERVAL_MIN)
+                .min(IDLE_HEARTBEAT_INTERVAL)
         });
         tokio::select! {
             () = stop.cancelled() => return,
-            () = closed(&line.stream) => {
-                line.lost.cancel();
+            () = closed(&state.stream) => {
+                state.lost.cancel();
                 return;
             }
-            () = tokio::time::sleep(every) => {}
+            () = tokio::time::sleep(interval) => {}
         }
 
-        let held = line.held();
-        if line.send(&held, &Frame::Alive).is_err() {
+        let held = state.held();
+        if state.send(&held, &Frame::Alive).is_err() {
             return;
         }
     }

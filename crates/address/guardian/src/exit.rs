@@ -12,7 +12,7 @@ use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 
 /// Interval between attempts to kill a process.
-const KILL_AGAIN: Duration = Duration::from_millis(5);
+const KILL_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Fields of `proc_pid_stat(5)`.
 const FLAGS: usize = 9;
@@ -122,7 +122,7 @@ impl Process {
 
             tokio::select! {
                 () = self.exited() => return,
-                () = tokio::time::sleep(KILL_AGAIN) => {}
+                () = tokio::time::sleep(KILL_RETRY_DELAY) => {}
             }
         }
     }

@@ -32,7 +32,7 @@ pub(super) async fn connections_closed(listeners: Arc<[SocketAddr]>) -> io::Resu
         {
             0 => return Ok(()),
             count => {
-                tokio::time::sleep(CLOSE_TIME * u32::try_from(count).unwrap_or(u32::MAX)).await
+                tokio::time::sleep(CLOSE_TIME * u32::try_from(count).unwrap_or(u32::MAX)).await;
             }
         }
     }

@@ -27,20 +27,20 @@ use twinsite_floating_ip::{UNBLOCK_WINDOW_MAX, address_is_free, boot_now};
 use twinsite_model::{FloatingIpName, Incarnation, InterfaceName};
 
 /// Interval between checks that the addresses of an exited process are free.
-const FREE_EVERY: Duration = Duration::from_millis(1);
+const FREE_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// Time after which an address that is still not free is logged as an error.
 const FREE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between attempts to remove an address.
-const CLEAR_EVERY: Duration = Duration::from_millis(100);
+const CLEAR_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Number of addresses that are removed concurrently. Each thread is costly, because its whole
 /// stack is locked in memory.
 const CLEAR_THREADS: usize = 2;
 /// Time for a process watched by an earlier guardian to connect to this one. The node retries every
 /// few tens of milliseconds.
-const FOUND_AGAIN_TIMEOUT: Duration = Duration::from_millis(250);
+const RECONNECT_GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// A recorded process that has not reported by then counts as hung. It may hold an address that the
 /// earlier guardian never recorded.
-const HEARD_TIMEOUT: Duration = Duration::from_secs(1);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between records of extended leases, for each further held address. A record has all
 /// addresses, and each is renewed several times a second. An outdated deadline is earlier, so a
 /// later guardian only acts sooner.
@@ -49,7 +49,7 @@ const RECORD_PAUSE_PER_ADDRESS: Duration = Duration::from_millis(1);
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Silence after which the guardian checks whether a holder is exiting. It is longer than the pause
 /// between heartbeats.
-const EXIT_CHECK: Duration = Duration::from_millis(25);
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// Timeout for the `Hello` frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -97,6 +97,7 @@ pub async fn run(
     let listener = listen(&config.data)?;
     context.releases.guarding();
     tracing::info!(data = %config.data.display(), "guarding");
+
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => {
@@ -253,11 +254,11 @@ impl IncarnationRegistry {
 /// Guards the peer process of a connection.
 async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
     let process = Process::peer_of(&stream)?;
-    let mut line = FrameReader {
+    let mut reader = FrameReader {
         stream,
         buffer: Vec::new(),
     };
-    let hello = timeout(HELLO_TIMEOUT, line.next())
+    let hello = timeout(HELLO_TIMEOUT, reader.next())
         .await
         .map_err(|_| io::ErrorKind::TimedOut)??;
     let Some(Frame::Hello { incarnation }) = hello else {
@@ -270,13 +271,11 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
     watched.reconnected();
 
     // Once recorded, the process is known to any later guardian and may acquire addresses.
-    let pid = process.pid;
-    let started = process.started;
     let is_new = !context.record.has(incarnation);
     context.record.put(ProcessRecord {
         incarnation,
-        pid,
-        started,
+        pid: process.pid,
+        started: process.started,
         held: watched.held(),
     });
 
@@ -295,13 +294,13 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
         ));
     }
 
-    line.acknowledge()?;
+    reader.acknowledge()?;
     tracing::info!(%incarnation, "a node is guarded");
     Watch {
         incarnation,
         registration,
         process,
-        line: Some(line),
+        reader: Some(reader),
         watched,
         context,
         next_record: Instant::now(),
@@ -342,12 +341,13 @@ async fn resume(
     };
 
     tracing::info!(%incarnation, held = held.len(), "a node is guarded again");
-    let watched = WatchedProcess::recorded(held, boot_now(), FOUND_AGAIN_TIMEOUT, HEARD_TIMEOUT);
+    let watched =
+        WatchedProcess::recorded(held, boot_now(), RECONNECT_GRACE_PERIOD, RECONNECT_TIMEOUT);
     Watch {
         incarnation,
         registration,
         process,
-        line: None,
+        reader: None,
         watched,
         context,
         next_record: Instant::now(),
@@ -363,7 +363,7 @@ struct Watch {
     registration: Registration,
     process: Process,
     /// `None` once the connection is closed.
-    line: Option<FrameReader>,
+    reader: Option<FrameReader>,
     watched: WatchedProcess,
     context: GuardianContext,
     /// Earliest time at which an extended lease is recorded.
@@ -371,13 +371,15 @@ struct Watch {
 }
 
 impl Watch {
+    /// Watches until the process ends or is killed, and then releases its addresses. If the process
+    /// reconnects, the watch of the new connection takes over instead.
     async fn run(mut self) {
         let incarnation = self.incarnation;
         loop {
-            let quiet = self
+            let until_check = self
                 .watched
                 .next_check_in(boot_now())
-                .map(|quiet| quiet.min(EXIT_CHECK));
+                .map(|until_check| until_check.min(EXIT_CHECK_INTERVAL));
 
             tokio::select! {
                 biased;
@@ -387,19 +389,20 @@ impl Watch {
                     return;
                 }
                 () = self.process.exited() => break,
-                frame = next(&mut self.line) => match frame {
+                frame = next(&mut self.reader) => match frame {
                     Ok(Some(frame)) => self.take(frame),
                     // The process closed the connection. It may be exiting, and is watched until it
                     // has.
                     Ok(None) | Err(_) => {
-                        self.line = None;
+                        self.reader = None;
                         if self.has_crashed() {
                             break self.wait_for_last_packets().await;
                         }
                     }
                 },
-                () = sleep(quiet.unwrap_or_default()), if quiet.is_some() => {
-                    if self.watched.is_silent_for(EXIT_CHECK, boot_now()) && self.has_crashed() {
+                () = sleep(until_check.unwrap_or_default()), if until_check.is_some() => {
+                    let is_silent = self.watched.is_silent_for(EXIT_CHECK_INTERVAL, boot_now());
+                    if is_silent && self.has_crashed() {
                         break self.wait_for_last_packets().await;
                     }
                 }
@@ -447,12 +450,12 @@ impl Watch {
         tokio::select! {
             () = self.process.exited() => {}
             Ok(()) = connections_closed(listeners) => {}
-            () = sleep(UNBLOCK_WINDOW_MAX.saturating_sub(EXIT_CHECK)) => {}
+            () = sleep(UNBLOCK_WINDOW_MAX.saturating_sub(EXIT_CHECK_INTERVAL)) => {}
         }
     }
 
     fn read_all(&mut self) {
-        while let Some(Ok(Some(frame))) = self.line.as_mut().map(FrameReader::ready) {
+        while let Some(Ok(Some(frame))) = self.reader.as_mut().map(FrameReader::ready) {
             self.take(frame);
         }
     }
@@ -476,25 +479,22 @@ impl Watch {
             Frame::Alive | Frame::Hello { .. } => return,
         }
 
-        let incarnation = self.incarnation;
-        let pid = self.process.pid;
-        let started = self.process.started;
         let held = self.watched.held();
         let further = u32::try_from(held.len().saturating_sub(1)).unwrap_or(u32::MAX);
         self.next_record = Instant::now() + RECORD_PAUSE_PER_ADDRESS * further;
         self.context.record.put(ProcessRecord {
-            incarnation,
-            pid,
-            started,
+            incarnation: self.incarnation,
+            pid: self.process.pid,
+            started: self.process.started,
             held,
         });
     }
 }
 
 /// Returns the next frame; never completes without a connection.
-async fn next(line: &mut Option<FrameReader>) -> io::Result<Option<Frame>> {
-    match line {
-        Some(line) => line.next().await,
+async fn next(reader: &mut Option<FrameReader>) -> io::Result<Option<Frame>> {
+    match reader {
+        Some(reader) => reader.next().await,
         None => std::future::pending().await,
     }
 }
@@ -568,7 +568,7 @@ async fn cleared(
             );
         }
         last_error = Some(error);
-        sleep(CLEAR_EVERY).await;
+        sleep(CLEAR_RETRY_DELAY).await;
     }
 }
 
@@ -597,7 +597,12 @@ async fn all_free(addresses: &[SocketAddr]) {
             );
             warned = true;
         }
-        sleep(if warned { FREE_TIMEOUT } else { FREE_EVERY }).await;
+        sleep(if warned {
+            FREE_TIMEOUT
+        } else {
+            FREE_CHECK_INTERVAL
+        })
+        .await;
     }
 }
 

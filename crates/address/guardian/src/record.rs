@@ -27,7 +27,7 @@ const FILE: &str = "guardian.record";
 /// Size limit for reading the record. A hundred addresses take about ten kilobytes.
 const BYTES_MAX: u64 = 4 << 20;
 /// Size of the header: length and checksum.
-const HEAD: usize = 8;
+const HEADER_BYTES: usize = 8;
 /// Stack size of the writing thread. The guardian locks all its memory.
 const STACK_BYTES: usize = 256 << 10;
 
@@ -106,12 +106,9 @@ impl Record {
         };
 
         // A single write, so that a kill cannot leave a partial record.
-        Ok((
-            Self::start(boot, &incarnations, move |bytes| {
-                file.write_all_at(bytes, 0)
-            })?,
-            incarnations,
-        ))
+        let write = move |bytes: &[u8]| file.write_all_at(bytes, 0);
+        let record = Self::start(boot, &incarnations, write)?;
+        Ok((record, incarnations))
     }
 
     fn start(
@@ -177,7 +174,7 @@ impl Record {
     /// Records an incarnation and its current addresses.
     pub(super) fn put(&self, recorded: ProcessRecord) {
         self.change(|incarnations| {
-            drop(incarnations.insert(recorded.incarnation, Arc::new(recorded)))
+            drop(incarnations.insert(recorded.incarnation, Arc::new(recorded)));
         });
     }
 
@@ -234,7 +231,7 @@ fn with_header(body: &[u8]) -> Vec<u8> {
 
 fn read(bytes: &[u8]) -> Option<(String, Vec<ProcessRecord>)> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
-    let (sum, rest) = rest.split_first_chunk::<{ HEAD - 4 }>()?;
+    let (sum, rest) = rest.split_first_chunk::<{ HEADER_BYTES - 4 }>()?;
     let body = rest.get(..u32::from_le_bytes(*length) as usize)?;
     if crc32c::crc32c(body) != u32::from_le_bytes(*sum) {
         return None;
@@ -347,7 +344,7 @@ mod tests {
         /// Damage that the checksum misses: a record that parses must round-trip.
         #[test]
         fn fuzz_guardian_record(body in twinsite_fuzz::mutated(vec![
-            bytes("boot", [process(1), process(2)].iter())[HEAD..].to_vec()
+            bytes("boot", [process(1), process(2)].iter())[HEADER_BYTES..].to_vec()
         ])) {
             if let Some((boot, incarnations)) = read(&with_header(&body)) {
                 proptest::prop_assert_eq!(read(&bytes(&boot, incarnations.iter())), Some((boot, incarnations)));

@@ -11,10 +11,10 @@ pub(super) struct WatchedProcess {
     held: BTreeMap<FloatingIpName, LeaseEntry>,
     alive_at: BootTime,
     /// End of the grace period in which the process may reconnect to a restarted guardian.
-    spared_until: BootTime,
+    grace_until: BootTime,
     /// Deadline for reconnecting. After it the process is killed in any case, because the record
     /// may lack some of its addresses.
-    heard_by: Option<BootTime>,
+    reconnect_by: Option<BootTime>,
     /// Addresses reported on the current connection, until the list is complete.
     reported: Option<BTreeSet<FloatingIpName>>,
 }
@@ -32,14 +32,14 @@ impl WatchedProcess {
     pub(super) fn recorded(
         held: Vec<LeasedAddress>,
         now: BootTime,
-        spared: Duration,
+        grace_period: Duration,
         timeout: Duration,
     ) -> Self {
-        let heard_by = Some(now + timeout);
+        let reconnect_by = Some(now + timeout);
         let mut watched = Self {
             alive_at: now,
-            spared_until: now + spared,
-            heard_by,
+            grace_until: now + grace_period,
+            reconnect_by,
             ..Self::default()
         };
         for (holding, until, slack) in held {
@@ -50,7 +50,7 @@ impl WatchedProcess {
 
     /// Notes a new connection, on which the process first reports its addresses.
     pub(super) fn reconnected(&mut self) {
-        self.heard_by = None;
+        self.reconnect_by = None;
         self.reported = Some(BTreeSet::new());
     }
 
@@ -60,7 +60,7 @@ impl WatchedProcess {
         if let Some(reported) = self.reported.take() {
             self.held.retain(|ip, _| reported.contains(ip));
         }
-        self.spared_until = BootTime::default();
+        self.grace_until = BootTime::default();
     }
 
     /// Records a heartbeat.
@@ -130,21 +130,24 @@ impl WatchedProcess {
     /// Whether the process must be killed now: it is silent shortly before its lease expires, or
     /// still holds the address after that.
     pub(super) fn must_kill(&self, now: BootTime) -> bool {
-        let unheard = self.heard_by.is_some_and(|by| now >= by);
-        let judged = now >= self.spared_until;
-        unheard
-            || judged
-                && self.held.values().any(|held| {
-                    let silent = now.since(self.alive_at) >= held.slack / 2;
-                    let ending = now + held.slack >= held.until;
-                    let over = now >= held.until + held.slack / 2;
-                    (silent && ending) || over
-                })
+        if self.reconnect_by.is_some_and(|deadline| now >= deadline) {
+            return true;
+        }
+        if now < self.grace_until {
+            return false;
+        }
+
+        self.held.values().any(|held| {
+            let is_silent = now.since(self.alive_at) >= held.slack / 2;
+            let is_expiring = now + held.slack >= held.until;
+            let is_overdue = now >= held.until + held.slack / 2;
+            (is_silent && is_expiring) || is_overdue
+        })
     }
 
     /// Time until the next check; `None` if no check is pending.
     pub(super) fn next_check_in(&self, now: BootTime) -> Option<Duration> {
-        let quiet = |held: &LeaseEntry| {
+        let until_check = |held: &LeaseEntry| {
             let to_ending = held.until.since(now + held.slack);
             // Near the deadline, check the heartbeat frequently.
             if to_ending.is_zero() {
@@ -153,10 +156,14 @@ impl WatchedProcess {
                 to_ending.min(held.slack)
             }
         };
-        let unheard = self
-            .heard_by
+        let until_reconnect = self
+            .reconnect_by
             .map(|by| by.since(now).max(Duration::from_millis(1)));
-        self.held.values().map(quiet).chain(unheard).min()
+        self.held
+            .values()
+            .map(until_check)
+            .chain(until_reconnect)
+            .min()
     }
 
     /// Returns the held addresses with their deadlines.
@@ -265,14 +272,14 @@ mod tests {
         assert!(watched.must_kill(at(2_010)));
         assert_eq!(watched.held(), [(holding(2), at(2_000), SLACK)]);
 
-        let unheard = recorded(Vec::new());
-        assert!(!unheard.must_kill(at(1_999)));
+        let until_reconnect = recorded(Vec::new());
+        assert!(!until_reconnect.must_kill(at(1_999)));
         assert!(
-            unheard.must_kill(at(2_000)),
+            until_reconnect.must_kill(at(2_000)),
             "it hangs, and its addresses may be unknown"
         );
         assert_eq!(
-            unheard.next_check_in(at(1_400)),
+            until_reconnect.next_check_in(at(1_400)),
             Some(Duration::from_millis(600))
         );
     }

@@ -68,7 +68,12 @@ impl ExecClient {
     /// Asks the program to add or remove one value of a TXT record. Exit code 0 means success.
     async fn set_txt_value(&self, name: &str, value: &str, is_present: bool) -> Result<(), String> {
         let action = if is_present { "add" } else { "remove" };
-        let request = serde_json::json!({ "version": VERSION, "action": action, "name": name, "value": value });
+        let request = serde_json::json!({
+            "version": VERSION,
+            "action": action,
+            "name": name,
+            "value": value,
+        });
         let ExecConfig {
             program,
             arguments,
@@ -85,7 +90,7 @@ impl ExecClient {
         .await
         {
             Ok(_) => Ok(()),
-            Err(RunError::NotStarted(why) | RunError::Badly(why)) => Err(format!(
+            Err(RunError::NotStarted(why) | RunError::Failed(why)) => Err(format!(
                 "the TXT record `{name}` cannot be changed: {}: {why}",
                 program.display()
             )),
@@ -172,16 +177,16 @@ impl Route {
 
     async fn call(
         &self,
-        question: &ExecRequest<'_>,
+        request: &ExecRequest<'_>,
         until: Option<BootTime>,
     ) -> Result<ExecResponse, RoutedError> {
         let program = self.config.program.display();
         let with_program = |why: &str| format!("{program}: {why}");
-        let mut line = serde_json::to_vec(question)
+        let mut line = serde_json::to_vec(request)
             .map_err(|error| RoutedError::Refused(with_program(&error.to_string())))?;
         line.push(b'\n');
 
-        let timeout = Duration::from_millis(question.within_ms);
+        let timeout = Duration::from_millis(request.within_ms);
         let output = match run(
             &self.config.program,
             &self.config.arguments,
@@ -193,28 +198,30 @@ impl Route {
         {
             Ok(output) => output,
             Err(RunError::NotStarted(why)) => return Err(RoutedError::Refused(with_program(&why))),
-            Err(RunError::Badly(why)) => return Err(RoutedError::Unanswered(with_program(&why))),
+            Err(RunError::Failed(why)) => return Err(RoutedError::Unanswered(with_program(&why))),
         };
 
-        let answer: ExecResponse = serde_json::from_slice(&output).map_err(|error| {
+        let response: ExecResponse = serde_json::from_slice(&output).map_err(|error| {
             RoutedError::Unanswered(with_program(&format!("invalid response: {error}")))
         })?;
-        if answer.version != VERSION {
+        if response.version != VERSION {
             let why = format!(
                 "the response has protocol version {}, but twinsite uses version {VERSION}",
-                answer.version
+                response.version
             );
             return Err(RoutedError::Unanswered(with_program(&why)));
         }
 
-        Ok(answer)
+        Ok(response)
     }
 
     async fn read_routing(&self) -> Result<Routing, RoutedError> {
-        let answer = self
+        let response = self
             .call(&self.request("routing", self.config.timeout), None)
             .await?;
-        let to = answer.routed_to.and_then(|server| self.to.node_on(&server));
+        let to = response
+            .routed_to
+            .and_then(|server| self.to.node_on(&server));
         let is_moving = self.accepted.call().is_some_and(|call| to != Some(call.to));
         if !is_moving {
             self.accepted.clear();
@@ -222,7 +229,7 @@ impl Route {
 
         Ok(Routing {
             to,
-            busy: answer.busy || is_moving,
+            busy: response.busy || is_moving,
         })
     }
 
@@ -230,7 +237,7 @@ impl Route {
         let target = self.to.server_of(call.to);
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
         let timeout = until.since(boot_now()).min(self.config.timeout);
-        let question = ExecRequest {
+        let request = ExecRequest {
             to: Some(ServerEntry {
                 node: target.name.as_str(),
                 server: target.server.as_str(),
@@ -248,8 +255,8 @@ impl Route {
             "calling the program to move a floating IP"
         );
 
-        let answer = self.call(&question, Some(until)).await?;
-        match (answer.refused, answer.accepted) {
+        let response = self.call(&request, Some(until)).await?;
+        match (response.refused, response.accepted) {
             (Some(why), _) => Err(RoutedError::Refused(format!(
                 "{}: {why}",
                 self.config.program.display()
@@ -273,7 +280,7 @@ impl Route {
             .call(&self.request("check", self.config.timeout), None)
             .await
         {
-            Ok(answer) => answer.findings.into_iter().take(8).collect(),
+            Ok(response) => response.findings.into_iter().take(8).collect(),
             Err(
                 RoutedError::Refused(why)
                 | RoutedError::Unanswered(why)

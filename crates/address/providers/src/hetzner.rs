@@ -128,8 +128,10 @@ impl Route {
 
     fn set_move_state(&self, state: Option<MoveState>) {
         let mut moves = self.account.moves.lock();
-        moves.remove(&self.path);
-        moves.extend(state.map(|state| (self.path.clone(), state)));
+        match state {
+            Some(state) => moves.insert(self.path.clone(), state),
+            None => moves.remove(&self.path),
+        };
     }
 
     /// Returns a server's identifier for this address: its main IPv4 address, or its IPv6 subnet.
@@ -272,14 +274,20 @@ impl Route {
             "calling Hetzner to move a floating IP"
         );
 
+        // The request has its own task, because Robot's response may come long after `until`.
         let is_sent = Arc::new(AtomicBool::new(false));
         let mut request = tokio::spawn(self.clone().send_move(server, until, Arc::clone(&is_sent)));
         loop {
             tokio::select! {
-                ended = &mut request => return ended.unwrap_or_else(|error| Err(RoutedError::Unanswered(error.to_string()))),
-                () = sleep(ACCEPTED_AFTER) => if is_sent.load(Ordering::Acquire) {
-                    return Ok(());
+                ended = &mut request => return match ended {
+                    Ok(result) => result,
+                    Err(error) => Err(RoutedError::Unanswered(error.to_string())),
                 },
+                () = sleep(ACCEPTED_AFTER) => {
+                    if is_sent.load(Ordering::Acquire) {
+                        return Ok(());
+                    }
+                }
             }
         }
     }

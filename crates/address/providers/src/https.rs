@@ -199,8 +199,8 @@ impl HttpsClient {
             budget.spend(*priority);
         }
 
-        let line = Box::new(DeadlineStream::new(stream, *until, Arc::clone(is_sent)));
-        let (head, body) = fetch(line, request, ANSWER_BYTES_MAX).await?.into_parts();
+        let stream = Box::new(DeadlineStream::new(stream, *until, Arc::clone(is_sent)));
+        let (head, body) = fetch(stream, request, ANSWER_BYTES_MAX).await?.into_parts();
         Ok(HttpResponse {
             status: head.status,
             headers: head.headers,

@@ -52,7 +52,7 @@ const TASK_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between preflight checks. A check takes three requests.
 const CHECK_INTERVAL: Duration = Duration::from_mins(10);
 /// The function of a task that moves an address.
-const MOVES: &str = "genericMoveFloatingIp";
+const MOVE_FUNCTION: &str = "genericMoveFloatingIp";
 
 /// OVH API client, shared by all addresses of one customer.
 #[derive(Clone)]
@@ -83,7 +83,7 @@ impl OvhClient {
             client,
             to,
             path,
-            settling: PendingCall::default(),
+            pending_call: PendingCall::default(),
             running: Mutex::default(),
             ended: Mutex::default(),
         })
@@ -97,7 +97,7 @@ struct Route {
     /// `/ip/198.51.100.7%2F32`.
     path: String,
     /// This node's last call, with its task ID if it was answered.
-    settling: PendingCall<Option<u64>>,
+    pending_call: PendingCall<Option<u64>>,
     /// The unfinished task, and the last provider call at the time. A later call makes the entry
     /// obsolete.
     running: Mutex<Option<(ProviderCallId, u64)>>,
@@ -112,7 +112,10 @@ impl Route {
         // Read the tasks first, so that the routing reflects any task that finishes in between.
         let tasks: Vec<u64> = self
             .client
-            .read(&format!("{}/task?function={MOVES}", self.path), priority)
+            .read(
+                &format!("{}/task?function={MOVE_FUNCTION}", self.path),
+                priority,
+            )
             .await?;
         let newest = tasks.iter().max().copied();
         let running = match newest {
@@ -121,14 +124,14 @@ impl Route {
         };
 
         if self
-            .settling
+            .pending_call
             .call()
             .is_some_and(|call| call.response.is_some() && call.response <= newest)
         {
-            self.settling.clear(); // the list shows its task now
+            self.pending_call.clear(); // the list shows its task now
         }
 
-        let busy = running.is_some() || self.settling.call().is_some();
+        let busy = running.is_some() || self.pending_call.call().is_some();
         Ok((
             Routing {
                 to: self.routed_to(priority).await?,
@@ -141,8 +144,8 @@ impl Route {
     async fn routed_to(&self, priority: Priority) -> Result<Option<NodeId>, CallError> {
         let view: IpView = self.client.read(&self.path, priority).await?;
         let to = view.routed_to().and_then(|server| self.to.node_on(server));
-        if to.is_some() && to == self.settling.call().map(|call| call.to) {
-            self.settling.clear();
+        if to.is_some() && to == self.pending_call.call().map(|call| call.to) {
+            self.pending_call.clear();
         }
         Ok(to)
     }
@@ -160,7 +163,7 @@ impl Route {
         }
 
         let to = self.routed_to(Priority::Awaited).await?;
-        self.settling.clear();
+        self.pending_call.clear();
         *self.running.lock() = None;
         Ok(Some(Routing { to, busy: false }))
     }
@@ -191,7 +194,7 @@ impl Route {
             }
             // A new task may be unknown for some seconds.
             Err(error) if error.is_not_found() => self
-                .settling
+                .pending_call
                 .call()
                 .is_none_or(|call| call.response != Some(task)),
             Err(error) => return Err(error),
@@ -209,7 +212,7 @@ impl Route {
         let body = serde_json::json!({ "to": target.server }).to_string();
 
         // Record the call before sending, because it may be cancelled at any moment.
-        self.settling.begin(call.to, None, TAKEN_TIMEOUT);
+        self.pending_call.begin(call.to, None, TAKEN_TIMEOUT);
 
         match self
             .client
@@ -217,7 +220,8 @@ impl Route {
             .await
         {
             Ok((task, query)) => {
-                self.settling.begin(call.to, Some(task.id()), SHOWN_TIMEOUT);
+                self.pending_call
+                    .begin(call.to, Some(task.id()), SHOWN_TIMEOUT);
                 *self.running.lock() = Some((call.id, task.id()));
                 tracing::info!(
                     ip = %self.to.ip,
@@ -232,7 +236,7 @@ impl Route {
             Err(error) => {
                 let error = RoutedError::from(error);
                 if !error.retryable() {
-                    self.settling.clear();
+                    self.pending_call.clear();
                 }
                 Err(error)
             }

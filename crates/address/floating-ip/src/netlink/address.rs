@@ -1,6 +1,6 @@
 //! Adds and removes an address on an interface.
 
-use super::kernel::route_message::{Link, RouteMessage};
+use super::kernel::interface_message::{InterfaceMessage, Link};
 use super::kernel::routing_message::Selector;
 use super::kernel::routing_message::{family, host_prefix};
 use super::kernel::socket::{NetlinkSocket, is_errno};
@@ -18,7 +18,7 @@ use std::io;
 use std::net::IpAddr;
 
 /// A lifetime that never ends (`INFINITY_LIFE_TIME`).
-const FOR_EVER: u32 = u32::MAX;
+const INFINITE_LIFETIME: u32 = u32::MAX;
 
 /// Properties of an interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +41,7 @@ struct Assignment {
 
 /// One address on one interface.
 pub(super) struct AddressHandle {
-    line: NetlinkSocket,
+    socket: NetlinkSocket,
     ip: IpAddr,
     interface: String,
 }
@@ -49,7 +49,7 @@ pub(super) struct AddressHandle {
 impl AddressHandle {
     pub(super) fn open(ip: IpAddr, interface: &str) -> io::Result<Self> {
         Ok(Self {
-            line: NetlinkSocket::open(NETLINK_ROUTE)?,
+            socket: NetlinkSocket::open(NETLINK_ROUTE)?,
             ip,
             interface: interface.to_owned(),
         })
@@ -57,7 +57,7 @@ impl AddressHandle {
 
     /// Reads the current state of the interface, which may have been recreated.
     pub(super) fn interface(&mut self) -> io::Result<Interface> {
-        let link = read_link(&mut self.line, Link::named(&self.interface))?;
+        let link = read_link(&mut self.socket, Link::named(&self.interface))?;
         Ok(Interface {
             index: link.header.index,
             hardware: link.hardware,
@@ -83,13 +83,13 @@ impl AddressHandle {
         message.attributes.push(AddressAttribute::Flags(flags));
 
         let mut lifetime = CacheInfo::default();
-        lifetime.ifa_valid = seconds.unwrap_or(FOR_EVER);
+        lifetime.ifa_valid = seconds.unwrap_or(INFINITE_LIFETIME);
         lifetime.ifa_preferred = 0;
         message
             .attributes
             .push(AddressAttribute::CacheInfo(lifetime));
-        self.line.change(
-            RouteMessage::NewAddress(message),
+        self.socket.change(
+            InterfaceMessage::NewAddress(message),
             NLM_F_CREATE | NLM_F_REPLACE,
         )
     }
@@ -101,7 +101,7 @@ impl AddressHandle {
             Err(error) if is_errno(&error, Errno::NODEV) => return Ok(()),
             interface => self.message(interface?.index),
         };
-        match self.line.change(RouteMessage::DelAddress(message), 0) {
+        match self.socket.change(InterfaceMessage::DelAddress(message), 0) {
             Err(error) if is_errno(&error, Errno::ADDRNOTAVAIL) => Ok(()),
             removed => removed,
         }
@@ -180,9 +180,9 @@ impl AddressHandle {
     }
 
     fn found(&mut self) -> io::Result<Vec<AddressMessage>> {
-        let mut question = AddressMessage::default();
-        question.header.family = self.family();
-        let answers = self.line.list(RouteMessage::GetAddress(question))?;
+        let mut request = AddressMessage::default();
+        request.header.family = self.family();
+        let responses = self.socket.list(InterfaceMessage::GetAddress(request))?;
         let is_it = |attribute: &AddressAttribute| match attribute {
             AddressAttribute::Address(address) | AddressAttribute::Local(address) => {
                 *address == self.ip
@@ -190,8 +190,8 @@ impl AddressHandle {
             _ => false,
         };
 
-        let found = answers.into_iter().filter_map(|answer| match answer {
-            RouteMessage::NewAddress(address) => Some(address),
+        let found = responses.into_iter().filter_map(|response| match response {
+            InterfaceMessage::NewAddress(address) => Some(address),
             _ => None,
         });
         Ok(found
@@ -200,7 +200,7 @@ impl AddressHandle {
     }
 
     fn name_of(&mut self, index: u32) -> io::Result<String> {
-        read_link(&mut self.line, Link::numbered(index))?
+        read_link(&mut self.socket, Link::numbered(index))?
             .name
             .ok_or_else(|| Errno::NODEV.into())
     }
@@ -214,16 +214,16 @@ impl AddressHandle {
             destination_prefix_length: self.host_prefix(),
             ..RouteHeader::default()
         };
-        let answers = match self.line.get(RouteMessage::GetRoute(header, self.ip)) {
+        let responses = match self.socket.get(InterfaceMessage::GetRoute(header, self.ip)) {
             Err(error)
                 if is_errno(&error, Errno::NETUNREACH) || is_errno(&error, Errno::HOSTUNREACH) =>
             {
                 return Ok(false);
             }
-            answers => answers?,
+            responses => responses?,
         };
-        let mut routes = answers.into_iter().filter_map(|answer| match answer {
-            RouteMessage::NewRoute(route) => Some(route.kind),
+        let mut routes = responses.into_iter().filter_map(|response| match response {
+            InterfaceMessage::NewRoute(route) => Some(route.kind),
             _ => None,
         });
         Ok(routes.any(|kind| kind == RouteType::Local))
@@ -256,8 +256,8 @@ impl AddressHandle {
 
 /// Reads an interface by its name or its index.
 pub(super) fn read_link(socket: &mut NetlinkSocket, query: Link) -> io::Result<Link> {
-    match socket.get(RouteMessage::GetLink(query))?.pop() {
-        Some(RouteMessage::NewLink(link)) => Ok(link),
+    match socket.get(InterfaceMessage::GetLink(query))?.pop() {
+        Some(InterfaceMessage::NewLink(link)) => Ok(link),
         _ => Err(Errno::NODEV.into()),
     }
 }
@@ -277,7 +277,7 @@ pub(super) fn list_addresses(
     let mut request = AddressMessage::default();
     request.header.family = family;
     let own = |response| {
-        let RouteMessage::NewAddress(message) = response else {
+        let InterfaceMessage::NewAddress(message) = response else {
             return None;
         };
 
@@ -299,7 +299,7 @@ pub(super) fn list_addresses(
     };
 
     Ok(socket
-        .list(RouteMessage::GetAddress(request))?
+        .list(InterfaceMessage::GetAddress(request))?
         .into_iter()
         .filter_map(own)
         .collect())

@@ -50,12 +50,13 @@ impl ConnectionTracker {
             // A request would load the modules on a host that does not use them.
             let is_used =
                 std::fs::read_to_string(COUNT_FILE).is_ok_and(|count| count.trim() != "0");
-            let open = || {
+            let socket = if is_used {
                 self.socket
                     .take()
                     .or_else(|| NetlinkSocket::open(NETLINK_NETFILTER).ok())
+            } else {
+                None
             };
-            let socket = is_used.then(open).flatten();
             *self = Self {
                 socket,
                 added: BTreeSet::new(),
@@ -63,7 +64,11 @@ impl ConnectionTracker {
             };
         }
 
-        if let Some(socket) = self.socket.as_mut().filter(|_| self.added.insert(flow))
+        let Some(socket) = &mut self.socket else {
+            return;
+        };
+        let is_new = self.added.insert(flow);
+        if is_new
             && let Err(error) = socket.change(entry(flow), NLM_F_CREATE | NLM_F_EXCL)
             && !is_errno(&error, Errno::EXIST)
         {

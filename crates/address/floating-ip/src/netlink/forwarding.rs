@@ -81,33 +81,31 @@ pub fn forward_media(wanted: &[ForwardedAddress]) -> Result<bool, ForwardingErro
 }
 
 fn reconcile(wanted: &[Rule]) -> io::Result<bool> {
-    let mut line = NetlinkSocket::open(NETLINK_NETFILTER)?;
-    let found = nftables::labels(&mut line, FAMILY, TABLE)?;
+    let mut socket = NetlinkSocket::open(NETLINK_NETFILTER)?;
+    let found = nftables::labels(&mut socket, FAMILY, TABLE)?;
 
     // An empty table does not appear in a list of rules.
-    let is_there =
-        |line: &mut NetlinkSocket| is_dormant(line, FAMILY, TABLE).map(|dormant| !dormant);
+    let is_active =
+        |socket: &mut NetlinkSocket| is_dormant(socket, FAMILY, TABLE).map(|dormant| !dormant);
     if wanted.is_empty() {
-        if found.is_empty() && !is_there(&mut line)? {
+        if found.is_empty() && !is_active(&mut socket)? {
             return Ok(false);
         }
-        return match commit(&mut line, None, vec![(FAMILY, delete(), 0)]) {
+        return match commit(&mut socket, None, vec![(FAMILY, delete(), 0)]) {
             Err(error) if is_errno(&error, Errno::NOENT) => Ok(false),
             removed => removed.map(|()| true),
         };
     }
 
-    if is_same(
-        found
-            .into_iter()
-            .map(|rule| (rule.chain, rule.comment))
-            .collect(),
-        wanted,
-    ) && is_there(&mut line)?
-    {
+    let found = found
+        .into_iter()
+        .map(|rule| (rule.chain, rule.comment))
+        .collect();
+    if is_same(found, wanted) && is_active(&mut socket)? {
         return Ok(false);
     }
-    commit(&mut line, None, replacement(wanted))?;
+
+    commit(&mut socket, None, replacement(wanted))?;
     Ok(true)
 }
 
@@ -116,25 +114,31 @@ fn rules(wanted: &[ForwardedAddress], can_log: bool) -> Vec<Rule> {
         .iter()
         .filter(|forwarded| !forwarded.routes.is_empty())
         .collect();
+    if wanted.is_empty() {
+        return Vec::new();
+    }
+
     let routes: BTreeSet<_> = wanted
         .iter()
         .flat_map(|forwarded| &forwarded.routes)
         .copied()
         .collect();
 
-    let of_addresses = wanted
-        .iter()
-        .flat_map(|forwarded| of_address(forwarded.address));
-    let checks = wanted
-        .iter()
-        .filter(|_| can_log)
-        .flat_map(|forwarded| ice_checks(forwarded.address));
-    let relayed = relayed().into_iter().filter(|_| !wanted.is_empty());
-    relayed
-        .chain(routes.into_iter().map(to_instance))
-        .chain(of_addresses)
-        .chain(checks)
-        .collect()
+    let mut rules = Vec::from(relayed());
+    rules.extend(routes.into_iter().map(to_instance));
+    rules.extend(
+        wanted
+            .iter()
+            .flat_map(|forwarded| of_address(forwarded.address)),
+    );
+    if can_log {
+        rules.extend(
+            wanted
+                .iter()
+                .flat_map(|forwarded| ice_checks(forwarded.address)),
+        );
+    }
+    rules
 }
 
 fn is_same(mut found: Vec<(String, Vec<u8>)>, wanted: &[Rule]) -> bool {
@@ -161,7 +165,6 @@ fn replacement(rules: &[Rule]) -> Vec<Change> {
             .iter()
             .map(|chain| (FAMILY, new_chain(chain), NLM_F_CREATE)),
     );
-
     batch.extend(
         rules
             .iter()

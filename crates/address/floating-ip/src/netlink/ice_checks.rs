@@ -189,7 +189,8 @@ mod tests {
         fn only_a_complete_and_small_datagram_is_a_check(is_ipv6: bool, mut packet in vec(any::<u8>(), 10..400)) {
             drop(IceCheck::parse(&packet));
             let (first, protocol_at, headers) = if is_ipv6 { (0x60, 6, 48) } else { (0x45, 9, 28) };
-            (packet[0], packet[protocol_at]) = (first, UDP);
+            packet[0] = first;
+            packet[protocol_at] = UDP;
             let request = packet.get(headers..).filter(|it| it.len() <= REQUEST_BYTES_MAX).map(<[u8]>::to_vec);
             prop_assert_eq!(IceCheck::parse(&packet).map(|check| check.request), request);
         }

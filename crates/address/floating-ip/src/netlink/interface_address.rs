@@ -13,7 +13,7 @@ use std::{io, thread};
 /// Timeout for the kernel to add the local route of a new address.
 const DELIVERED_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between checks for that route.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The address on its interface. Only the holder of the surrounding mutex may add or remove it.
 pub(super) struct InterfaceAddress {
@@ -126,7 +126,7 @@ impl InterfaceAddress {
                 );
                 break;
             }
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Sockets and messages of the kernel's netlink interfaces.
 
+pub(crate) mod interface_message;
 pub(crate) mod nftables;
-pub(crate) mod route_message;
 pub(crate) mod routing_message;
 pub(crate) mod socket;

@@ -202,10 +202,10 @@ impl RelayDevice {
 /// false if it sends none, as on a half-closed connection. No other thread may use the socket
 /// meanwhile.
 pub fn probe_client(socket: BorrowedFd<'_>) -> bool {
-    let is_established = poll(
-        &mut [PollFd::new(&socket, PollFlags::RDHUP)],
-        Some(&Timespec::default()),
-    ) == Ok(0)
+    let mut polled = [PollFd::new(&socket, PollFlags::RDHUP)];
+    let is_open_at_client = poll(&mut polled, Some(&Timespec::default())) == Ok(0);
+    // An empty write fails if this end has shut the connection down.
+    let is_established = is_open_at_client
         && rustix::net::send(socket, &[], SendFlags::NOSIGNAL | SendFlags::DONTWAIT).is_ok();
 
     // Leaving the repair mode sends the probe. It also clears the option that lets the next

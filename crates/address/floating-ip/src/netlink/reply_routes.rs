@@ -6,7 +6,7 @@
 use super::address::{list_addresses, read_link};
 use super::inspect::client_path::DISTANT_CLIENTS;
 use super::inspect::route_lookup::{kernel_route, list_routes, list_rules};
-use super::kernel::route_message::Link;
+use super::kernel::interface_message::Link;
 use super::kernel::routing_message::{
     FRA_PRIORITY, FRA_SRC, FRA_TABLE, NextHop, RTA_DST, RTA_GATEWAY, RTA_OIF, RTA_TABLE,
     RTM_DELROUTE, RTM_DELRULE, RTM_NEWROUTE, RTM_NEWRULE, RawMessage, Selector, family,
@@ -107,6 +107,8 @@ pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::R
     result
 }
 
+/// Writes a table's routes: to the prefix, through the gateway, and around this host's inner
+/// networks.
 fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io::Result<()> {
     let address_family = family(wanted.address);
     let interface = read_link(socket, Link::named(wanted.interface.as_str()))?
@@ -139,22 +141,20 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
             None => (RouteScope::Link, RouteFlags::empty()),
         };
 
-        let protocol = RouteProtocol::Static;
-        let kind = RouteType::Unicast;
         let header = RouteHeader {
             address_family,
-            protocol,
+            protocol: RouteProtocol::Static,
             scope,
-            kind,
+            kind: RouteType::Unicast,
             flags,
             ..RouteHeader::default()
         };
 
-        let request =
+        let mut request =
             route(RTM_NEWROUTE, header, table, destination).with_number(RTA_OIF, interface);
-        let request = gateway.into_iter().fold(request, |request, gateway| {
-            request.with_address(RTA_GATEWAY, gateway)
-        });
+        if let Some(gateway) = gateway {
+            request = request.with_address(RTA_GATEWAY, gateway);
+        }
         socket.change(request, NLM_F_CREATE | NLM_F_REPLACE)?;
     }
 
@@ -251,10 +251,10 @@ pub(super) fn route(
         ..header
     };
     let message = RawMessage::new(kind, &header).with_number(RTA_TABLE, table);
-    destination
-        .base
-        .into_iter()
-        .fold(message, |message, base| message.with_address(RTA_DST, base))
+    match destination.base {
+        Some(base) => message.with_address(RTA_DST, base),
+        None => message,
+    }
 }
 
 fn rule(kind: u16, source: IpAddr, table: u32) -> RawMessage {

@@ -236,7 +236,7 @@ fn leftovers_of_a_killed_holder_are_removed() {
         });
         holder.kill();
         hosts.inside("a", move || {
-            twinsite_floating_ip::clear(&name(), address, &eth0()).unwrap()
+            twinsite_floating_ip::clear(&name(), address, &eth0()).unwrap();
         });
         let cleared = Instant::now();
         assert!(

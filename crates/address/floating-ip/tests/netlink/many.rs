@@ -93,7 +93,7 @@ impl Owner {
         self.run(number, async move |ip| {
             ip.hold(Token::new(1, epoch), boot_now() + LEASE)
                 .await
-                .unwrap()
+                .unwrap();
         });
     }
 
@@ -123,7 +123,7 @@ fn one_address_of_many_ends_alone_and_all_survive_a_flush() {
     let hosts = hosts_or_return!("one_address_of_many_ends_alone_and_all_survive_a_flush");
     let owner = Owner::new(&hosts, 30);
     hosts.inside("a", || {
-        (0..30).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap())
+        (0..30).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap());
     });
     assert_eq!(
         hosts.at("a", "nft list tables inet").lines().count(),
@@ -180,7 +180,7 @@ fn rules_are_not_installed_for_an_address_of_the_host() {
     let hosts = hosts_or_return!("rules_are_not_installed_for_an_address_of_the_host");
     hosts.at("a", &format!("ip address add {}/24 dev eth0", address(1)));
     hosts.inside("a", || {
-        install_rules(&name(1), address(1), &eth0(), Allowed).unwrap()
+        install_rules(&name(1), address(1), &eth0(), Allowed).unwrap();
     });
     assert_eq!(hosts.at("a", "nft list tables").trim(), "");
 }
@@ -222,7 +222,7 @@ fn the_tables_of_a_former_name_are_deleted() {
     }
 
     hosts.inside("a", || {
-        install_rules(&name(9), address(0), &eth0(), Allowed).unwrap()
+        install_rules(&name(9), address(0), &eth0(), Allowed).unwrap();
     });
     let owner = Owner::new(&hosts, 1);
     owner.hold(0, 1);
@@ -242,14 +242,14 @@ fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
     let hosts = hosts_or_return!("damage_to_a_shared_table_is_repaired_for_all_its_addresses");
     let owner = Owner::new(&hosts, 27);
     hosts.inside("a", || {
-        (0..10).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap())
+        (0..10).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap());
     });
 
     // The first ten only use up the places for own tables. Their rules would make `nft` slow.
     hosts.at("a", "nft flush ruleset");
     for n in [10, 26] {
         hosts.inside("a", move || {
-            install_rules(&name(n), address(n), &eth0(), Allowed).unwrap()
+            install_rules(&name(n), address(n), &eth0(), Allowed).unwrap();
         });
     }
 

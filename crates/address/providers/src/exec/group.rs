@@ -11,11 +11,11 @@ use twinsite_floating_ip::boot_now;
 use twinsite_model::BootTime;
 
 /// Size limit of the response, in bytes.
-const ANSWER_BYTES_MAX: u64 = 64 * 1024;
+const RESPONSE_BYTES_MAX: u64 = 64 * 1024;
 /// Bytes of stderr that are kept. Their last line is reported.
-const COMPLAINT_BYTES_MAX: u64 = 16 * 1024;
+const STDERR_BYTES_MAX: u64 = 16 * 1024;
 /// Length limit of the reported line, in characters.
-const COMPLAINT_LENGTH_MAX: usize = 160;
+const ERROR_LINE_LENGTH_MAX: usize = 160;
 
 /// Why there is no response.
 #[derive(Debug)]
@@ -23,15 +23,15 @@ pub(super) enum RunError {
     /// The program was not started.
     NotStarted(String),
     /// The program ran, but failed or did not respond properly.
-    Badly(String),
+    Failed(String),
 }
 
-/// Runs a program with `question` on stdin, and returns its output if it succeeds. The program is
+/// Runs a program with `request` on stdin, and returns its output if it succeeds. The program is
 /// not started after `until`, and its whole group has ended by then.
 pub(super) async fn run(
     program: &Path,
     arguments: &[String],
-    question: Vec<u8>,
+    request: Vec<u8>,
     timeout: Duration,
     until: Option<BootTime>,
 ) -> Result<Vec<u8>, RunError> {
@@ -52,24 +52,26 @@ pub(super) async fn run(
         .spawn()
         .map_err(|error| RunError::NotStarted(format!("cannot be started: {error}")))?;
     let mut group = ProcessGroup::of(child)
-        .map_err(|error| RunError::Badly(format!("cannot be monitored: {error}")))?;
-    match tokio::time::timeout(timeout, communicate(&mut group, question)).await {
-        Ok(Ok((status, answer, _))) if status.success() => Ok(answer),
-        Ok(Ok((status, _, error_output))) => Err(RunError::Badly(format!(
+        .map_err(|error| RunError::Failed(format!("cannot be monitored: {error}")))?;
+    match tokio::time::timeout(timeout, communicate(&mut group, request)).await {
+        Ok(Ok((status, response, _))) if status.success() => Ok(response),
+        Ok(Ok((status, _, error_output))) => Err(RunError::Failed(format!(
             "{status}{}",
             last_line(&error_output)
         ))),
-        Ok(Err(error)) => Err(RunError::Badly(error.to_string())),
-        Err(_) => Err(RunError::Badly(format!(
+        Ok(Err(error)) => Err(RunError::Failed(error.to_string())),
+        Err(_) => Err(RunError::Failed(format!(
             "no answer within {} ms: killed",
             timeout.as_millis()
         ))),
     }
 }
 
+/// Writes the request while it reads both outputs, because a full pipe would block the program.
+/// Returns the exit status, stdout and stderr.
 async fn communicate(
     group: &mut ProcessGroup,
-    question: Vec<u8>,
+    request: Vec<u8>,
 ) -> io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
     let stdin = group.child.stdin.take();
     let stdout = group.child.stdout.take();
@@ -78,25 +80,25 @@ async fn communicate(
         return Err(io::Error::other("the process has no standard streams"));
     };
 
-    let say = async {
+    let write_request = async {
         // A program may respond without reading its input.
-        drop(stdin.write_all(&question).await);
+        drop(stdin.write_all(&request).await);
         drop(stdin);
         Ok(())
     };
-    let hear = async {
-        let answer = read(stdout, ANSWER_BYTES_MAX).await?;
-        if answer.len() as u64 > ANSWER_BYTES_MAX {
+    let read_response = async {
+        let response = read(stdout, RESPONSE_BYTES_MAX).await?;
+        if response.len() as u64 > RESPONSE_BYTES_MAX {
             return Err(io::Error::other(format!(
-                "the response has more than {ANSWER_BYTES_MAX} bytes: killed"
+                "the response has more than {RESPONSE_BYTES_MAX} bytes: killed"
             )));
         }
-        Ok(answer)
+        Ok(response)
     };
 
     let error_output = async {
         let mut stderr = stderr;
-        let error_output = read(&mut stderr, COMPLAINT_BYTES_MAX).await?;
+        let error_output = read(&mut stderr, STDERR_BYTES_MAX).await?;
         // Discard the rest, so that the program does not block on a full pipe.
         tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
         Ok(error_output)
@@ -116,14 +118,15 @@ async fn communicate(
         group.kill();
         Ok(())
     };
-    let ((), answer, error_output, ()) = tokio::try_join!(say, hear, error_output, ended)?;
+    let ((), response, error_output, ()) =
+        tokio::try_join!(write_request, read_response, error_output, ended)?;
     let status = group.child.wait().await?;
-    Ok((status, answer, error_output))
+    Ok((status, response, error_output))
 }
 
-async fn read(stream: impl AsyncRead + Unpin, most: u64) -> io::Result<Vec<u8>> {
+async fn read(stream: impl AsyncRead + Unpin, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    stream.take(most + 1).read_to_end(&mut bytes).await?;
+    stream.take(bytes_max + 1).read_to_end(&mut bytes).await?;
     Ok(bytes)
 }
 
@@ -138,7 +141,7 @@ fn last_line(error_output: &[u8]) -> String {
         .trim()
         .chars()
         .filter(|c| !c.is_control())
-        .take(COMPLAINT_LENGTH_MAX)
+        .take(ERROR_LINE_LENGTH_MAX)
         .collect();
 
     if line.is_empty() {

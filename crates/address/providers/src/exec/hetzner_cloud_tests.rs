@@ -33,7 +33,13 @@ fn respond(assignment: &Assignment, request: &RecordedRequest) -> MockResponse {
 
     let (server, is_running) = &mut *assignment.lock();
     let token = request.header("authorization");
-    let host = |id: u64, name: &str, ipv6: Option<serde_json::Value>| json!({ "id": id, "name": name, "public_net": { "ipv4": { "ip": "192.0.2.1" }, "ipv6": ipv6 } });
+    let host = |id: u64, name: &str, ipv6: Option<serde_json::Value>| {
+        json!({
+            "id": id,
+            "name": name,
+            "public_net": { "ipv4": { "ip": "192.0.2.1" }, "ipv6": ipv6 },
+        })
+    };
 
     let subnet = || Some(json!({ "ip": "2001:db8:1::/64" }));
     match request.line().as_str() {
@@ -61,14 +67,14 @@ fn respond(assignment: &Assignment, request: &RecordedRequest) -> MockResponse {
         "GET /servers/2" => json_response(200, &json!({ "server": { "id": 2, "name": "right" } })),
         "GET /floating_ips/7/actions?status=running" => json_response(
             200,
-            &json!({ "actions": Vec::from_iter(is_running.then(|| json!({ "status": "running" }))) }),
+            &json!({
+                "actions": Vec::from_iter(is_running.then(|| json!({ "status": "running" }))),
+            }),
         ),
         "POST /floating_ips/7/actions/assign" => {
-            (*server, *is_running) = (
-                serde_json::from_str::<serde_json::Value>(&request.body).unwrap()["server"]
-                    .as_u64(),
-                true,
-            );
+            *server = serde_json::from_str::<serde_json::Value>(&request.body).unwrap()["server"]
+                .as_u64();
+            *is_running = true;
             json_response(201, &json!({ "action": { "status": "running" } }))
         }
         _ => error(404, "not_found"),

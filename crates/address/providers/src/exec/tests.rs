@@ -87,7 +87,10 @@ async fn sends_complete_requests_and_parses_the_responses() {
     );
 
     let route = saved_request(&folder, "route");
-    let servers = serde_json::json!([{ "node": "node-1", "server": "left" }, { "node": "node-2", "server": "right" }]);
+    let servers = serde_json::json!([
+        { "node": "node-1", "server": "left" },
+        { "node": "node-2", "server": "right" },
+    ]);
     assert_eq!(route["servers"], servers);
     assert_eq!(route["to"], servers[1]);
     assert_eq!(

@@ -230,6 +230,7 @@ impl Client {
             .active_server_ip)
     }
 
+    /// Sends one authenticated request, and records a failed login or a reached rate limit.
     async fn call(
         &self,
         method: Method,
@@ -244,14 +245,15 @@ impl Client {
             digest,
             modified: self.password.modified(),
         };
+
         let mut logins = self.logins.lock().await;
         let is_proven = logins
             .admit(&version, Instant::now())
             .map_err(|hold| not_sent(describe(hold)))?;
+
         // Other requests wait for the first one with a new password, so that a wrong one is sent
         // once.
         let is_move = method == Method::POST;
-        let budget = options.budget;
         let first_login = (!is_proven && !is_move).then_some(logins);
 
         let login = BASE64_STANDARD.encode(format!("{}:{password}", self.user));
@@ -262,12 +264,16 @@ impl Client {
         if is_move {
             request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
         }
+
+        let budget = options.budget;
         let response = self
             .https
             .send(request, path, form, options)
             .await
             .map_err(CallError::NoAnswer)?;
         let status = response.status;
+
+        // A server error says nothing about the password.
         if !status.is_server_error() {
             let mut logins = match first_login {
                 Some(logins) => logins,
@@ -278,8 +284,11 @@ impl Client {
         if status.is_success() {
             return Ok(response);
         }
+
         let ErrorBody { error } = serde_json::from_slice(&response.body).unwrap_or_default();
-        if let Some((budget, _)) = budget.filter(|_| error.code == "RATE_LIMIT_EXCEEDED") {
+        if error.code == "RATE_LIMIT_EXCEEDED"
+            && let Some((budget, _)) = budget
+        {
             let window = error.interval.map_or(HOUR, Duration::from_secs);
             budget.pause(window.min(if is_move { MOVE_PAUSE_MAX } else { HOUR }));
         }

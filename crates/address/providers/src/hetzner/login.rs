@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
 /// Duration of a block, and the period in which failed logins are assumed to count.
-const BLOCK: Duration = Duration::from_mins(10);
+const BLOCK_DURATION: Duration = Duration::from_mins(10);
 /// Number of failed logins per period that is still safe.
 const FAILURES_MAX: usize = 2;
 
@@ -47,15 +47,11 @@ impl LoginHistory {
             return Ok(true);
         }
 
-        self.failures.retain(|at| now < *at + BLOCK);
-        match self
-            .failures
-            .first()
-            .filter(|_| self.failures.len() >= FAILURES_MAX)
-        {
-            Some(first) => Err(LoginHold::Wait(*first + BLOCK - now)),
-            None => Ok(false),
+        self.failures.retain(|at| now < *at + BLOCK_DURATION);
+        if self.failures.len() >= FAILURES_MAX {
+            return Err(LoginHold::Wait(self.failures[0] + BLOCK_DURATION - now));
         }
+        Ok(false)
     }
 
     /// Records the result of a login.
@@ -63,7 +59,8 @@ impl LoginHistory {
         if is_accepted {
             self.accepted = Some(password);
         } else {
-            (self.accepted, self.rejected) = (None, Some(password));
+            self.accepted = None;
+            self.rejected = Some(password);
             self.failures.push(now);
         }
     }
@@ -91,11 +88,14 @@ mod tests {
         }
 
         assert_eq!(
-            history.admit(&version(3), start + BLOCK / 2),
-            Err(LoginHold::Wait(BLOCK / 2))
+            history.admit(&version(3), start + BLOCK_DURATION / 2),
+            Err(LoginHold::Wait(BLOCK_DURATION / 2))
         );
-        assert_eq!(history.admit(&version(3), start + BLOCK), Ok(false));
-        history.record(version(3), true, start + BLOCK);
-        assert_eq!(history.admit(&version(3), start + BLOCK), Ok(true));
+        assert_eq!(
+            history.admit(&version(3), start + BLOCK_DURATION),
+            Ok(false)
+        );
+        history.record(version(3), true, start + BLOCK_DURATION);
+        assert_eq!(history.admit(&version(3), start + BLOCK_DURATION), Ok(true));
     }
 }

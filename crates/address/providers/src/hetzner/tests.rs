@@ -41,9 +41,18 @@ async fn robot_for(
             return refuses(401, "UNAUTHORIZED");
         }
         let listed = [1, 2].map(|n| {
-            json!({ "server": { "server_ip": format!("192.0.2.{n}"), "server_ipv6_net": format!("2001:db8:{n}::") } })
+            json!({
+                "server": {
+                    "server_ip": format!("192.0.2.{n}"),
+                    "server_ipv6_net": format!("2001:db8:{n}::"),
+                },
+            })
         });
-        if request.path == "/server" { json_response(200, &json!(listed)) } else { answers(request) }
+        if request.path == "/server" {
+            json_response(200, &json!(listed))
+        } else {
+            answers(request)
+        }
     })
     .await;
 
@@ -60,8 +69,13 @@ async fn robot_for(
 }
 
 fn routed(to: Option<&str>) -> MockResponse {
-    let failover = json!({ "ip": "203.0.113.60", "netmask": "255.255.255.255", "server_ip": "192.0.2.1",
-                           "server_number": 321, "active_server_ip": to });
+    let failover = json!({
+        "ip": "203.0.113.60",
+        "netmask": "255.255.255.255",
+        "server_ip": "192.0.2.1",
+        "server_number": 321,
+        "active_server_ip": to,
+    });
     json_response(200, &json!({ "failover": failover }))
 }
 
@@ -233,9 +247,14 @@ async fn a_wrong_password_is_sent_once() {
 #[tokio::test]
 async fn an_exceeded_read_limit_pauses_reads_but_no_move() {
     let (server, api) = robot(|request| {
-        let limited =
-            json!({ "error": { "code": "RATE_LIMIT_EXCEEDED", "max_request": 100, "interval": 1_800 } });
-        if request.method == "GET" { json_response(403, &limited) } else { routed(Some("192.0.2.2")) }
+        let limited = json!({
+            "error": { "code": "RATE_LIMIT_EXCEEDED", "max_request": 100, "interval": 1_800 },
+        });
+        if request.method == "GET" {
+            json_response(403, &limited)
+        } else {
+            routed(Some("192.0.2.2"))
+        }
     })
     .await;
     assert!(matches!(api.routing().await, Err(RoutedError::Refused(_))));

@@ -32,15 +32,15 @@ const ATTEMPTS_MAX: u32 = 3;
 /// Delay before the first retry. It doubles for each further one.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 /// Pause after a rate limit response without `Retry-After`.
-const RATE_LIMITED_FOR: Duration = Duration::from_secs(20);
+const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(20);
 /// Upper limit for `Retry-After`.
-const RATE_LIMITED_MAX: Duration = Duration::from_mins(15);
+const RATE_LIMIT_PAUSE_MAX: Duration = Duration::from_mins(15);
 /// Longest wait of a background request for the budget. It outlasts the longest pause.
 const BUDGET_TIMEOUT: Duration = Duration::from_mins(17);
 /// Interval between two checks of the budget during that wait.
 const BUDGET_INTERVAL: Duration = Duration::from_millis(250);
 /// A token is discarded this long before it expires.
-const TOKEN_SPARE: Duration = Duration::from_mins(1);
+const TOKEN_EXPIRY_MARGIN: Duration = Duration::from_mins(1);
 
 /// Endpoint and credentials of OVH's API.
 #[derive(Debug, Clone)]
@@ -81,7 +81,7 @@ pub enum OvhLogin {
 pub(super) enum CallError {
     NoAnswer(HttpsError),
     /// OVH responded with an error status.
-    Said {
+    Status {
         status: StatusCode,
         error_body: ErrorBody,
         /// The query ID, which OVH's support asks for.
@@ -98,7 +98,7 @@ impl CallError {
     pub(super) fn is_not_found(&self) -> bool {
         matches!(
             self,
-            Self::Said {
+            Self::Status {
                 status: StatusCode::NOT_FOUND,
                 ..
             }
@@ -110,7 +110,7 @@ impl CallError {
     }
 
     pub(super) fn code(&self) -> &str {
-        if let Self::Said { error_body, .. } = self {
+        if let Self::Status { error_body, .. } = self {
             error_body.code()
         } else {
             ""
@@ -121,14 +121,14 @@ impl CallError {
     fn is_transient(&self) -> bool {
         match self {
             Self::NoAnswer(_) | Self::NotUnderstood { .. } => !self.is_deferred(),
-            Self::Said { status, .. } => status.is_server_error(),
+            Self::Status { status, .. } => status.is_server_error(),
         }
     }
 
     fn is_rate_limit(&self) -> bool {
         matches!(
             self,
-            Self::Said {
+            Self::Status {
                 status: StatusCode::TOO_MANY_REQUESTS,
                 ..
             }
@@ -140,7 +140,7 @@ impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoAnswer(why) => why.fmt(f),
-            Self::Said {
+            Self::Status {
                 status,
                 error_body,
                 query,
@@ -178,10 +178,10 @@ impl From<CallError> for RoutedError {
     fn from(error: CallError) -> Self {
         match error {
             CallError::NoAnswer(why) => why.into(),
-            CallError::Said { status, .. } if status.is_client_error() => {
+            CallError::Status { status, .. } if status.is_client_error() => {
                 Self::Refused(error.to_string())
             }
-            CallError::Said { .. } | CallError::NotUnderstood { .. } => {
+            CallError::Status { .. } | CallError::NotUnderstood { .. } => {
                 Self::Unanswered(error.to_string())
             }
         }
@@ -271,8 +271,8 @@ impl Client {
         let deadline = Instant::now() + timeout;
         let mut pause = FIRST_PAUSE;
         let mut renewed = false;
-
         let mut attempts = 0;
+
         loop {
             let rest = deadline.saturating_duration_since(Instant::now());
             let error = match self
@@ -291,15 +291,17 @@ impl Client {
             };
             attempts += 1;
 
-            let is_new = self.renew_after(&error) && !std::mem::replace(&mut renewed, true);
-            if !is_new && !error.is_transient()
-                || attempts == ATTEMPTS_MAX
-                || Instant::now() + pause >= deadline
-            {
+            // A stale clock or token gets one retry without a pause.
+            let was_stale = self.renew_after(&error);
+            let retries_now = was_stale && !renewed;
+            renewed |= was_stale;
+
+            let may_succeed = retries_now || error.is_transient();
+            if !may_succeed || attempts == ATTEMPTS_MAX || Instant::now() + pause >= deadline {
                 return Err(error);
             }
 
-            if !is_new {
+            if !retries_now {
                 sleep(pause + Duration::from_millis(fastrand::u64(..50))).await;
                 pause *= 2;
             }
@@ -326,7 +328,7 @@ impl Client {
             )
             .await;
 
-        let called = called.and_then(|(answer, query)| parse_body(&answer, query));
+        let called = called.and_then(|(response, query)| parse_body(&response, query));
         if let Err(error) = &called {
             tracing::warn!(path, %error, "OVH API call failed");
             self.renew_after(error);
@@ -403,16 +405,23 @@ impl Client {
     /// Drops the cached clock or token if the error invalidates it. Returns whether one was
     /// dropped.
     fn renew_after(&self, error: &CallError) -> bool {
+        let is_unauthorized = matches!(
+            error,
+            CallError::Status {
+                status: StatusCode::UNAUTHORIZED,
+                ..
+            }
+        );
+
         match error.code() {
             // A timestamp that is far off can also cause INVALID_SIGNATURE.
             "QUERY_TIME_OUT" | "INVALID_SIGNATURE" => self.time.lock().take().is_some(),
-            _ if matches!(error, CallError::Said { status, .. } if *status == StatusCode::UNAUTHORIZED) => {
-                self.bearer.lock().take().is_some()
-            }
+            _ if is_unauthorized => self.bearer.lock().take().is_some(),
             _ => false,
         }
     }
 
+    /// Sends one authenticated request. Returns the response and its query ID.
     async fn call(
         &self,
         method: &Method,
@@ -435,8 +444,8 @@ impl Client {
                 secret,
                 consumer,
             } => {
-                let read = |secret: Result<String, String>| secret.map_err(HttpsError::NotSent);
-                let (secret, consumer) = (read(secret.read().await)?, read(consumer.read().await)?);
+                let secret = secret.read().await.map_err(HttpsError::NotSent)?;
+                let consumer = consumer.read().await.map_err(HttpsError::NotSent)?;
                 let timestamp = self.server_clock(rest()).await?.now();
                 let url = format!("{}{path}", self.https.endpoint());
                 let signature = sign(&secret, &consumer, method.as_str(), &url, &body, timestamp);
@@ -460,21 +469,24 @@ impl Client {
             ..SendOptions::within(rest())
         }
         .counted(&self.budget, priority);
-        let answer = self.https.send(request, path, body, options).await?;
-        let query = query(&answer);
-        let error = refusal(&answer, &query);
-        if error.as_ref().is_some_and(CallError::is_rate_limit) {
-            let retry_after = answer
+        let response = self.https.send(request, path, body, options).await?;
+        let query = query(&response);
+        let Some(error) = refusal(&response, &query) else {
+            return Ok((response, query));
+        };
+
+        if error.is_rate_limit() {
+            let retry_after = response
                 .headers
                 .get(header::RETRY_AFTER)
                 .and_then(|value| value.to_str().ok()?.parse().ok());
             let pause = retry_after
-                .map_or(RATE_LIMITED_FOR, Duration::from_secs)
-                .min(RATE_LIMITED_MAX);
+                .map_or(RATE_LIMIT_PAUSE, Duration::from_secs)
+                .min(RATE_LIMIT_PAUSE_MAX);
             self.budget.pause(pause);
         }
 
-        error.map_or(Ok((answer, query)), Err)
+        Err(error)
     }
 
     async fn server_clock(&self, timeout: Duration) -> Result<ServerClockOffset, CallError> {
@@ -484,20 +496,20 @@ impl Client {
 
         let request = Request::builder().method(Method::GET);
         // A failure here means that the actual call was not sent.
-        let answer = self
+        let response = self
             .https
             .send(request, "/auth/time", "", SendOptions::within(timeout))
             .await
             .map_err(not_sent)?;
-        let query = query(&answer);
-        if let Some(error) = refusal(&answer, &query) {
+        let query = query(&response);
+        if let Some(error) = refusal(&response, &query) {
             return Err(
                 HttpsError::NotSent(format!("cannot read OVH's server time: {error}")).into(),
             );
         }
 
         let (seconds, _) =
-            parse_body(&answer, query).map_err(|error| HttpsError::NotSent(error.to_string()))?;
+            parse_body(&response, query).map_err(|error| HttpsError::NotSent(error.to_string()))?;
         let time = ServerClockOffset::new(seconds);
         *self.time.lock() = Some(time);
         Ok(time)
@@ -530,29 +542,29 @@ impl Client {
         let request = Request::builder()
             .method(Method::POST)
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
-        let answer = self
+        let response = self
             .https
             .at(tokens.clone())
             .send(request, "", form, SendOptions::within(timeout))
             .await
             .map_err(not_sent)?;
-        if !answer.status.is_success() {
+        if !response.status.is_success() {
             let why = format!(
                 "{} issued no token (it answers {}): check that the id and secret are those of \
                  the service account",
                 tokens,
-                answer.status.as_u16()
+                response.status.as_u16()
             );
             return Err(HttpsError::NotSent(why).into());
         }
 
-        let given: AccessToken = serde_json::from_slice(&answer.body).map_err(|_| {
+        let given: AccessToken = serde_json::from_slice(&response.body).map_err(|_| {
             HttpsError::NotSent(format!("{tokens} returned an invalid token response"))
         })?;
-        let process = Duration::from_secs(given.expires_in).saturating_sub(TOKEN_SPARE);
+        let lifetime = Duration::from_secs(given.expires_in).saturating_sub(TOKEN_EXPIRY_MARGIN);
         let bearer = Bearer {
             token: given.access_token.clone(),
-            until: Instant::now() + process,
+            until: Instant::now() + lifetime,
         };
         *self.bearer.lock() = Some(bearer);
         Ok(given.access_token)
@@ -567,27 +579,27 @@ fn not_sent(error: HttpsError) -> HttpsError {
     }
 }
 
-fn query(answer: &HttpResponse) -> String {
-    let id = answer
+fn query(response: &HttpResponse) -> String {
+    let id = response
         .headers
         .get("x-ovh-queryid")
         .and_then(|id| id.to_str().ok());
     id.unwrap_or("id unknown").chars().take(80).collect()
 }
 
-fn refusal(answer: &HttpResponse, query: &str) -> Option<CallError> {
-    (!answer.status.is_success()).then(|| CallError::Said {
-        status: answer.status,
-        error_body: serde_json::from_slice(&answer.body).unwrap_or_default(),
+fn refusal(response: &HttpResponse, query: &str) -> Option<CallError> {
+    (!response.status.is_success()).then(|| CallError::Status {
+        status: response.status,
+        error_body: serde_json::from_slice(&response.body).unwrap_or_default(),
         query: query.to_owned(),
     })
 }
 
 fn parse_body<T: DeserializeOwned>(
-    answer: &HttpResponse,
+    response: &HttpResponse,
     query: String,
 ) -> Result<(T, String), CallError> {
-    match serde_json::from_slice(&answer.body) {
+    match serde_json::from_slice(&response.body) {
         Ok(value) => Ok((value, query)),
         Err(error) => Err(CallError::NotUnderstood {
             why: error.to_string(),

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// A key is reported this long before it expires.
-const SOON: Duration = Duration::from_hours(14 * 24);
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_hours(14 * 24);
 
 /// `api.Credential`.
 #[derive(Debug, Deserialize)]
@@ -44,7 +44,7 @@ pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<St
                     "the OVH consumer key has expired ({text}): create one with unlimited validity"
                 ));
             }
-            Some(end) if end - now < SOON.as_secs() => findings.push(format!(
+            Some(end) if end - now < EXPIRY_WARNING_PERIOD.as_secs() => findings.push(format!(
                 "the OVH consumer key expires in {} hours ({text}): create one with unlimited \
                  validity",
                 (end - now) / 3_600
@@ -54,10 +54,10 @@ pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<St
     }
 
     let plain = moves.replace("%2F", "/");
-    let may = |rule: &Rule| {
+    let allows_move = |rule: &Rule| {
         rule.method == "POST" && (fits(&rule.path, moves) || fits(&rule.path, &plain))
     };
-    if !credential.rules.is_empty() && !credential.rules.iter().any(may) {
+    if !credential.rules.is_empty() && !credential.rules.iter().any(allows_move) {
         findings.push(format!(
             "the OVH consumer key may not POST {plain}: create one that may POST /ip/*/move"
         ));
@@ -165,23 +165,30 @@ mod tests {
             let credential = serde_json::from_value(json).unwrap();
             findings(&credential, "/ip/198.51.100.7%2F32/move", 86_400)
         };
-        let rules = serde_json::json!([{ "method": "GET", "path": "/ip/*" }, { "method": "POST", "path": "/ip/*/move" }]);
+        let rules = serde_json::json!([
+            { "method": "GET", "path": "/ip/*" },
+            { "method": "POST", "path": "/ip/*/move" },
+        ]);
         assert_eq!(
             check(serde_json::json!({ "status": "validated", "expiration": null, "rules": rules })),
             [""; 0]
         );
 
-        let soon = check(
-            serde_json::json!({ "status": "validated", "expiration": "1970-01-03T00:00:00Z", "rules": rules }),
-        );
+        let soon = check(serde_json::json!({
+            "status": "validated",
+            "expiration": "1970-01-03T00:00:00Z",
+            "rules": rules,
+        }));
         assert!(
             soon[0].contains("expires in 24 hours") && soon.len() == 1,
             "{soon:?}"
         );
 
-        let over = check(
-            serde_json::json!({ "status": "expired", "expiration": "1970-01-01T12:00:00Z", "rules": rules }),
-        );
+        let over = check(serde_json::json!({
+            "status": "expired",
+            "expiration": "1970-01-01T12:00:00Z",
+            "rules": rules,
+        }));
         assert!(
             over[0].contains("`expired`") && over[1].contains("has expired"),
             "{over:?}"

@@ -174,7 +174,7 @@ impl OvhClient {
                 }
                 Err(error) if error.is_not_found() => {}
                 Err(
-                    error @ CallError::Said {
+                    error @ CallError::Status {
                         status: StatusCode::FORBIDDEN,
                         ..
                     },
@@ -204,7 +204,9 @@ impl OvhClient {
         for id in ids {
             let path = zone_path(zone, &format!("record/{id}"));
             let record: Record = self.client.background(&Method::GET, &path, "").await?;
-            found.extend((record.target.trim_matches('"') == value).then_some(id));
+            if record.target.trim_matches('"') == value {
+                found.push(id);
+            }
         }
         Ok(found)
     }

@@ -61,24 +61,40 @@ impl MockApi {
 
         let tasks = self.tasks.lock();
         let task = |(id, status): &(u64, &str)| {
-            json!({ "taskId": id, "function": MOVES, "status": status, "startDate": "2016-03-03T16:27:55+01:00",
-                    "lastUpdate": null, "doneDate": null, "comment": null, "destination": null })
+            json!({
+                "taskId": id,
+                "function": MOVE_FUNCTION,
+                "status": status,
+                "startDate": "2016-03-03T16:27:55+01:00",
+                "lastUpdate": null,
+                "doneDate": null,
+                "comment": null,
+                "destination": null,
+            })
         };
 
         let rest = request.path.strip_prefix(IP).unwrap_or("?");
         match (&*request.method, rest) {
             ("GET", "") => json_response(
                 200,
-                &json!({ "ip": "198.51.100.7/32", "type": "failover", "canBeTerminated": true, "country": "fr",
-                         "routedTo": self.routed_to.lock().map(|to| json!({ "serviceName": to })) }),
+                &json!({
+                    "ip": "198.51.100.7/32",
+                    "type": "failover",
+                    "canBeTerminated": true,
+                    "country": "fr",
+                    "routedTo": self.routed_to.lock().map(|to| json!({ "serviceName": to })),
+                }),
             ),
             ("GET", "/task?function=genericMoveFloatingIp") => {
                 json_response(200, &tasks.iter().map(|(id, _)| *id).collect::<Value>())
             }
             ("GET", "/move") => json_response(
                 200,
-                &json!({ "dedicatedServer": [{ "service": "ns1.example.eu", "nexthop": [] }], "vps": null,
-                         "cloudProject": [] }),
+                &json!({
+                    "dedicatedServer": [{ "service": "ns1.example.eu", "nexthop": [] }],
+                    "vps": null,
+                    "cloudProject": [],
+                }),
             ),
             ("POST", "/move") => {
                 assert_eq!(request.header("content-type"), "application/json");
@@ -214,7 +230,7 @@ async fn an_ended_task_is_read_once() {
     assert_eq!(
         requests,
         [
-            format!("GET {IP}/task?function={MOVES}"),
+            format!("GET {IP}/task?function={MOVE_FUNCTION}"),
             format!("GET {IP}")
         ],
         "ended tasks are known"
@@ -268,7 +284,12 @@ async fn only_a_rejection_proves_no_change() {
     ];
 
     for (status, code) in documented {
-        let error_body = json!({ "class": "Client::X", "errorCode": code, "httpCode": status, "message": "This is why" });
+        let error_body = json!({
+            "class": "Client::X",
+            "errorCode": code,
+            "httpCode": status,
+            "message": "This is why",
+        });
         set.contract
             .instead
             .lock()
@@ -488,18 +509,38 @@ async fn a_token_is_cached_until_shortly_before_expiry() {
         let mut given = count.lock();
         if request.path == "/auth/oauth2/token" {
             *given += 1;
-            assert_eq!(request.header("content-type"), "application/x-www-form-urlencoded");
+            assert_eq!(
+                request.header("content-type"),
+                "application/x-www-form-urlencoded"
+            );
             let form = "grant_type=client_credentials&client_id=EU.1&client_secret=s%2Bt&scope=all";
             assert_eq!(request.body, form);
             let token = format!("token-{given}");
             let lasts = *lasts.lock();
-            return json_response(200, &json!({ "access_token": token, "token_type": "Bearer", "expires_in": lasts, "scope": "all" }));
+            return json_response(
+                200,
+                &json!({
+                    "access_token": token,
+                    "token_type": "Bearer",
+                    "expires_in": lasts,
+                    "scope": "all",
+                }),
+            );
         }
 
         if request.header("authorization") != format!("Bearer token-{given}") || *given == 2 {
             return json_response(401, &json!({ "message": "the token has ended" }));
         }
-        if request.path.ends_with(MOVES) { json_response(200, &json!([])) } else { json_response(200, &json!({ "routedTo": null })) }
+        if request.path.ends_with(MOVE_FUNCTION) {
+            json_response(200, &json!([]))
+        } else {
+            json_response(
+                200,
+                &json!({
+                    "routedTo": null,
+                }),
+            )
+        }
     })
     .await;
 

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Number of attempts while other programs keep changing the rule set.
-const TRIES: usize = 5;
+const ATTEMPTS_MAX: usize = 5;
 /// A deadline is written this much early, in nanoseconds. The rule can then stay until the lease is
 /// renewed, although each calculation of the deadline differs slightly.
 const DEADLINE_MARGIN: u64 = 1_000_000;
@@ -180,18 +180,19 @@ impl Firewall {
         self.usual_window = self.element_changes(Some(UNBLOCK_WINDOW_MAX));
     }
 
-    /// Unblocks the address for the window that `moment` returns immediately before the write.
+    /// Unblocks the address for the window that `next_window` returns immediately before the write.
     /// Returns false if that is `None`.
     pub(crate) fn unblock(
         &mut self,
-        moment: impl Fn() -> Option<UnblockWindow>,
+        next_window: impl Fn() -> Option<UnblockWindow>,
     ) -> Result<bool, UnblockError> {
         let shared = Arc::clone(&self.rule_set);
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let mut rule_set = shared.lock();
             if self.verified == Some(rule_set.period()) {
-                match write_windows(&mut rule_set, &[(self, &moment)]) {
+                match write_windows(&mut rule_set, &[(self, &next_window)]) {
                     Ok(unblocked) => return Ok(unblocked == [true]),
+                    // Another program has changed a rule, so the rules need a new verification.
                     Err(error) if is_errno(&error, Errno::RESTART) => {}
                     // A table, set or chain is missing.
                     Err(error) if is_errno(&error, Errno::NOENT) => {
@@ -222,29 +223,23 @@ impl Firewall {
         }
 
         let sufficient = window.deadline_min.saturating_sub(2 * DEADLINE_MARGIN)..=window.deadline;
-        rule_set
-            .deadlines
-            .remove(&self.key)
-            .filter(|written| sufficient.contains(written))
-            .unwrap_or_else(|| {
-                let deadline = window.deadline.saturating_sub(DEADLINE_MARGIN);
-                let replace = |table| {
-                    [
-                        self.no_rules(table, DEADLINE),
-                        self.deadline(table, deadline),
-                    ]
-                };
+        let written = rule_set.deadlines.remove(&self.key);
+        if let Some(written) = written
+            && sufficient.contains(&written)
+        {
+            return written;
+        }
 
-                batch.append(
-                    &self
-                        .tables
-                        .iter()
-                        .flat_map(replace)
-                        .collect::<Vec<_>>()
-                        .into(),
-                );
-                deadline
-            })
+        let deadline = window.deadline.saturating_sub(DEADLINE_MARGIN);
+        let replace = |table| {
+            [
+                self.no_rules(table, DEADLINE),
+                self.deadline(table, deadline),
+            ]
+        };
+        let changes: Vec<_> = self.tables.iter().flat_map(replace).collect();
+        batch.append(&changes.into());
+        deadline
     }
 
     fn element_changes(&self, timeout: Option<Duration>) -> Batch {
@@ -265,6 +260,8 @@ impl Firewall {
     pub(crate) fn verify(&mut self) -> io::Result<bool> {
         // Read the generation before the rules, so that any later change causes a rejection.
         let period = self.rule_set.lock().synchronize()?;
+
+        // An error in the check must leave the rules unverified.
         self.verified = None;
         self.verified = self.is_complete()?.then_some(period);
         Ok(self.verified.is_some())
@@ -284,7 +281,7 @@ impl Firewall {
             // One table is missing; the others must still be blocked.
             Err(error) if is_errno(&error, Errno::NOENT) => {
                 for message in self.block_changes() {
-                    match nftables::commit(&mut rule_set.line, None, vec![message]) {
+                    match nftables::commit(&mut rule_set.socket, None, vec![message]) {
                         Err(error) if !is_errno(&error, Errno::NOENT) => return Err(error),
                         _ => {}
                     }
@@ -419,15 +416,12 @@ fn write_windows(
     let mut deadlines = Vec::new();
     let mut unblocked = Vec::new();
     for (firewall, window) in addresses {
-        let window = (firewall.verified == Some(rule_set.period()))
-            .then(window)
-            .flatten();
+        let is_verified = firewall.verified == Some(rule_set.period());
+        let window = if is_verified { window() } else { None };
         unblocked.push(window.is_some());
         if let Some(window) = window {
-            deadlines.push((
-                firewall.key.clone(),
-                firewall.append_window(window, rule_set, &mut batch),
-            ));
+            let deadline = firewall.append_window(window, rule_set, &mut batch);
+            deadlines.push((firewall.key.clone(), deadline));
         }
     }
 

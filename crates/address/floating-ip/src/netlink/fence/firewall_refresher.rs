@@ -12,7 +12,7 @@
 
 use super::firewall::{Firewall, UnblockError};
 use super::layers::Layers;
-use super::refresh_group::{self, Member, Membership, REFRESH_EVERY};
+use super::refresh_group::{self, Member, Membership, REFRESH_INTERVAL};
 use super::stale_sockets;
 use crate::clock::Lease;
 use crate::connection::ConnectionTuple;
@@ -32,7 +32,7 @@ use twinsite_model::{HardwareAddress, Token};
 use twinsite_scheduling::raise_thread_priority;
 
 /// Interval between refreshes of the address's lifetime, which may be as short as a second.
-const ADDRESS_EVERY: Duration = Duration::from_millis(250);
+const LIFETIME_REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The name, address and interface of a floating IP.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +63,7 @@ enum WorkerCommand {
 
 /// Handle of the thread. Dropping it releases the address; the rules remain in the blocked state.
 pub(crate) struct FirewallRefresher {
-    orders: Arc<Sender<WorkerCommand>>,
+    commands: Arc<Sender<WorkerCommand>>,
     link: LinkWatch,
     shared: Arc<RefresherState>,
 }
@@ -123,20 +123,21 @@ impl FirewallRefresher {
         earlier: EarlierConnections,
     ) -> io::Result<Self> {
         let (address, firewall) = take_over(&place)?;
-        let (orders, given) = channel();
+        let (commands, receiver) = channel();
         let shared = Arc::new(RefresherState::default());
-        let presence = InterfaceAddress::new(address, layers, Arc::clone(&shared.guarded))?;
-        let link = presence.link_watch();
-        let presence = Arc::new(Mutex::new(presence));
-        let orders = Arc::new(orders);
+        let interface_address =
+            InterfaceAddress::new(address, layers, Arc::clone(&shared.guarded))?;
+        let link = interface_address.link_watch();
+        let interface_address = Arc::new(Mutex::new(interface_address));
+        let commands = Arc::new(commands);
         let worker = Worker {
             place,
             layers,
             earlier,
-            presence,
+            interface_address,
             firewall,
             shared: Arc::clone(&shared),
-            orders: Arc::downgrade(&orders),
+            commands: Arc::downgrade(&commands),
             holding: None,
             membership: None,
             announcing: None,
@@ -144,35 +145,37 @@ impl FirewallRefresher {
         };
         thread::Builder::new()
             .name("floating-ip".to_owned())
-            .spawn(move || worker.run(&given))?;
+            .spawn(move || worker.run(&receiver))?;
 
         Ok(Self {
-            orders,
+            commands,
             link,
             shared,
         })
     }
 
     pub(crate) async fn prepare(&self, lease: Lease) -> io::Result<()> {
-        self.order(|done| WorkerCommand::Prepare(lease, done)).await
+        self.command(|done| WorkerCommand::Prepare(lease, done))
+            .await
     }
 
     pub(crate) async fn unblock(&self, lease: Lease) -> io::Result<()> {
-        self.order(|done| WorkerCommand::Unblock(lease, done)).await
+        self.command(|done| WorkerCommand::Unblock(lease, done))
+            .await
     }
 
     pub(crate) async fn block(&self) -> io::Result<()> {
-        self.order(WorkerCommand::Block).await
+        self.command(WorkerCommand::Block).await
     }
 
     /// Blocks the address without waiting for the result.
     pub(crate) fn block_in_background(&self) {
         let (done, _) = oneshot::channel();
-        drop(self.orders.send(WorkerCommand::Block(done)));
+        drop(self.commands.send(WorkerCommand::Block(done)));
     }
 
     pub(crate) async fn remove(&self) -> io::Result<()> {
-        self.order(WorkerCommand::Remove).await
+        self.command(WorkerCommand::Remove).await
     }
 
     pub(crate) fn announce_again(&self) {
@@ -199,10 +202,10 @@ impl FirewallRefresher {
         self.shared.errors().iter().flatten().next().cloned()
     }
 
-    async fn order(&self, order: impl FnOnce(ResultSender) -> WorkerCommand) -> io::Result<()> {
+    async fn command(&self, command: impl FnOnce(ResultSender) -> WorkerCommand) -> io::Result<()> {
         let (done, answered) = oneshot::channel();
         let gone = || io::Error::other("the thread that maintains the address has exited");
-        self.orders.send(order(done)).map_err(|_| gone())?;
+        self.commands.send(command(done)).map_err(|_| gone())?;
         answered.await.map_err(|_| gone())?
     }
 }
@@ -211,11 +214,11 @@ struct Worker {
     place: InterfaceBinding,
     layers: Layers,
     earlier: EarlierConnections,
-    presence: Arc<Mutex<InterfaceAddress>>,
+    interface_address: Arc<Mutex<InterfaceAddress>>,
     firewall: Firewall,
     shared: Arc<RefresherState>,
     /// Weak, so that the thread ends with its handle.
-    orders: Weak<Sender<WorkerCommand>>,
+    commands: Weak<Sender<WorkerCommand>>,
     holding: Option<ActiveLease>,
     /// Present while the group refreshes the window.
     membership: Option<Membership>,
@@ -242,21 +245,24 @@ impl Drop for ExitGuard {
 }
 
 impl Worker {
-    fn run(mut self, orders: &Receiver<WorkerCommand>) {
+    fn run(mut self, commands: &Receiver<WorkerCommand>) {
         let _ended = ExitGuard(Arc::clone(&self.shared));
         raise_thread_priority();
         loop {
-            let own = self.holding.as_ref().filter(|_| self.membership.is_none());
-            let due = own.map(|holding| holding.unblocked_at + REFRESH_EVERY);
-            let order = match due {
-                Some(due) => orders.recv_timeout(due.saturating_duration_since(Instant::now())),
-                None => orders.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            let command = if self.membership.is_none()
+                && let Some(holding) = &self.holding
+            {
+                // Outside the group, this thread refreshes the window itself.
+                let due = holding.unblocked_at + REFRESH_INTERVAL;
+                commands.recv_timeout(due.saturating_duration_since(Instant::now()))
+            } else {
+                commands.recv().map_err(|_| RecvTimeoutError::Disconnected)
             };
 
             // The group must not write a window while this thread changes the rules.
             self.membership = None;
-            match order {
-                Ok(order) => self.execute(order),
+            match command {
+                Ok(command) => self.execute(command),
                 Err(RecvTimeoutError::Timeout) => self.refresh(),
                 Err(RecvTimeoutError::Disconnected) => break,
             }
@@ -267,8 +273,8 @@ impl Worker {
         }
     }
 
-    fn execute(&mut self, order: WorkerCommand) {
-        let (done, result) = match order {
+    fn execute(&mut self, command: WorkerCommand) {
+        let (done, result) = match command {
             WorkerCommand::Prepare(lease, done) => (done, self.prepare(lease)),
             WorkerCommand::Unblock(lease, done) => (done, self.unblock(lease)),
             WorkerCommand::Block(done) => (done, self.block()),
@@ -288,12 +294,14 @@ impl Worker {
             stale_sockets::discard_lists();
         }
         if !self.firewall.verify()? {
-            self.presence.lock().unguard()?;
+            self.interface_address.lock().unguard()?;
             self.firewall.rebuild()?;
         }
 
-        let mut presence = self.presence.lock();
-        presence.guard()?;
+        let mut interface_address = self.interface_address.lock();
+        interface_address.guard()?;
+
+        // Old connections end while the address is blocked, or they would send under an old token.
         match stale_sockets::destroy_connections(self.place.address) {
             Ok(0) => {}
             Ok(count) => {
@@ -310,15 +318,16 @@ impl Worker {
             ),
         }
 
-        presence.begin(lease.clone())?;
-        let refreshed = Arc::clone(&self.presence);
+        interface_address.begin(lease.clone())?;
+        let refreshed = Arc::clone(&self.interface_address);
         let shared = Arc::clone(&self.shared);
         thread::Builder::new()
             .name("address".to_owned())
             .spawn(move || refresh_lifetime(&refreshed, &lease, &shared))?;
-        presence.wait_delivered()
+        interface_address.wait_delivered()
     }
 
+    /// Writes the first window, leaves the next ones to the group, and starts the announcements.
     fn unblock(&mut self, lease: Lease) -> io::Result<()> {
         if !self.unblock_once(&lease)? {
             return Err(io::Error::new(
@@ -327,8 +336,8 @@ impl Worker {
             ));
         }
 
-        let interface = self.presence.lock().guard()?;
-        let link = self.presence.lock().link_watch();
+        let interface = self.interface_address.lock().guard()?;
+        let link = self.interface_address.lock().link_watch();
         self.holding = Some(ActiveLease {
             lease: lease.clone(),
             unblocked_at: Instant::now(),
@@ -338,9 +347,9 @@ impl Worker {
         let announcing = AddressAnnouncer::new(self.place.address, &interface, link);
         let earlier = Arc::clone(&self.earlier);
         let token = lease.token();
-        let orphans = Arc::new(move || earlier(token));
+        let earlier_connections = Arc::new(move || earlier(token));
         let shared = Arc::clone(&self.shared);
-        let noted = Arc::clone(&self.shared);
+        let conflict_state = Arc::clone(&self.shared);
         let ip = self.place.address;
         let holding = self.shared.reset_conflict();
         let is_unblocked = move || {
@@ -352,8 +361,8 @@ impl Worker {
         let announcing = thread::Builder::new()
             .name("announcements".to_owned())
             .spawn(move || {
-                announcing.run(is_unblocked, orphans, |foreign_host| {
-                    noted.record_conflict(holding, foreign_host, ip)
+                announcing.run(is_unblocked, earlier_connections, |foreign_host| {
+                    conflict_state.record_conflict(holding, foreign_host, ip);
                 });
             })?;
         self.announcing = Some(announcing);
@@ -387,8 +396,8 @@ impl Worker {
     /// Restores the rules. Removes the address first, because without rules a freeze would leave it
     /// unblocked.
     fn restore_rules(&mut self) -> io::Result<()> {
-        let mut presence = self.presence.lock();
-        presence.unguard()?;
+        let mut interface_address = self.interface_address.lock();
+        interface_address.unguard()?;
         tracing::error!(
             ip = %self.place.address,
             interface = %self.place.interface,
@@ -397,8 +406,8 @@ impl Worker {
             UnblockError::Unprotected
         );
         self.firewall.rebuild()?;
-        presence.guard()?;
-        presence.refresh().map(drop)
+        interface_address.guard()?;
+        interface_address.refresh().map(drop)
     }
 
     /// Refreshes the window, or blocks the address permanently once the lease has expired.
@@ -427,19 +436,17 @@ impl Worker {
         let layers = self.layers;
         let guarded = Arc::clone(&self.shared.guarded);
         let window = Box::new(move || {
-            layers
-                .window(&lease)
-                .filter(|_| guarded.load(Ordering::Acquire))
+            let window = layers.window(&lease)?;
+            guarded.load(Ordering::Acquire).then_some(window)
         });
 
-        let orders = Weak::clone(&self.orders);
+        let commands = Weak::clone(&self.commands);
         let on_return = Box::new(move || {
-            drop(
-                orders
-                    .upgrade()
-                    .map(|orders| orders.send(WorkerCommand::Refresh)),
-            )
+            if let Some(commands) = commands.upgrade() {
+                drop(commands.send(WorkerCommand::Refresh));
+            }
         });
+
         self.membership = refresh_group::join(Member {
             firewall: self.firewall.clone(),
             window,
@@ -473,7 +480,7 @@ impl Worker {
         if held.is_some() {
             stale_sockets::discard_lists();
         }
-        self.presence.lock().unguard()?;
+        self.interface_address.lock().unguard()?;
 
         match blocked {
             Ok(true) => Ok(()),
@@ -498,12 +505,12 @@ impl Worker {
         }
 
         let blocked = self.block();
-        self.presence.lock().clear()?;
+        self.interface_address.lock().clear()?;
         blocked?;
-        if let Some(announcing) = self
-            .announcing
-            .take()
-            .filter(|_| !self.firewall.blocks_raw_frames())
+
+        let announcing = self.announcing.take();
+        if !self.firewall.blocks_raw_frames()
+            && let Some(announcing) = announcing
         {
             // Without the egress rule, only the announcer's own lease check stops its next frame.
             drop(announcing.join());
@@ -575,15 +582,22 @@ impl RefresherState {
 }
 
 /// Refreshes the address's lifetime while the lease is valid.
-fn refresh_lifetime(presence: &Mutex<InterfaceAddress>, lease: &Lease, shared: &RefresherState) {
+fn refresh_lifetime(
+    interface_address: &Mutex<InterfaceAddress>,
+    lease: &Lease,
+    shared: &RefresherState,
+) {
     while lease.holds() {
-        thread::sleep(ADDRESS_EVERY);
-        let mut presence = presence.lock();
+        thread::sleep(LIFETIME_REFRESH_INTERVAL);
+        let mut interface_address = interface_address.lock();
         // A later lease has its own thread.
         if !lease.holds() {
             return;
         }
-        let error = presence.refresh().err().map(|error| error.to_string());
-        shared.set_error(ErrorSource::Address, error, presence.ip());
+        let error = interface_address
+            .refresh()
+            .err()
+            .map(|error| error.to_string());
+        shared.set_error(ErrorSource::Address, error, interface_address.ip());
     }
 }

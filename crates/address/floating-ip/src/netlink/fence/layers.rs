@@ -4,7 +4,7 @@ use crate::clock::{Lease, boot_now};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Minimum remaining lease for unblocking, because a kernel tick lasts up to ten milliseconds.
-const LAST: Duration = Duration::from_millis(20);
+const REMAINING_LEASE_MIN: Duration = Duration::from_millis(20);
 /// Longest time by which the kernel removes an expired address late, on a processor that is awake.
 /// It checks at most once a second, so the change of another address can postpone the check
 /// (`check_lifetime`, `addrconf_verify_rtnl`).
@@ -61,21 +61,21 @@ impl Layers {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
         let rest = remaining(lease);
-        let after = |time: Duration| {
-            u64::try_from((wall + time).as_nanos())
-                .ok()
-                .filter(|_| self.deadline)
-                .unwrap_or(NEVER)
-        };
+        if rest < REMAINING_LEASE_MIN {
+            return None;
+        }
 
-        (rest >= LAST).then(|| UnblockWindow {
-            timeout: self.element.then_some(rest.min(UNBLOCK_WINDOW_MAX)),
-            deadline: after(rest),
-            deadline_min: after(if self.element {
-                rest.min(UNBLOCK_WINDOW_MAX)
-            } else {
-                rest
-            }),
+        let deadline_after = |time: Duration| {
+            if !self.deadline {
+                return NEVER;
+            }
+            u64::try_from((wall + time).as_nanos()).unwrap_or(NEVER)
+        };
+        let timeout = self.element.then_some(rest.min(UNBLOCK_WINDOW_MAX));
+        Some(UnblockWindow {
+            timeout,
+            deadline: deadline_after(rest),
+            deadline_min: deadline_after(timeout.unwrap_or(rest)),
         })
     }
 
@@ -155,7 +155,7 @@ mod tests {
             (None, NEVER)
         );
         assert_eq!(
-            Layers::only(&[Layer::Element, Layer::Deadline]).lifetime(LAST),
+            Layers::only(&[Layer::Element, Layer::Deadline]).lifetime(REMAINING_LEASE_MIN),
             None
         );
 

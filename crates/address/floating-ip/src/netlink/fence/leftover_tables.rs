@@ -14,13 +14,13 @@ use std::net::IpAddr;
 const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::Inet;
 
 /// Returns the blocked address, by table name.
-pub(super) fn list(line: &mut NetlinkSocket) -> io::Result<BTreeMap<String, IpAddr>> {
+pub(super) fn list(socket: &mut NetlinkSocket) -> io::Result<BTreeMap<String, IpAddr>> {
     let mut found = BTreeMap::new();
-    for name in nftables::table_names(line, FAMILY)?
+    for name in nftables::table_names(socket, FAMILY)?
         .into_iter()
         .filter(|name| name.starts_with(OWN_PREFIX))
     {
-        let rules = nftables::labels(line, FAMILY, &name)?;
+        let rules = nftables::labels(socket, FAMILY, &name)?;
         found.extend(
             rules
                 .iter()

@@ -16,7 +16,7 @@ use std::{io, thread};
 use twinsite_scheduling::raise_thread_priority;
 
 /// Interval between refreshes of a window. Several may be late before the window expires.
-pub(super) const REFRESH_EVERY: Duration = Duration::from_millis(40);
+pub(super) const REFRESH_INTERVAL: Duration = Duration::from_millis(40);
 
 static GROUP: Mutex<RefreshGroup> = Mutex::new(RefreshGroup {
     members: BTreeMap::new(),
@@ -83,7 +83,7 @@ fn run() {
     let _guard = PanicGuard;
     raise_thread_priority();
     loop {
-        thread::sleep(REFRESH_EVERY);
+        thread::sleep(REFRESH_INTERVAL);
         let mut group = GROUP.lock();
         if group.members.is_empty() {
             group.has_thread = false;

@@ -32,7 +32,10 @@ impl RuleLabel {
     pub(crate) fn gated_address(&self) -> Option<IpAddr> {
         let text = str::from_utf8(self.comment.get(2..)?).ok()?; // after the type and the length
         let (name, address) = text.trim_end_matches('\0').rsplit_once(' ')?;
-        (is_base_chain(&self.chain) && ENTRY_RULES.contains(&name)).then(|| address.parse().ok())?
+        if !is_base_chain(&self.chain) || !ENTRY_RULES.contains(&name) {
+            return None;
+        }
+        address.parse().ok()
     }
 }
 

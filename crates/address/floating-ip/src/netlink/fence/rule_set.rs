@@ -41,7 +41,7 @@ pub(crate) struct Installation {
 pub(crate) struct RuleSet {
     /// Never closed, because a close after a transaction waits for a grace period and stalls all
     /// other transactions.
-    pub(crate) line: NetlinkSocket,
+    pub(crate) socket: NetlinkSocket,
     /// The kernel's generation, unless another program has changed a rule.
     generation: u32,
     period: Period,
@@ -63,7 +63,7 @@ impl RuleSet {
         Ok(Arc::clone(match rule_sets.entry(network_namespace()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(Arc::new(Mutex::new(Self {
-                line: NetlinkSocket::open(NETLINK_NETFILTER)?,
+                socket: NetlinkSocket::open(NETLINK_NETFILTER)?,
                 generation: 0,
                 period: Period::default(),
                 installations: BTreeMap::new(),
@@ -80,7 +80,7 @@ impl RuleSet {
 
     /// Reads the kernel's generation. A new period begins if it is not the expected one.
     pub(crate) fn synchronize(&mut self) -> io::Result<Period> {
-        let generation = read_generation(&mut self.line)?;
+        let generation = read_generation(&mut self.socket)?;
         if generation != self.generation {
             self.generation = generation;
             self.begin_period();
@@ -91,7 +91,7 @@ impl RuleSet {
     /// Applies the changes. At least one must have an effect, because an empty transaction keeps
     /// the generation.
     pub(crate) fn commit(&mut self, changes: Vec<Change>) -> io::Result<()> {
-        nftables::commit(&mut self.line, None, changes)?;
+        nftables::commit(&mut self.socket, None, changes)?;
         self.advance();
         Ok(())
     }
@@ -99,7 +99,7 @@ impl RuleSet {
     /// Like [`Self::commit`], but fails with `ERESTART` if another program has changed a rule in
     /// this period.
     pub(crate) fn commit_if_unchanged(&mut self, changes: Batch) -> io::Result<()> {
-        nftables::commit(&mut self.line, Some(self.generation), changes)?;
+        nftables::commit(&mut self.socket, Some(self.generation), changes)?;
         self.advance();
         Ok(())
     }
@@ -121,7 +121,7 @@ impl RuleSet {
     /// table.
     pub(crate) fn read_leftovers(&mut self) -> io::Result<()> {
         if self.leftovers.is_none() {
-            self.leftovers = Some(leftover_tables::list(&mut self.line)?);
+            self.leftovers = Some(leftover_tables::list(&mut self.socket)?);
         }
         Ok(())
     }
@@ -129,7 +129,9 @@ impl RuleSet {
     /// Records new rules. A new period begins if they replace the rules of another address or
     /// interface.
     pub(crate) fn record(&mut self, table: &str, installation: Installation) {
-        if let Some(leftovers) = self.leftovers.as_mut().filter(|_| !installation.is_shared) {
+        if !installation.is_shared
+            && let Some(leftovers) = &mut self.leftovers
+        {
             leftovers.remove(table);
         }
         let replaced = self
@@ -192,17 +194,19 @@ impl RuleSet {
     }
 }
 
-pub(crate) fn read_generation(line: &mut NetlinkSocket) -> io::Result<u32> {
-    let question = NfTablesMessage::GetGen(GenMessage {
+pub(crate) fn read_generation(socket: &mut NetlinkSocket) -> io::Result<u32> {
+    let request = NfTablesMessage::GetGen(GenMessage {
         attributes: Vec::new(),
     });
-    let answers = line.get(message(NetfilterProtoFamily::Unspec, question))?;
-    let attributes = answers.into_iter().flat_map(|answer| match answer.inner {
-        NetfilterMessageInner::NfTables(NfTablesMessage::NewGen(generation)) => {
-            generation.attributes
-        }
-        _ => Vec::new(),
-    });
+    let responses = socket.get(message(NetfilterProtoFamily::Unspec, request))?;
+    let attributes = responses
+        .into_iter()
+        .flat_map(|response| match response.inner {
+            NetfilterMessageInner::NfTables(NfTablesMessage::NewGen(generation)) => {
+                generation.attributes
+            }
+            _ => Vec::new(),
+        });
 
     let mut generations = attributes.filter_map(|attribute| match attribute {
         GenAttribute::Id(id) => Some(id),

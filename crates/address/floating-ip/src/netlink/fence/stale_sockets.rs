@@ -29,7 +29,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 /// The states in which a socket may still send. Excludes listeners and `TIME_WAIT`.
-const MAY_SPEAK: StateFlags = StateFlags::ESTABLISHED
+const SENDING_STATES: StateFlags = StateFlags::ESTABLISHED
     .union(StateFlags::SYN_RECV)
     .union(StateFlags::FIN_WAIT1)
     .union(StateFlags::FIN_WAIT2)
@@ -62,12 +62,12 @@ pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
         IpAddr::V4(_) => (AF_INET, SocketId::new_v4()),
         IpAddr::V6(_) => (AF_INET6, SocketId::new_v6()),
     };
-    let about = |socket_id| {
+    let request = |socket_id| {
         SockDiagMessage::InetRequest(InetRequest {
             family,
             protocol: IPPROTO_TCP,
             extensions: ExtensionFlags::empty(),
-            states: MAY_SPEAK,
+            states: SENDING_STATES,
             socket_id,
         })
     };
@@ -81,10 +81,10 @@ pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
         return Ok(0);
     }
 
-    let mut line = NetlinkSocket::open(NETLINK_SOCK_DIAG)?;
+    let mut netlink = NetlinkSocket::open(NETLINK_SOCK_DIAG)?;
     let began = Instant::now();
-    let sockets = line
-        .list(about(anything))?
+    let sockets = netlink
+        .list(request(anything))?
         .into_iter()
         .filter_map(|found| match found {
             SockDiagMessage::InetResponse(found) => Some(found.header.socket_id),
@@ -95,22 +95,22 @@ pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
     lists.insert(key, ConnectionList { began, addresses });
     drop(lists);
 
-    let mut broken_off = 0;
+    let mut destroyed = 0;
     let mut relays = BTreeMap::new();
     let mut is_kept = |index| index != 0 && *relays.entry(index).or_insert_with(|| is_relay(index));
     for socket in sockets
         .into_iter()
         .filter(|it| it.source_address == address && !is_kept(it.interface_id))
     {
-        match line.change(SockDiagDestroy::new(about(socket)), 0) {
-            Ok(()) => broken_off += 1,
+        match netlink.change(SockDiagDestroy::new(request(socket)), 0) {
+            Ok(()) => destroyed += 1,
             // The connection has closed meanwhile.
             Err(error) if is_errno(&error, Errno::NOENT) => {}
             Err(error) => return Err(error),
         }
     }
 
-    Ok(broken_off)
+    Ok(destroyed)
 }
 
 fn is_relay(interface: u32) -> bool {

@@ -8,7 +8,7 @@ use super::gateway_check::{GatewayState, check_gateway};
 use super::preflight::{down_message, lookup_failure_message};
 use super::route_lookup::{PolicyRoutes, kernel_route};
 use crate::netlink::address::read_link;
-use crate::netlink::kernel::route_message::Link;
+use crate::netlink::kernel::interface_message::Link;
 use crate::netlink::kernel::routing_message::{NextHop, RouteEntry};
 use crate::netlink::kernel::socket::{NetlinkSocket, is_errno};
 use netlink_packet_route::link::LinkFlags;
@@ -113,9 +113,9 @@ impl NetworkReading {
             )));
         };
 
-        if let Some(fault) = link
-            .filter(|_| address.is_ipv4())
-            .and_then(|link| self.filter_fault(&link, &route))
+        if address.is_ipv4()
+            && let Some(link) = &link
+            && let Some(fault) = self.filter_fault(link, &route)
         {
             return Ok(fault);
         }
@@ -148,10 +148,11 @@ impl NetworkReading {
             return Ok(route);
         }
 
-        let routes = self
-            .policy_routes
-            .take()
-            .map_or_else(|| PolicyRoutes::read(socket, client), Ok)?;
+        // The kernel rejects an IPv4 lookup from an address that this host does not have.
+        let routes = match self.policy_routes.take() {
+            Some(routes) => routes,
+            None => PolicyRoutes::read(socket, client)?,
+        };
         self.policy_routes.insert(routes).route(socket, source)
     }
 

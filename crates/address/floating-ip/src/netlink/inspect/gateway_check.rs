@@ -80,7 +80,8 @@ fn must_answer(
         answered: None,
     });
     if senders.current != current {
-        (senders.current, senders.since) = (current, since);
+        senders.current = current;
+        senders.since = since;
     }
 
     if senders
@@ -124,6 +125,7 @@ pub(super) fn check_gateway(
         };
         RawMessage::new(kind, &header).with_address(NDA_DST, gateway)
     };
+
     let entry = match socket.get(request(
         RTM_GETNEIGH,
         NeighbourState::None,
@@ -141,6 +143,7 @@ pub(super) fn check_gateway(
         confirmation_age,
         is_managed,
     } = entry.unwrap_or_default();
+
     let is_resolved = !matches!(
         state,
         NeighbourState::None | NeighbourState::Incomplete | NeighbourState::Failed
@@ -149,6 +152,7 @@ pub(super) fn check_gateway(
     let is_fixed = is_resolved
         && (is_managed || matches!(state, NeighbourState::Permanent | NeighbourState::Noarp));
     let is_recent = is_resolved && confirmation_age < VERIFY_AFTER;
+
     let verification = match state {
         _ if is_fixed || is_recent || is_managed => Ok(()),
         NeighbourState::Probe | NeighbourState::Incomplete => Ok(()),
@@ -173,13 +177,14 @@ pub(super) fn check_gateway(
     let now = Instant::now();
     let mut outages = OUTAGES.lock();
     outages.retain(|_, outage| now - outage.last_check < PAUSE_MAX);
+
     // Without `CAP_NET_ADMIN` the entry is not verified, so an unresolved one may be outdated.
     let is_unverifiable = verification.is_err_and(|error| is_errno(&error, Errno::PERM));
     // A request from the gateway also resolves the entry, but does not show that the gateway
     // receives packets.
     let is_confirmed = is_fixed || is_recent || state == NeighbourState::Reachable;
-    if is_unverifiable || !must_answer || is_confirmed || is_resolved && !outages.contains_key(&key)
-    {
+    let is_working = is_confirmed || (is_resolved && !outages.contains_key(&key));
+    if is_working || is_unverifiable || !must_answer {
         outages.remove(&key);
         return Ok(if is_resolved {
             GatewayState::Answering
@@ -187,6 +192,7 @@ pub(super) fn check_gateway(
             GatewayState::Unknown
         });
     }
+
     let outage = outages.entry(key).or_insert(GatewayOutage {
         first_check: now,
         last_check: now,

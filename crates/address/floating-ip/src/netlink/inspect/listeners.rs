@@ -39,21 +39,21 @@ pub struct Program {
 impl HostListeners {
     /// Reads the listeners. The cost is independent of the number of connections.
     pub fn read() -> io::Result<Self> {
-        let mut line = NetlinkSocket::open(NETLINK_SOCK_DIAG)?;
+        let mut netlink = NetlinkSocket::open(NETLINK_SOCK_DIAG)?;
         let mut found = Vec::new();
         for (family, socket_id) in [
             (AF_INET, SocketId::new_v4()),
             (AF_INET6, SocketId::new_v6()),
         ] {
-            let question = InetRequest {
+            let request = InetRequest {
                 family,
                 protocol: IPPROTO_TCP,
                 extensions: ExtensionFlags::empty(),
                 states: StateFlags::LISTEN,
                 socket_id,
             };
-            let answers = line.list(SockDiagMessage::InetRequest(question))?;
-            found.extend(answers.into_iter().filter_map(|answer| match answer {
+            let responses = netlink.list(SockDiagMessage::InetRequest(request))?;
+            found.extend(responses.into_iter().filter_map(|response| match response {
                 SockDiagMessage::InetResponse(found) => Some(listener(&found)),
                 _ => None,
             }));

@@ -11,7 +11,7 @@ use std::path::Path;
 use twinsite_model::{HardwareAddress, InterfaceName};
 
 /// The required capabilities, with their numbers (`include/uapi/linux/capability.h`).
-const NEEDED: [(u32, &str, &str); 3] = [
+const REQUIRED_CAPABILITIES: [(u32, &str, &str); 3] = [
     (
         12,
         "CAP_NET_ADMIN",
@@ -37,7 +37,7 @@ pub struct HostFinding {
 /// Returns why this host could not add the address to the interface now, in one line with the
 /// remedy. The check is read-only and sends no packets, so it may run at any time.
 pub fn obstacle(ip: IpAddr, interface: &InterfaceName) -> Option<String> {
-    let look = || {
+    let check = || {
         let mut address = AddressHandle::open(ip, interface.as_str())?;
         let found = address.interface()?;
         if found.is_up {
@@ -46,7 +46,7 @@ pub fn obstacle(ip: IpAddr, interface: &InterfaceName) -> Option<String> {
             Ok(Some(down_message(interface.as_str())))
         }
     };
-    look().unwrap_or_else(|error| Some(lookup_failure_message(interface.as_str(), &error)))
+    check().unwrap_or_else(|error| Some(lookup_failure_message(interface.as_str(), &error)))
 }
 
 pub(crate) fn down_message(interface: &str) -> String {
@@ -78,9 +78,8 @@ pub fn preflight_check(
     let mut findings = Vec::new();
     match state_of(ip, interface.as_str()) {
         Ok(state) => {
-            if let Some(holder) = state
-                .answered_by
-                .filter(|_| expected != ExpectedHolder::AnotherHost)
+            if expected != ExpectedHolder::AnotherHost
+                && let Some(holder) = state.answered_by
             {
                 let what = format!(
                     "{ip} is answered for by the host with the hardware address {holder}: \
@@ -163,11 +162,17 @@ fn state_of(ip: IpAddr, interface: &str) -> io::Result<State> {
     let hardware = found.hardware.filter(|hardware| *hardware != [0; 6]);
     let has_address = address.is_assigned()?;
     let foreign = address.foreign()?;
-    let probe_source = hardware.filter(|_| found.is_up && !has_address);
 
-    // Without the capability the probe fails. The missing capability is reported separately.
-    let answered_by =
-        probe_source.and_then(|hardware| find_responder(ip, found.index, hardware).ok()?);
+    let answered_by = if found.is_up
+        && !has_address
+        && let Some(hardware) = hardware
+    {
+        // Without the capability the probe fails. The missing capability is reported separately.
+        find_responder(ip, found.index, hardware).unwrap_or(None)
+    } else {
+        None
+    };
+
     Ok(State {
         is_up: found.is_up,
         hardware: hardware.is_some(),
@@ -186,7 +191,9 @@ fn capabilities() -> Vec<String> {
         return vec!["/proc/self/status does not list the capabilities of this process".to_owned()];
     };
 
-    let missing = NEEDED.iter().filter(|(bit, ..)| effective >> bit & 1 == 0);
+    let missing = REQUIRED_CAPABILITIES
+        .iter()
+        .filter(|(bit, ..)| effective >> bit & 1 == 0);
     missing
         .map(|(_, name, why)| {
             format!(

@@ -44,10 +44,11 @@ pub(crate) fn kernel_route(
         ..RouteHeader::default()
     };
 
-    let request = RawMessage::new(RTM_GETROUTE, &header).with_address(RTA_DST, destination);
-    let request = source.into_iter().fold(request, |request, source| {
-        request.with_address(RTA_SRC, source)
-    });
+    let mut request = RawMessage::new(RTM_GETROUTE, &header).with_address(RTA_DST, destination);
+    if let Some(source) = source {
+        request = request.with_address(RTA_SRC, source);
+    }
+
     match socket.get(request) {
         Err(error) if NO_ROUTE.iter().any(|errno| is_errno(&error, *errno)) => Ok(None),
         found => found?

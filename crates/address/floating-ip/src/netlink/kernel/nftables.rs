@@ -63,7 +63,7 @@ impl From<Vec<Change>> for Batch {
 
 /// Applies the changes atomically. Fails if `generation` is given and differs from the rule set's.
 pub(crate) fn commit(
-    line: &mut NetlinkSocket,
+    socket: &mut NetlinkSocket,
     generation: Option<u32>,
     changes: impl Into<Batch>,
 ) -> io::Result<()> {
@@ -77,8 +77,8 @@ pub(crate) fn commit(
         .get_mut(last + FLAGS_AT..)
         .and_then(|rest| rest.first_chunk_mut());
     let Some(flags) = flags else { return Ok(()) };
-
     *flags = (u16::from_ne_bytes(*flags) | NLM_F_ACK).to_ne_bytes();
+
     let generation = generation
         .map(|generation| DefaultNla::new(NFNL_BATCH_GENID, generation.to_be_bytes().to_vec()));
     let begin = ControlMessage::Other {
@@ -96,18 +96,18 @@ pub(crate) fn commit(
     encode(control(begin), NLM_F_REQUEST, &mut bytes);
     bytes.append(&mut changes);
     encode(control(ControlMessage::BatchEnd), NLM_F_REQUEST, &mut bytes);
-    line.transact::<NetfilterMessage>(&bytes)
+    socket.transact::<NetfilterMessage>(&bytes)
 }
 
 /// Returns the names of all tables of a family.
 pub(crate) fn table_names(
-    line: &mut NetlinkSocket,
+    socket: &mut NetlinkSocket,
     family: NetfilterProtoFamily,
 ) -> io::Result<Vec<String>> {
     let all = NfTablesMessage::GetTable(TableMessage {
         attributes: Vec::new(),
     });
-    let tables: Vec<NetfilterMessage> = line.list(message(family, all))?;
+    let tables: Vec<NetfilterMessage> = socket.list(message(family, all))?;
     let attributes = tables.into_iter().flat_map(|table| match table.inner {
         NetfilterMessageInner::NfTables(NfTablesMessage::NewTable(table)) => table.attributes,
         _ => Vec::new(),
@@ -121,14 +121,14 @@ pub(crate) fn table_names(
 
 /// Returns the rules of a table; none if the table is missing.
 pub(crate) fn labels(
-    line: &mut NetlinkSocket,
+    socket: &mut NetlinkSocket,
     family: NetfilterProtoFamily,
     table: &str,
 ) -> io::Result<Vec<RuleLabel>> {
     let of_table = RuleMessage {
         attributes: vec![RuleAttribute::Table(table.to_owned())],
     };
-    match line.list::<RuleLabel>(message(family, NfTablesMessage::GetRule(of_table))) {
+    match socket.list::<RuleLabel>(message(family, NfTablesMessage::GetRule(of_table))) {
         Err(error) if is_errno(&error, Errno::NOENT) => Ok(Vec::new()),
         rules => Ok(rules?
             .into_iter()
@@ -139,7 +139,7 @@ pub(crate) fn labels(
 
 /// Whether a table has a set.
 pub(crate) fn has_set(
-    line: &mut NetlinkSocket,
+    socket: &mut NetlinkSocket,
     family: NetfilterProtoFamily,
     table: &str,
     set: &str,
@@ -148,7 +148,7 @@ pub(crate) fn has_set(
         SetAttribute::Table(table.to_owned()),
         SetAttribute::Name(set.to_owned()),
     ];
-    match line.look_up(message(
+    match socket.look_up(message(
         family,
         NfTablesMessage::GetSet(SetMessage { attributes }),
     )) {
@@ -159,21 +159,24 @@ pub(crate) fn has_set(
 
 /// Whether a table is missing or dormant.
 pub(crate) fn is_dormant(
-    line: &mut NetlinkSocket,
+    socket: &mut NetlinkSocket,
     family: NetfilterProtoFamily,
     table: &str,
 ) -> io::Result<bool> {
-    let answers = match line.get(message(family, NfTablesMessage::GetTable(named(table)))) {
+    let responses = match socket.get(message(family, NfTablesMessage::GetTable(named(table)))) {
         Err(error) if is_errno(&error, Errno::NOENT) => return Ok(true),
-        answers => answers?,
+        responses => responses?,
     };
-    let mut attributes = answers.into_iter().flat_map(|answer| match answer.inner {
-        NetfilterMessageInner::NfTables(NfTablesMessage::NewTable(table)) => table.attributes,
-        _ => Vec::new(),
-    });
-    Ok(attributes.any(
-        |attribute| matches!(attribute, TableAttribute::Flags(flags) if flags.contains(TableFlags::Dormant)),
-    ))
+    let mut attributes = responses
+        .into_iter()
+        .flat_map(|response| match response.inner {
+            NetfilterMessageInner::NfTables(NfTablesMessage::NewTable(table)) => table.attributes,
+            _ => Vec::new(),
+        });
+    Ok(attributes.any(|attribute| match attribute {
+        TableAttribute::Flags(flags) => flags.contains(TableFlags::Dormant),
+        _ => false,
+    }))
 }
 
 /// Encodes a rule's name as user data: type, length, text and a terminating zero.

@@ -1,6 +1,6 @@
 //! The messages of `NETLINK_ROUTE` about routes, routing rules and neighbours.
 //!
-//! Like `route_message.rs`, it decodes only the attributes that this program uses.
+//! Like `interface_message.rs`, it decodes only the attributes that this program uses.
 
 use netlink_packet_core::{
     DecodeError, DefaultNla, Emitable, NetlinkDeserializable, NetlinkHeader, NetlinkSerializable,

@@ -110,19 +110,19 @@ impl NetlinkSocket {
     /// Reads all responses up to the kernel's final message.
     fn responses<M: NetlinkDeserializable>(&mut self) -> io::Result<Vec<M>> {
         let mut found = Vec::new();
-        let mut failed = None;
-        let mut over = false;
+        let mut error_code = None;
+        let mut is_done = false;
         while let Some(datagram) = self.receive()? {
             for payload in decode(&datagram)? {
                 match payload {
                     NetlinkPayload::InnerMessage(inner) => found.push(inner),
                     NetlinkPayload::Done(done) if done.code < 0 => {
-                        failed = failed.or(Some(done.code))
+                        error_code = error_code.or(Some(done.code));
                     }
-                    NetlinkPayload::Done(_) => over = true,
+                    NetlinkPayload::Done(_) => is_done = true,
                     NetlinkPayload::Error(error) => match error.code {
-                        Some(code) => failed = failed.or(Some(code.get())),
-                        None => over = true,
+                        Some(code) => error_code = error_code.or(Some(code.get())),
+                        None => is_done = true,
                     },
                     NetlinkPayload::Overrun(_) => {
                         return Err(io::Error::other("the kernel's response was lost"));
@@ -132,9 +132,9 @@ impl NetlinkSocket {
             }
         }
 
-        match failed {
+        match error_code {
             Some(code) => Err(io::Error::from_raw_os_error(code.abs())),
-            None if over => Ok(found),
+            None if is_done => Ok(found),
             None => Err(io::Error::other(
                 "the kernel did not confirm that the request is done",
             )),

@@ -29,16 +29,16 @@ const BURST: [Duration; 5] = [
     Duration::from_secs(5),
 ];
 /// Time of the first conflict probe after a takeover.
-const FIRST_PROBE: Duration = BURST[2];
+const FIRST_PROBE_DELAY: Duration = BURST[2];
 /// Interval between later announcements.
-const AGAIN: Duration = Duration::from_secs(30);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// Shortest time from an announcement to a requested one. Two hosts that answer each other thus
 /// cause no storm.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two rounds of work, while tickle ACKs or probes are pending.
-const LOOK_EVERY: Duration = Duration::from_millis(25);
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The longest such interval at other times.
-const IDLE_LOOK_EVERY: Duration = Duration::from_millis(250);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
@@ -47,7 +47,7 @@ const OVERRIDE: u8 = 0x20;
 const TARGET_LINK_LAYER_ADDRESS: u8 = 2;
 /// Hop limit. Receivers discard a lower one, because the packet has crossed a router (RFC 4861,
 /// section 7.1.2).
-const HOPS: u32 = 255;
+const HOP_LIMIT: u32 = 255;
 
 /// Checks in advance that this process may open the socket for announcements.
 pub(crate) fn check_permission(address: IpAddr) -> io::Result<()> {
@@ -135,13 +135,13 @@ impl AddressAnnouncer {
         let taken_over = Instant::now();
         let mut began = taken_over;
         let mut announced = taken_over;
-        let may = || is_unblocked() == Some(true);
+        let may_send = || is_unblocked() == Some(true);
         let mut tickling = TickleSender::new(self.address, orphans);
-        let mut listening = self.hardware.and_then(|hardware| self.listen(hardware));
+        let mut detector = self.hardware.and_then(|hardware| self.listen(hardware));
         let schedule = || {
             BURST
                 .into_iter()
-                .chain((1..).map(|times| BURST[BURST.len() - 1] + AGAIN * times))
+                .chain((1..).map(|times| BURST[BURST.len() - 1] + REPEAT_INTERVAL * times))
                 .peekable()
         };
 
@@ -151,38 +151,41 @@ impl AddressAnnouncer {
                 index, hardware, ..
             }) = self.link.take_change()
             {
-                (began, due) = (Instant::now(), schedule());
+                began = Instant::now();
+                due = schedule();
                 if (self.index, self.hardware) != (index, hardware) {
-                    (self.index, self.hardware) = (index, hardware);
-                    listening = hardware.and_then(|hardware| self.listen(hardware));
+                    self.index = index;
+                    self.hardware = hardware;
+                    detector = hardware.and_then(|hardware| self.listen(hardware));
                 }
             }
 
             let is_due = unblocked && due.next_if(|due| began.elapsed() >= *due).is_some();
-            let may_repeat = is_due || unblocked && announced.elapsed() >= REQUEST_INTERVAL;
-            let announces = may_repeat && self.link.take_request() || is_due;
+            let may_repeat = is_due || (unblocked && announced.elapsed() >= REQUEST_INTERVAL);
+            // A scheduled announcement also fulfils a pending request.
+            let is_requested = may_repeat && self.link.take_request();
+            let announces = is_due || is_requested;
             if announces {
                 announced = Instant::now();
             }
 
-            if let Some(hardware) = self.hardware.filter(|_| announces)
-                && let Err(error) = self.announce(hardware, &may)
+            if announces
+                && let Some(hardware) = self.hardware
+                && let Err(error) = self.announce(hardware, &may_send)
             {
                 tracing::warn!(ip = %self.address, %error, "floating IP announcement failed");
             }
 
             // After the announcement, so that the clients' responses reach this host.
-            if unblocked && let Err(error) = tickling.send_due(taken_over.elapsed(), &may) {
+            if unblocked && let Err(error) = tickling.send_due(taken_over.elapsed(), &may_send) {
                 tracing::warn!(ip = %self.address, %error, "sending tickle ACKs failed");
             }
 
             // The first announcements leave the network to the clients, so they carry no probe.
-            if let Some(listening) = listening.as_mut().filter(|_| unblocked)
-                && let Err(error) = check_for_conflicts(
-                    listening,
-                    &self.link,
-                    is_due && began.elapsed() >= FIRST_PROBE,
-                )
+            let is_probe_due = is_due && began.elapsed() >= FIRST_PROBE_DELAY;
+            if unblocked
+                && let Some(detector) = &mut detector
+                && let Err(error) = check_for_conflicts(detector, &self.link, is_probe_due)
             {
                 tracing::debug!(
                     ip = %self.address,
@@ -192,16 +195,14 @@ impl AddressAnnouncer {
             }
 
             foreign_host(
-                listening
+                detector
                     .as_ref()
                     .and_then(ConflictDetector::conflicting_host),
             );
 
             let is_busy = !unblocked
                 || tickling.is_sending()
-                || listening
-                    .as_ref()
-                    .is_some_and(ConflictDetector::has_suspect);
+                || detector.as_ref().is_some_and(ConflictDetector::has_suspect);
 
             let announcement = due.peek().map(|due| due.saturating_sub(began.elapsed()));
             let round = tickling
@@ -211,18 +212,18 @@ impl AddressAnnouncer {
                 .into_iter()
                 .chain(round)
                 .min()
-                .unwrap_or(IDLE_LOOK_EVERY);
+                .unwrap_or(IDLE_POLL_INTERVAL);
             thread::park_timeout(if is_busy {
-                LOOK_EVERY
+                BUSY_POLL_INTERVAL
             } else {
-                idle.min(IDLE_LOOK_EVERY)
+                idle.min(IDLE_POLL_INTERVAL)
             });
         }
         foreign_host(None); // the next holder probes again
     }
 
     fn listen(&self, hardware: [u8; 6]) -> Option<ConflictDetector> {
-        let listening = ConflictDetector::open(self.address, self.index, hardware);
+        let detector = ConflictDetector::open(self.address, self.index, hardware);
         let failed = |error: &io::Error| {
             tracing::warn!(
                 ip = %self.address,
@@ -230,30 +231,30 @@ impl AddressAnnouncer {
                 "conflict detection is not available for a floating IP"
             );
         };
-        listening.inspect_err(failed).ok()
+        detector.inspect_err(failed).ok()
     }
 
-    /// Sends one announcement. Preparation may be slow, so `may` is checked immediately before each
-    /// frame.
-    fn announce(&self, hardware: [u8; 6], may: &dyn Fn() -> bool) -> io::Result<()> {
+    /// Sends one announcement. Preparation may be slow, so `may_send` is checked immediately before
+    /// each frame.
+    fn announce(&self, hardware: [u8; 6], may_send: &dyn Fn() -> bool) -> io::Result<()> {
         match self.address {
-            IpAddr::V4(address) => gratuitous_arp(address, self.index, hardware, may),
-            IpAddr::V6(address) => advertise(address, self.index, hardware, may),
+            IpAddr::V4(address) => gratuitous_arp(address, self.index, hardware, may_send),
+            IpAddr::V6(address) => advertise(address, self.index, hardware, may_send),
         }
     }
 }
 
 fn check_for_conflicts(
-    listening: &mut ConflictDetector,
+    detector: &mut ConflictDetector,
     link: &LinkWatch,
     is_due: bool,
 ) -> io::Result<()> {
     // One frame is enough to lead the router to the other host.
-    if listening.receive()? {
+    if detector.receive()? {
         link.request_announcement();
     }
-    if is_due || listening.is_probe_due() {
-        listening.send_probe()
+    if is_due || detector.is_probe_due() {
+        detector.send_probe()
     } else {
         Ok(())
     }
@@ -263,13 +264,13 @@ fn gratuitous_arp(
     address: Ipv4Addr,
     index: u32,
     hardware: [u8; 6],
-    may: &dyn Fn() -> bool,
+    may_send: &dyn Fn() -> bool,
 ) -> io::Result<()> {
     let socket = ArpSubscription::new(address, index)?;
     // Both as a request and as a reply, because some systems accept only one of them.
-    [1, 2]
-        .into_iter()
-        .try_for_each(|operation| socket.broadcast(&arp_message(address, hardware, operation), may))
+    [1, 2].into_iter().try_for_each(|operation| {
+        socket.broadcast(&arp_message(address, hardware, operation), may_send)
+    })
 }
 
 fn arp_message(address: Ipv4Addr, hardware: [u8; 6], operation: u8) -> Vec<u8> {
@@ -288,16 +289,16 @@ fn advertise(
     address: Ipv6Addr,
     index: u32,
     hardware: [u8; 6],
-    may: &dyn Fn() -> bool,
+    may_send: &dyn Fn() -> bool,
 ) -> io::Result<()> {
     let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
-    socket.set_multicast_hops_v6(HOPS)?;
+    socket.set_multicast_hops_v6(HOP_LIMIT)?;
     socket.set_multicast_if_v6(index)?;
     socket.set_multicast_loop_v6(false)?;
     socket.bind(&SockAddr::from(SocketAddr::new(IpAddr::V6(address), 0)))?;
 
     let to = SocketAddrV6::new(ALL_NODES, 0, 0, index);
-    if !may() {
+    if !may_send() {
         return Ok(());
     }
 

@@ -23,26 +23,26 @@ const SOURCE_LINK_LAYER_ADDRESS: u8 = 1;
 const TARGET_LINK_LAYER_ADDRESS: u8 = 2;
 /// Hop limit. Receivers discard a lower one, because the packet has crossed a router (RFC 4861,
 /// section 7.1.1).
-const HOPS: u32 = 255;
+const HOP_LIMIT: u32 = 255;
 /// Maximum number of messages read per call, which bounds the cost of a flood.
 const READ_MAX: usize = 64;
 /// Bytes read of each message. The data after the addresses is not needed.
 const MESSAGE_BYTES: usize = 256;
 /// Number of probes that a host must answer to count as a conflict. A single frame may be a delayed
 /// one from an earlier holder.
-const QUESTIONS_TO_BELIEVE: u32 = 2;
+const PROBES_TO_CONFIRM: u32 = 2;
 /// Delay before the next probe after a first reply.
-const AGAIN: Duration = Duration::from_millis(500);
+const CONFIRMATION_DELAY: Duration = Duration::from_millis(500);
 /// Timeout for a reply: twice the delay between sites.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(150);
 /// Number of unanswered probes after which a conflict is cleared.
-const QUESTIONS_TO_FORGET: u32 = 2;
+const PROBES_TO_CLEAR: u32 = 2;
 
 /// Probes one address on one interface, and receives the replies.
 pub(crate) struct ConflictDetector {
     index: u32,
     hardware: HardwareAddress,
-    line: ReplySource,
+    socket: ReplySource,
     conflict_candidate: ConflictCandidate,
 }
 
@@ -55,15 +55,15 @@ enum ReplySource {
 impl ConflictDetector {
     /// Opens the socket and starts to receive.
     pub(crate) fn open(address: IpAddr, index: u32, hardware: [u8; 6]) -> io::Result<Self> {
-        let line = match address {
+        let socket = match address {
             IpAddr::V4(address) => ReplySource::Arp(address, ArpSubscription::new(address, index)?),
             IpAddr::V6(address) => {
-                let line = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
-                line.set_multicast_hops_v6(HOPS)?;
-                line.set_multicast_if_v6(index)?;
-                line.set_multicast_loop_v6(false)?;
-                line.set_nonblocking(true)?;
-                ReplySource::NeighbourDiscovery(address, line)
+                let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
+                socket.set_multicast_hops_v6(HOP_LIMIT)?;
+                socket.set_multicast_if_v6(index)?;
+                socket.set_multicast_loop_v6(false)?;
+                socket.set_nonblocking(true)?;
+                ReplySource::NeighbourDiscovery(address, socket)
             }
         };
 
@@ -71,7 +71,7 @@ impl ConflictDetector {
         Ok(Self {
             index,
             hardware,
-            line,
+            socket,
             conflict_candidate: ConflictCandidate::default(),
         })
     }
@@ -79,14 +79,14 @@ impl ConflictDetector {
     /// Sends a probe for the address.
     pub(crate) fn send_probe(&mut self) -> io::Result<()> {
         self.conflict_candidate.probe_sent(Instant::now());
-        match self.line {
+        match self.socket {
             ReplySource::Arp(address, ref socket) => {
                 socket.broadcast(&probe(address, self.hardware), &|| true)
             }
-            ReplySource::NeighbourDiscovery(address, ref line) => {
+            ReplySource::NeighbourDiscovery(address, ref socket) => {
                 let to = SocketAddrV6::new(solicited_node_address(address), 0, 0, self.index);
                 let question = solicitation(address, self.hardware);
-                line.send_to(&question, &SockAddr::from(to)).map(drop)
+                socket.send_to(&question, &SockAddr::from(to)).map(drop)
             }
         }
     }
@@ -104,25 +104,25 @@ impl ConflictDetector {
     /// Processes the received messages. Returns whether another host has claimed the address.
     pub(crate) fn receive(&mut self) -> io::Result<bool> {
         let mut is_claimed = false;
-        let senders = match &self.line {
+        let senders = match &self.socket {
             ReplySource::Arp(address, messages) => messages
                 .take()?
                 .iter()
                 .filter_map(|message| arp_sender(*address, message))
                 .collect(),
-            ReplySource::NeighbourDiscovery(address, line) => advertisers(*address, line)?,
+            ReplySource::NeighbourDiscovery(address, socket) => advertisers(*address, socket)?,
         };
 
-        for said_by in senders {
+        for sender in senders {
             // Other interfaces of this host may be in the same network, and reply too.
-            let is_ours = |said_by: HardwareAddress| {
-                said_by == self.hardware
+            let is_ours = |sender: HardwareAddress| {
+                sender == self.hardware
                     || pnet_datalink::interfaces()
                         .iter()
-                        .any(|ours| ours.mac.is_some_and(|mac| mac.octets() == said_by.0))
+                        .any(|ours| ours.mac.is_some_and(|mac| mac.octets() == sender.0))
             };
-            if !is_ours(said_by) {
-                self.conflict_candidate.reply_received(said_by);
+            if !is_ours(sender) {
+                self.conflict_candidate.reply_received(sender);
                 is_claimed = true;
             }
         }
@@ -136,11 +136,11 @@ impl ConflictDetector {
 }
 
 /// Reads the waiting messages, and returns the hosts that advertise the address.
-fn advertisers(address: Ipv6Addr, mut line: &Socket) -> io::Result<Vec<HardwareAddress>> {
+fn advertisers(address: Ipv6Addr, mut socket: &Socket) -> io::Result<Vec<HardwareAddress>> {
     let mut message = [0; MESSAGE_BYTES];
     let mut found = Vec::new();
     for _ in 0..READ_MAX {
-        match line.read(&mut message) {
+        match socket.read(&mut message) {
             Ok(length) => found.extend(advertiser(address, &message[..length])),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
             Err(error) => return Err(error),
@@ -157,7 +157,7 @@ pub(crate) fn find_responder(
     hardware: [u8; 6],
 ) -> io::Result<Option<HardwareAddress>> {
     let mut listening = ConflictDetector::open(address, index, hardware)?;
-    for _ in 0..QUESTIONS_TO_BELIEVE {
+    for _ in 0..PROBES_TO_CONFIRM {
         listening.send_probe()?;
         thread::sleep(RESPONSE_TIMEOUT);
         listening.receive()?;
@@ -168,25 +168,25 @@ pub(crate) fn find_responder(
 /// Evidence of a possible conflict.
 #[derive(Debug, Default)]
 struct ConflictCandidate {
-    asked_at: Option<Instant>,
+    probed_at: Option<Instant>,
     suspect: Option<HardwareAddress>,
     /// Number of probes that the suspect has answered.
     answered: u32,
     /// Number of probes since its last reply, including the latest.
     unanswered: u32,
     /// Whether it has replied since the latest probe.
-    has_spoken: bool,
+    has_replied: bool,
 }
 
 impl ConflictCandidate {
     fn probe_sent(&mut self, now: Instant) {
-        self.asked_at = Some(now);
-        self.has_spoken = false;
+        self.probed_at = Some(now);
+        self.has_replied = false;
         if self.suspect.is_some() {
             self.unanswered += 1;
-            if self.unanswered > QUESTIONS_TO_FORGET {
+            if self.unanswered > PROBES_TO_CLEAR {
                 *self = Self {
-                    asked_at: self.asked_at,
+                    probed_at: self.probed_at,
                     ..Self::default()
                 };
             }
@@ -195,11 +195,16 @@ impl ConflictCandidate {
 
     fn reply_received(&mut self, from: HardwareAddress) {
         if self.suspect != Some(from) && self.conflicting_host().is_none() {
-            (self.suspect, self.answered, self.has_spoken) = (Some(from), 0, false);
+            self.suspect = Some(from);
+            self.answered = 0;
+            self.has_replied = false;
         }
         if self.suspect == Some(from) {
-            self.answered += u32::from(!self.has_spoken);
-            (self.has_spoken, self.unanswered) = (true, 0);
+            if !self.has_replied {
+                self.answered += 1;
+            }
+            self.has_replied = true;
+            self.unanswered = 0;
         }
     }
 
@@ -207,13 +212,15 @@ impl ConflictCandidate {
         self.suspect.is_some()
             && self.conflicting_host().is_none()
             && self
-                .asked_at
-                .is_none_or(|at| now.saturating_duration_since(at) >= AGAIN)
+                .probed_at
+                .is_none_or(|at| now.saturating_duration_since(at) >= CONFIRMATION_DELAY)
     }
 
     fn conflicting_host(&self) -> Option<HardwareAddress> {
+        if self.answered < PROBES_TO_CONFIRM {
+            return None;
+        }
         self.suspect
-            .filter(|_| self.answered >= QUESTIONS_TO_BELIEVE)
     }
 }
 
@@ -232,8 +239,11 @@ fn probe(address: Ipv4Addr, hardware: HardwareAddress) -> Vec<u8> {
 /// Returns the sender of an ARP message that claims the address (RFC 826).
 fn arp_sender(address: Ipv4Addr, message: &[u8]) -> Option<HardwareAddress> {
     let is_ethernet = message.get(..6)? == [0, 1, 0x08, 0x00, 6, 4];
-    let is_of_it = message.get(14..18)? == address.octets();
-    (is_ethernet && is_of_it).then(|| message.get(8..14)?.try_into().ok().map(HardwareAddress))?
+    let names_address = message.get(14..18)? == address.octets();
+    if !is_ethernet || !names_address {
+        return None;
+    }
+    message.get(8..14)?.try_into().ok().map(HardwareAddress)
 }
 
 /// Returns the solicited-node multicast address (RFC 4291, section 2.7.1).
@@ -257,12 +267,13 @@ fn solicitation(address: Ipv6Addr, hardware: HardwareAddress) -> Vec<u8> {
 /// Returns the host that advertises the address (RFC 4861, section 4.4). An advertisement without a
 /// hardware address is ignored.
 fn advertiser(address: Ipv6Addr, message: &[u8]) -> Option<HardwareAddress> {
-    let is_of_it =
+    let names_address =
         *message.first()? == NEIGHBOUR_ADVERTISEMENT && message.get(8..24)? == address.octets();
-    let option = message
-        .get(24..32)
-        .filter(|option| option[..2] == [TARGET_LINK_LAYER_ADDRESS, 1])?;
-    is_of_it.then(|| option[2..].try_into().ok().map(HardwareAddress))?
+    let option = message.get(24..32)?;
+    if !names_address || option[..2] != [TARGET_LINK_LAYER_ADDRESS, 1] {
+        return None;
+    }
+    option[2..].try_into().ok().map(HardwareAddress)
 }
 
 #[cfg(test)]

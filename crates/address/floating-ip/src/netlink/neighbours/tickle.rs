@@ -44,16 +44,16 @@ const ROUNDS: [Duration; 3] = [
 ];
 /// From this number of connections on, repetitions take processor time that the returning clients
 /// need.
-const RUSH: usize = 1_000;
+const DEFERRAL_CONNECTIONS_MIN: usize = 1_000;
 /// Start time of the round for the connections whose repetition has been deferred.
 const LATE_ROUND: Duration = Duration::from_secs(15);
 /// Connections per batch. With the pauses between batches, that is about five thousand a second.
-const TURN_MAX: usize = 128;
+const BATCH_MAX: usize = 128;
 /// Sequence and acknowledgement numbers of the segments for one connection.
 const NUMBERS: [(u32, u32); 4] = [(0, 0), (0, HALF), (HALF, 0), (HALF, HALF)];
 const HALF: u32 = 1 << 31;
 /// `IPPROTO_RAW`: a send-only socket whose caller supplies the header.
-const HEADER_GIVEN: i32 = 255;
+const IPPROTO_RAW: i32 = 255;
 
 const TCP: u8 = 6;
 const TCP_LENGTH: u8 = 20;
@@ -62,7 +62,7 @@ const ACK: u8 = 0x10;
 /// Arbitrary, because a segment outside the window does not update the window.
 const WINDOW: u16 = 1_024;
 /// The usual initial TTL (RFC 1700).
-const HOPS: u8 = 64;
+const HOP_LIMIT: u8 = 64;
 /// The Don't Fragment flag.
 const DO_NOT_FRAGMENT: [u8; 2] = [0x40, 0];
 
@@ -71,7 +71,7 @@ pub(crate) struct TickleSender {
     address: IpAddr,
     orphans: StaleConnections,
     /// Number of rounds started.
-    begun: usize,
+    rounds_started: usize,
     /// Connections remaining in the current round.
     left: Vec<ConnectionTuple>,
     deferred: BTreeSet<ConnectionTuple>,
@@ -81,21 +81,24 @@ pub(crate) struct TickleSender {
 
 impl TickleSender {
     pub(crate) fn new(address: IpAddr, orphans: StaleConnections) -> Self {
-        let (left, deferred, tracker) = Default::default();
         Self {
             address,
             orphans,
-            begun: 0,
-            left,
-            deferred,
+            rounds_started: 0,
+            left: Vec::new(),
+            deferred: BTreeSet::new(),
             socket: None,
-            tracker,
+            tracker: ConnectionTracker::default(),
         }
     }
 
-    /// Sends the next batch if one is due. `since` is the time since unblocking. `may` is checked
-    /// immediately before each segment.
-    pub(crate) fn send_due(&mut self, since: Duration, may: &dyn Fn() -> bool) -> io::Result<()> {
+    /// Sends the next batch if one is due. `since` is the time since unblocking. `may_send` is
+    /// checked immediately before each segment.
+    pub(crate) fn send_due(
+        &mut self,
+        since: Duration,
+        may_send: &dyn Fn() -> bool,
+    ) -> io::Result<()> {
         if self.left.is_empty() {
             if self.next_round().is_none_or(|at| since < at) {
                 return Ok(());
@@ -115,7 +118,7 @@ impl TickleSender {
 
             tracing::info!(
                 ip = %self.address,
-                round = self.begun,
+                round = self.rounds_started,
                 connections = self.left.len(),
                 "tickling clients"
             );
@@ -125,7 +128,7 @@ impl TickleSender {
             Some(socket) => socket,
             None => open(self.address)?,
         };
-        self.send(&socket, may);
+        self.send(&socket, may_send);
 
         // Keep the socket until the round ends, because opening one is costly.
         self.socket = (!self.left.is_empty()).then_some(socket);
@@ -135,8 +138,8 @@ impl TickleSender {
     /// Chooses the connections of the next round. `present` returns the client address of each open
     /// connection.
     fn begin_round(&mut self, present: impl FnOnce() -> Vec<IpAddr>) {
-        self.begun += 1;
-        if self.begun > ROUNDS.len() {
+        self.rounds_started += 1;
+        if self.rounds_started > ROUNDS.len() {
             return self.left.extend(std::mem::take(&mut self.deferred));
         }
 
@@ -144,7 +147,7 @@ impl TickleSender {
         self.left = (self.orphans)();
         self.left
             .retain(|connection| connection.client.is_ipv4() == self.address.is_ipv4());
-        if self.begun == 1 || self.left.len() < RUSH {
+        if self.rounds_started == 1 || self.left.len() < DEFERRAL_CONNECTIONS_MIN {
             return;
         }
 
@@ -169,13 +172,13 @@ impl TickleSender {
     /// Returns the start of the next round, counted from the unblocking.
     pub(crate) fn next_round(&self) -> Option<Duration> {
         ROUNDS
-            .get(self.begun)
+            .get(self.rounds_started)
             .copied()
             .or_else(|| self.deferred.first().map(|_| LATE_ROUND))
     }
 
-    fn send(&mut self, socket: &Socket, may: &dyn Fn() -> bool) {
-        for _ in 0..TURN_MAX {
+    fn send(&mut self, socket: &Socket, may_send: &dyn Fn() -> bool) {
+        for _ in 0..BATCH_MAX {
             let Some(connection) = self.left.last() else {
                 return;
             };
@@ -186,7 +189,7 @@ impl TickleSender {
             });
 
             for numbers in NUMBERS {
-                if !may() {
+                if !may_send() {
                     return;
                 }
 
@@ -206,11 +209,11 @@ impl TickleSender {
 }
 
 /// Sends all rounds for an address that this host serves. It blocks for some seconds, and sends
-/// only while `may` holds.
+/// only while `may_send` holds.
 pub fn tickle_clients(
     address: IpAddr,
     earlier: impl Fn() -> Vec<ConnectionTuple> + Send + Sync + 'static,
-    may: &dyn Fn() -> bool,
+    may_send: &dyn Fn() -> bool,
 ) -> io::Result<()> {
     const PAUSE: Duration = Duration::from_millis(25);
     /// Enough for a full list. It ends the work if the buffers never empty.
@@ -220,9 +223,9 @@ pub fn tickle_clients(
     let began = Instant::now();
     while (sender.is_sending() || sender.next_round().is_some())
         && began.elapsed() < TIME_MAX
-        && may()
+        && may_send()
     {
-        sender.send_due(began.elapsed(), may)?;
+        sender.send_due(began.elapsed(), may_send)?;
         std::thread::sleep(PAUSE);
     }
 
@@ -237,7 +240,7 @@ fn is_buffer_full(error: &io::Error) -> bool {
 /// Opens a socket that sends whole packets from the address.
 pub(crate) fn open(address: IpAddr) -> io::Result<Socket> {
     let domain = Domain::for_address(SocketAddr::new(address, 0));
-    let socket = Socket::new(domain, Type::RAW, Some(Protocol::from(HEADER_GIVEN)))?;
+    let socket = Socket::new(domain, Type::RAW, Some(Protocol::from(IPPROTO_RAW)))?;
     socket.set_nonblocking(true)?;
     // Bind, so that the kernel routes the segments like other packets from the address.
     socket.bind(&SockAddr::from(SocketAddr::new(address, 0)))?;
@@ -254,14 +257,14 @@ fn packet(address: IpAddr, connection: ConnectionTuple, numbers: (u32, u32)) -> 
             [
                 &fixed[..],
                 &DO_NOT_FRAGMENT,
-                &[HOPS, TCP, 0, 0],
+                &[HOP_LIMIT, TCP, 0, 0],
                 &from.octets(),
                 &to.octets(),
             ]
             .concat()
         }
         (from, to) => {
-            let fixed = [0x60, 0, 0, 0, 0, TCP_LENGTH, TCP, HOPS];
+            let fixed = [0x60, 0, 0, 0, 0, TCP_LENGTH, TCP, HOP_LIMIT];
             [&fixed[..], &octets(from), &octets(to)].concat()
         }
     };
@@ -426,14 +429,14 @@ mod tests {
         });
         let mut tickling = TickleSender::new("192.0.2.7".parse().unwrap(), orphans);
         let send_checks = Cell::new(0);
-        let may = || {
+        let may_send = || {
             send_checks.set(send_checks.get() + 1);
             false
         };
 
         for millis in [0, 25, 699, 700, 725, 2_500, 2_525, 60_000] {
             tickling
-                .send_due(Duration::from_millis(millis), &may)
+                .send_due(Duration::from_millis(millis), &may_send)
                 .unwrap();
         }
         assert_eq!(

@@ -2,7 +2,7 @@
 //! traffic of the host is affected.
 
 use crate::netlink::fence::rules::RELAY_PREFIX;
-use crate::netlink::kernel::route_message::RouteMessage;
+use crate::netlink::kernel::interface_message::InterfaceMessage;
 use crate::netlink::kernel::routing_message::{
     FRA_FWMARK, FRA_IIFNAME, FRA_OIFNAME, FRA_PRIORITY, FRA_TABLE, RTA_METRICS, RTA_OIF,
     RTM_DELRULE, RTM_NEWROUTE, RTM_NEWRULE, RawMessage, Selector, family, host_prefix,
@@ -92,6 +92,7 @@ pub(super) fn add(name: &str, index: u32, is_ipv6: bool) -> io::Result<()> {
         // The floating IP is on no interface of a former owner.
         through_device(incoming, RouteType::Local, RouteScope::Host, all),
     ];
+
     let mut changes = routes.into_iter().chain(rules(RTM_NEWRULE, name, is_ipv6));
     changes.try_for_each(|change| unless_present(socket.change(change, NLM_F_CREATE | NLM_F_EXCL)))
 }
@@ -164,13 +165,15 @@ fn link_settings(index: u32) -> RawMessage {
         )
 }
 
-fn device_address(index: u32) -> RouteMessage {
+fn device_address(index: u32) -> InterfaceMessage {
     let address = IpAddr::V4(DEVICE_ADDRESS);
     let mut message = AddressMessage::default();
-    (message.header.family, message.header.prefix_len) = (family(address), host_prefix(address));
-    (message.header.scope, message.header.index) = (AddressScope::Host, index);
+    message.header.family = family(address);
+    message.header.prefix_len = host_prefix(address);
+    message.header.scope = AddressScope::Host;
+    message.header.index = index;
     message.attributes.push(AddressAttribute::Local(address));
-    RouteMessage::NewAddress(message)
+    InterfaceMessage::NewAddress(message)
 }
 
 fn attribute(kind: u16, value: Vec<u8>) -> Vec<u8> {
@@ -181,11 +184,8 @@ fn attribute(kind: u16, value: Vec<u8>) -> Vec<u8> {
 }
 
 fn unless_present(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| {
-        if is_errno(&error, Errno::EXIST) {
-            Ok(())
-        } else {
-            Err(error)
-        }
-    })
+    match result {
+        Err(error) if is_errno(&error, Errno::EXIST) => Ok(()),
+        other => other,
+    }
 }

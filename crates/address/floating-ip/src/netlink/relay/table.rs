@@ -126,15 +126,15 @@ fn packets_of_counter(part: ExpressionAttribute) -> Option<u64> {
     else {
         return None;
     };
+    if expression_type != COUNTER {
+        return None;
+    }
 
     let mut number = [0; size_of::<u64>()];
     let is_packets =
         |it: &&DefaultNla| it.kind() == NFTA_COUNTER_PACKETS && it.value_len() == size_of::<u64>();
-    attributes
-        .iter()
-        .find(is_packets)
-        .filter(|_| expression_type == COUNTER)?
-        .emit_value(&mut number);
+    let packets = attributes.iter().find(is_packets)?;
+    packets.emit_value(&mut number);
     Some(u64::from_be_bytes(number))
 }
 

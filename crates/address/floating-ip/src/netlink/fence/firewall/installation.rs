@@ -34,14 +34,14 @@ pub(super) const FAMILIES: [NetfilterProtoFamily; 3] = [
 impl Firewall {
     /// Recreates the rules in the blocked state.
     pub(in crate::netlink) fn rebuild(&mut self) -> io::Result<()> {
-        match self.make(true) {
+        match self.create_rules(true) {
             // The kernel is older than Linux 5.16, or built without the egress hook.
             Err(error)
                 if is_errno(&error, Errno::OPNOTSUPP) || is_errno(&error, Errno::AFNOSUPPORT) =>
             {
-                self.make(false)?;
+                self.create_rules(false)?;
             }
-            made => made?,
+            created => created?,
         }
 
         if self.verify()? {
@@ -54,10 +54,11 @@ impl Firewall {
         }
     }
 
-    fn make(&mut self, has_egress: bool) -> io::Result<()> {
+    fn create_rules(&mut self, has_egress: bool) -> io::Result<()> {
         self.select_tables(has_egress);
         let mut rule_set = self.rule_set.lock();
         rule_set.read_leftovers()?;
+
         let mut batch = Vec::new();
         for table in &*self.tables {
             match self.intact_shared_table(&mut rule_set, table)? {
@@ -65,7 +66,7 @@ impl Firewall {
                 None => {
                     batch.extend(self.replace_table(table));
                     if self.placement.is_shared() {
-                        // the other addresses of this table lose their rules
+                        // The other addresses of this table lose their rules.
                         rule_set.begin_period();
                     }
                 }
@@ -99,12 +100,12 @@ impl Firewall {
     ) -> io::Result<Option<Vec<RuleLabel>>> {
         let name = self.placement.table(table.family);
         if !self.placement.is_shared()
-            || nftables::is_dormant(&mut rule_set.line, table.family, name)?
+            || nftables::is_dormant(&mut rule_set.socket, table.family, name)?
         {
             return Ok(None);
         }
 
-        let rules = nftables::labels(&mut rule_set.line, table.family, name)?;
+        let rules = nftables::labels(&mut rule_set.socket, table.family, name)?;
         let is_intact = |chain: &Chain| {
             let mut of_chain = rules
                 .iter()
@@ -157,9 +158,9 @@ impl Firewall {
         if !self.placement.is_shared() {
             let shared = Placement::shared(self.address, &self.interface);
             for family in FAMILIES {
-                let rules = nftables::labels(&mut rule_set.line, family, shared.table(family))?;
+                let rules = nftables::labels(&mut rule_set.socket, family, shared.table(family))?;
                 nftables::commit(
-                    &mut rule_set.line,
+                    &mut rule_set.socket,
                     None,
                     leave_base_chains(family, &rules, self.address),
                 )?;
@@ -183,10 +184,15 @@ impl Firewall {
 
     /// Whether the kernel has a set of this address, and thus rules that can be unblocked.
     pub(super) fn exists(&self) -> io::Result<bool> {
-        let line = &mut self.rule_set.lock().line;
+        let socket = &mut self.rule_set.lock().socket;
         let set = self.placement.object(UNBLOCKED_SET);
         for table in &*self.tables {
-            if nftables::has_set(line, table.family, self.placement.table(table.family), &set)? {
+            if nftables::has_set(
+                socket,
+                table.family,
+                self.placement.table(table.family),
+                &set,
+            )? {
                 return Ok(true);
             }
         }
@@ -196,7 +202,7 @@ impl Firewall {
     /// Whether the tables contain exactly the expected rules, in order, apart from the rules of
     /// other addresses.
     pub(in crate::netlink) fn is_complete(&self) -> io::Result<bool> {
-        let line = &mut self.rule_set.lock().line;
+        let socket = &mut self.rule_set.lock().socket;
         let deadline = self.placement.object(DEADLINE);
         let is_of_another = |rule: &RuleLabel| {
             if is_base_chain(&rule.chain) {
@@ -218,13 +224,13 @@ impl Firewall {
                 .map(|rule| (self.placement.object(rule.chain), self.comment(rule)))
                 .collect();
 
-            // stable sort: keeps the order within a chain
+            // The sort is stable, so it keeps the order within a chain.
             wanted.sort_by(|one, other| one.0.cmp(&other.0));
-            let found = nftables::labels(line, family, name)?.into_iter();
+            let found = nftables::labels(socket, family, name)?.into_iter();
             let found = found.filter(|rule| rule.chain != deadline && !is_of_another(rule));
             let mut found: Vec<_> = found.map(|rule| (rule.chain, rule.comment)).collect();
             found.sort_by(|one, other| one.0.cmp(&other.0));
-            if found != wanted || nftables::is_dormant(line, family, name)? {
+            if found != wanted || nftables::is_dormant(socket, family, name)? {
                 return Ok(false);
             }
         }
@@ -311,7 +317,7 @@ fn remove_table(
     name: &str,
 ) -> io::Result<()> {
     let delete = NfTablesMessage::DeleteTable(nftables::named(name));
-    match nftables::commit(&mut rule_set.line, None, vec![(family, delete, 0)]) {
+    match nftables::commit(&mut rule_set.socket, None, vec![(family, delete, 0)]) {
         Err(error) if !is_errno(&error, Errno::NOENT) => Err(error),
         _ => Ok(()),
     }

@@ -78,7 +78,12 @@ fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
     let own = format!("{OWN_PREFIX}{name}");
     let mut changes = Vec::new();
     for family in FAMILIES {
-        changes.extend(removals(&mut rule_set.lock().line, family, &own, address)?);
+        changes.extend(removals(
+            &mut rule_set.lock().socket,
+            family,
+            &own,
+            address,
+        )?);
     }
 
     let has_rules = !changes.is_empty();
@@ -110,7 +115,7 @@ fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
 
 /// Returns the changes that remove an address from the tables of one family.
 fn removals(
-    line: &mut NetlinkSocket,
+    socket: &mut NetlinkSocket,
     family: NetfilterProtoFamily,
     own: &str,
     address: IpAddr,
@@ -119,11 +124,11 @@ fn removals(
     let mut changes = Vec::new();
 
     let is_candidate = |table: &&String| *table == own || shared.is_table_on_any_interface(table);
-    for table in nftables::table_names(line, family)?
+    for table in nftables::table_names(socket, family)?
         .iter()
         .filter(is_candidate)
     {
-        let rules = nftables::labels(line, family, table)?;
+        let rules = nftables::labels(socket, family, table)?;
         let is_entry = |rule: &RuleLabel| rule.gated_address() == Some(address);
         let is_of_address = |rule: &RuleLabel| is_entry(rule) || shared.owns_chain(&rule.chain);
 

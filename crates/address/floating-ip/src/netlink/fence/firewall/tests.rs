@@ -246,7 +246,7 @@ fn addresses_are_unblocked_in_shared_transactions() {
         let firewalls: Vec<_> = (1..=60).map(establish).collect();
         let mut addresses: Vec<(_, WindowSource<'_>)> =
             firewalls.iter().map(|it| (it, &a_window as _)).collect();
-        let generation = || read_generation(&mut firewalls[0].rule_set.lock().line).unwrap();
+        let generation = || read_generation(&mut firewalls[0].rule_set.lock().socket).unwrap();
         addresses[6].1 = &|| None;
         let before = generation();
         assert_eq!(

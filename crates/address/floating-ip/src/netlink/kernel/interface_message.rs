@@ -1,4 +1,4 @@
-//! The messages of `NETLINK_ROUTE` that this program uses.
+//! The messages of `NETLINK_ROUTE` about interfaces, their addresses, and local delivery.
 //!
 //! The library's own message type decodes every attribute of every kind of link. That code has
 //! 400 kB, and an attribute that a newer kernel has changed would fail the whole response.
@@ -68,7 +68,7 @@ impl Link {
 
 /// A request or a response.
 #[derive(Debug, Clone)]
-pub(crate) enum RouteMessage {
+pub(crate) enum InterfaceMessage {
     /// Asks for an interface by its name, or else by its index.
     GetLink(Link),
     NewLink(Link),
@@ -80,7 +80,7 @@ pub(crate) enum RouteMessage {
     NewRoute(RouteHeader),
 }
 
-impl RouteMessage {
+impl InterfaceMessage {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut append = |part: &dyn Emitable| {
@@ -116,7 +116,7 @@ impl RouteMessage {
     }
 }
 
-impl NetlinkSerializable for RouteMessage {
+impl NetlinkSerializable for InterfaceMessage {
     fn message_type(&self) -> u16 {
         match self {
             Self::GetLink(_) => RTM_GETLINK,
@@ -139,7 +139,7 @@ impl NetlinkSerializable for RouteMessage {
     }
 }
 
-impl NetlinkDeserializable for RouteMessage {
+impl NetlinkDeserializable for InterfaceMessage {
     type Error = DecodeError;
     fn deserialize(header: &NetlinkHeader, payload: &[u8]) -> Result<Self, DecodeError> {
         match header.message_type {
@@ -232,7 +232,8 @@ mod tests {
     fn assignment(ip: &str) -> AddressMessage {
         let mut message = AddressMessage::default();
         let ip = ip.parse().unwrap();
-        (message.header.index, message.header.prefix_len) = (7, 24);
+        message.header.index = 7;
+        message.header.prefix_len = 24;
         message.attributes = vec![AddressAttribute::Address(ip), AddressAttribute::Local(ip)];
         message
     }
@@ -246,7 +247,7 @@ mod tests {
                 // four bytes, like an address
                 .insert(1, AddressAttribute::Label("eth".to_owned()));
             assert_eq!(
-                address(&RouteMessage::NewAddress(labelled).encode()).unwrap(),
+                address(&InterfaceMessage::NewAddress(labelled).encode()).unwrap(),
                 expected
             );
         }
@@ -256,9 +257,9 @@ mod tests {
         #![proptest_config(config())]
 
         #[test]
-        fn fuzz_addresses(bytes in mutated(vec![RouteMessage::NewAddress(assignment("192.0.2.7")).encode()])) {
+        fn fuzz_addresses(bytes in mutated(vec![InterfaceMessage::NewAddress(assignment("192.0.2.7")).encode()])) {
             if let Ok(message) = address(&bytes) {
-                prop_assert_eq!(address(&RouteMessage::NewAddress(message.clone()).encode()).ok(), Some(message));
+                prop_assert_eq!(address(&InterfaceMessage::NewAddress(message.clone()).encode()).ok(), Some(message));
             }
         }
 
