@@ -40,68 +40,74 @@ pub(crate) fn choose<'a>(
     tried: &[UpstreamName],
     turns: &RoundRobin,
 ) -> Option<&'a Upstream> {
-    let among = |takes: &dyn Fn(&Upstream) -> bool| {
+    let choose_among = |is_eligible: &dyn Fn(&Upstream) -> bool| {
         table.tiers(selection, ip).find_map(|tier| {
-            let upstreams = tier.iter().map(|index| &table.upstreams[*index]);
-            let left =
-                upstreams.filter(|upstream| !tried.contains(&upstream.name) && takes(upstream));
-            let chosen = one_of(left.clone(), selection, client, turns)?;
+            let candidates = tier
+                .iter()
+                .map(|index| &table.upstreams[*index])
+                .filter(|upstream| !tried.contains(&upstream.name) && is_eligible(upstream));
+            let chosen = by_policy(candidates.clone(), selection, client, turns)?;
 
             // A hash promises the same upstream, so its requests wait.
-            if has_room(chosen) || selection.balance == Balance::IpHash {
+            if has_free_slot(chosen) || selection.balance == Balance::IpHash {
                 return Some(chosen);
             }
 
-            one_of(
-                left.filter(|upstream| has_room(upstream)),
-                selection,
-                client,
-                turns,
-            )
-            .or(Some(chosen))
+            // If the whole tier is full, the request waits at its first choice.
+            let free = candidates.filter(|upstream| has_free_slot(upstream));
+            Some(by_policy(free, selection, client, turns).unwrap_or(chosen))
         })
     };
-    if !table.ejects() {
-        return among(&|_| true);
+
+    let is_not_ejected = |upstream: &Upstream| !upstream.load.outlier_detector.is_ejected();
+    if table.ejects()
+        && let Some(upstream) = choose_among(&is_not_ejected)
+    {
+        return Some(upstream);
     }
-    among(&|upstream| !upstream.load.outlier_detector.is_ejected()).or_else(|| among(&|_| true))
+
+    choose_among(&|_| true)
 }
 
-fn has_room(upstream: &Upstream) -> bool {
+fn has_free_slot(upstream: &Upstream) -> bool {
     upstream
         .slots
         .as_ref()
         .is_none_or(|(_, slots)| slots.available_permits() > 0)
 }
 
-fn one_of<'a>(
-    left: impl Iterator<Item = &'a Upstream> + Clone,
+/// Chooses among the upstreams of one tier by the route's `balance`.
+fn by_policy<'a>(
+    candidates: impl Iterator<Item = &'a Upstream> + Clone,
     selection: &Selection,
     client: &[u8],
     turns: &RoundRobin,
 ) -> Option<&'a Upstream> {
     // Fast path: usually all weights are equal and no upstream is in slow start.
-    let alike = !selection.is_uneven
-        && left
+    let has_equal_weights = !selection.is_uneven
+        && candidates
             .clone()
             .all(|upstream| upstream.load.slow_start_state.share().is_none());
 
     match selection.balance {
-        Balance::First => left.clone().next(),
-        Balance::IpHash if alike => by_hash(left, client),
-        Balance::IpHash => by_weighted_hash(left, client),
-        Balance::RoundRobin if alike => {
-            let count = u32::try_from(left.clone().count()).unwrap_or(u32::MAX);
-            left.clone().nth(turns.next().checked_rem(count)? as usize)
+        Balance::First => candidates.clone().next(),
+        Balance::IpHash if has_equal_weights => by_hash(candidates, client),
+        Balance::IpHash => by_weighted_hash(candidates, client),
+        Balance::RoundRobin if has_equal_weights => {
+            let count = u32::try_from(candidates.clone().count()).unwrap_or(u32::MAX);
+            candidates
+                .clone()
+                .nth(turns.next().checked_rem(count)? as usize)
         }
-        Balance::RoundRobin => by_weighted_turn(left, turns.next()),
+        Balance::RoundRobin => by_weighted_turn(candidates, turns.next()),
         Balance::LeastConn => {
             // The fewest connections relative to weight. Cross-multiplication avoids a division.
-            left.min_by(|one, other| {
-                let burden =
-                    |upstream: &Upstream| f64::from(upstream.load.open.load(Ordering::Relaxed) + 1);
-                let of = |one: &Upstream, other: &Upstream| burden(one) * share(other);
-                of(one, other).total_cmp(&of(other, one))
+            let load =
+                |upstream: &Upstream| f64::from(upstream.load.open.load(Ordering::Relaxed) + 1);
+            candidates.min_by(|one, other| {
+                let one_load = load(one) * share(other);
+                let other_load = load(other) * share(one);
+                one_load.total_cmp(&other_load)
             })
         }
     }
@@ -151,6 +157,7 @@ fn by_weighted_hash<'a>(
         let part = rendezvous::score(upstream.name.as_str(), key);
         rendezvous::fraction(part) < share
     });
+
     rendezvous::choose_weighted(warm, |upstream| address_and_weight(upstream), key).or_else(|| {
         rendezvous::choose_weighted(candidates, |upstream| address_and_weight(upstream), key)
     })
@@ -166,15 +173,18 @@ fn by_weighted_turn<'a>(
     candidates: impl Iterator<Item = &'a Upstream> + Clone,
     turn: u32,
 ) -> Option<&'a Upstream> {
-    const GOLDEN: f64 = 0.618_033_988_749_894_9;
+    const INVERSE_GOLDEN_RATIO: f64 = 0.618_033_988_749_894_9;
     let total: f64 = candidates.clone().map(share).sum();
-    let mut at = (f64::from(turn) * GOLDEN).fract() * total;
-    let last = candidates.clone().last();
-    let mut candidates = candidates;
-    candidates
-        .find(|upstream| {
-            at -= share(upstream);
-            at < 0.0
-        })
-        .or(last)
+    let mut at = (f64::from(turn) * INVERSE_GOLDEN_RATIO).fract() * total;
+
+    // Rounding can leave a remainder, which belongs to the last candidate.
+    let mut chosen = None;
+    for upstream in candidates {
+        chosen = Some(upstream);
+        at -= share(upstream);
+        if at < 0.0 {
+            break;
+        }
+    }
+    chosen
 }

@@ -1,15 +1,21 @@
 //! The rule for every close that neither end has asked for: **closing a working connection needs
 //! proof**.
 //!
-//! | cause | proof | place |
-//! |---|---|---|
-//! | the address has left | the lease has ended, and no relay keeps the connection | `accept/group.rs` |
-//! | the upstream is gone | its probes cannot connect, and none of its open connections acknowledges a packet | `balance/loss.rs` |
-//! | the upstream hangs | no probe and no tunnel has got a byte for a minute | `balance/loss.rs` |
-//! | the room or its media has moved | the cluster has agreed on that | `balance/live_rooms.rs` |
-//! | one end is silent | a timeout of the specification has passed | `accept/client_io.rs`, `tunnel.rs`, `respond/body.rs` |
-//! | the node is full | a much smaller client has sent a request, and no connection with less [`Work`] can give way | `accept/fair_share.rs` |
-//! | a client holds too much memory | it was slowed down, and has no connection with less [`Work`] that holds any | `runtime/memory.rs` |
+//! Each cause has its proof:
+//!
+//! - **The address has left** (`accept/group.rs`): the lease has ended, and no relay keeps the
+//!   connection.
+//! - **The upstream is gone** (`balance/loss.rs`): its probes cannot connect, and none of its open
+//!   connections acknowledges a packet.
+//! - **The upstream hangs** (`balance/loss.rs`): no probe and no tunnel has got a byte for a
+//!   minute.
+//! - **The room or its media has moved** (`balance/live_rooms.rs`): the cluster has agreed on that.
+//! - **One end is silent** (`accept/client_io.rs`, `tunnel.rs`, `respond/body.rs`): a timeout of
+//!   the specification has passed.
+//! - **The node is full** (`accept/fair_share.rs`): a much smaller client has sent a request, and
+//!   no connection with less [`Work`] can give way.
+//! - **A client holds too much memory** (`runtime/memory.rs`): it was slowed down, and has no
+//!   connection with less [`Work`] that holds any.
 
 /// What a close would interrupt. Under pressure, the connection with the least gives way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

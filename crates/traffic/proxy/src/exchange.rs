@@ -78,7 +78,7 @@ pub(crate) struct Exchange {
     pub(crate) route: usize,
     pub(crate) request: UpstreamRequest,
     pub(crate) began: Instant,
-    pub(crate) attached: ResponseGuards,
+    pub(crate) guards: ResponseGuards,
     pub(crate) finish: ResponseFinalizer,
     /// Whether the current attempt has already counted as a failure of its upstream.
     pub(crate) has_failed: Cell<bool>,
@@ -123,50 +123,56 @@ impl Exchange {
         )
     }
 
+    /// Returns an upstream's response, or else the response for the error.
     pub(crate) async fn answer(mut self: Box<Self>) -> Response<ResponseBody> {
         let table = Arc::clone(&self.table);
+
+        // A client that leaves drops this future, and the guard then counts the request.
         let mut guard = AbandonGuard {
             exchange: &mut self,
             has_ended: false,
         };
-        let mut answered = guard.exchange.exchange(&table).await;
+        let mut answered = guard.exchange.try_upstreams(&table).await;
         if answered.is_err()
             && let Some(newer) = guard.exchange.table_for_retry()
         {
-            answered = Box::pin(guard.exchange.exchange(&newer)).await;
+            answered = Box::pin(guard.exchange.try_upstreams(&newer)).await;
         }
         guard.has_ended = true;
         drop(guard);
 
         // Interim responses must be written before hyper gets the final one.
-        poll_fn(|_| self.attached.waiting.outbox.poll_flushed()).await;
+        poll_fn(|_| self.guards.timeouts.outbox.poll_flushed()).await;
 
         let is_page_view = answered.is_err() && is_page_view(&self.request);
         let Self {
             route,
-            mut attached,
+            mut guards,
             mut finish,
             ..
         } = *self;
 
         let response = match answered {
             Ok(UpstreamResponse { response, from }) => {
-                let silence = table.routes[route].body_idle_timeout;
+                let idle_timeout = table.routes[route].body_idle_timeout;
                 let mut response =
-                    response.map(|()| ResponseBody::upstream(from, silence, attached));
-                if silence == streams::DEFAULT_TIMEOUT && streams::may_be_quiet(response.headers())
+                    response.map(|()| ResponseBody::upstream(from, idle_timeout, guards));
+
+                // gRPC and event streams time out only if the operator has changed the default.
+                if idle_timeout == streams::DEFAULT_TIMEOUT
+                    && streams::may_be_quiet(response.headers())
                 {
                     response.body_mut().allow_silence();
                 }
                 response
             }
             Err(problem) => {
-                if let Some((key, outcome)) =
-                    finish.outcome_key.take().zip(Outcome::of_error(&problem))
+                if let Some(key) = finish.outcome_key.take()
+                    && let Some(outcome) = Outcome::of_error(&problem)
                 {
                     finish.core.outcomes.record(key, outcome);
                 }
-                attached.log_error(&problem);
+                guards.log_error(&problem);
 
                 let error = if is_page_view {
                     error_page::built_in(&problem)
@@ -177,30 +183,44 @@ impl Exchange {
                     &finish.core,
                     &table.routes[route],
                     error,
-                    attached,
+                    guards,
                 ))
                 .await
             }
         };
+
         finish.finish(&table, response)
     }
 
     /// Returns the current table if a failed request can follow its room away from a lost upstream.
     fn table_for_retry(&self) -> Option<Arc<RoutingTable>> {
         let is_given_up = self
-            .attached
+            .guards
             .upstream
             .as_ref()
             .is_some_and(|opened| *opened.load.given_up.borrow());
-        let table = (is_given_up && self.request.room.is_some() && self.is_repeatable())
-            .then(|| self.finish.core.table())?;
-        (table.routes.get(self.route)?.name == self.table.routes[self.route].name).then_some(table)
+        let may_follow = is_given_up && self.request.room.is_some() && self.is_repeatable();
+        if !may_follow {
+            return None;
+        }
+
+        // A new specification may have put another route at this index.
+        let table = self.finish.core.table();
+        let is_same_route =
+            table.routes.get(self.route)?.name == self.table.routes[self.route].name;
+        is_same_route.then_some(table)
     }
 
-    async fn exchange(&mut self, table: &RoutingTable) -> Result<UpstreamResponse, RequestError> {
+    /// Tries upstreams in turn, until one responds or a retry is unsafe or exceeds the budget.
+    async fn try_upstreams(
+        &mut self,
+        table: &RoutingTable,
+    ) -> Result<UpstreamResponse, RequestError> {
         let route = &table.routes[self.route];
         let core = Rc::clone(&self.finish.core);
-        let mut fixed = match (self.request.room, &self.request.affinity) {
+
+        // A room or the client's affinity takes precedence over load balancing.
+        let mut pinned = match (self.request.room, &self.request.affinity) {
             (Some(room), _) => Some(Box::pin(self.upstream_of_room(table, route, room)).await?),
             (None, Some(affinity)) => Box::pin(affinity.upstream(&core, table, route)).await,
             (None, None) => None,
@@ -209,67 +229,22 @@ impl Exchange {
 
         let mut tried: Vec<UpstreamName> = Vec::new();
         // The room lookup does not count towards the upstream's time.
-        let mut asked_at = if fixed.is_some() {
+        let mut asked_at = if pinned.is_some() {
             Instant::now()
         } else {
             self.began
         };
 
         while tried.len() < ATTEMPTS_MAX {
-            let next = if let Some(fixed) = fixed.take() {
-                fixed
+            let next = if let Some(pinned) = pinned.take() {
+                pinned
             } else if self.request.room.is_some() {
                 // A room lives on one upstream. Trying another would split it.
                 return Err(RequestError::RoomUnavailable);
             } else {
-                let none = if tried.is_empty() {
-                    RequestError::NoUpstream
-                } else {
-                    RequestError::Unreachable
-                };
-                let ip = self
-                    .finish
-                    .context
-                    .group
-                    .authority
-                    .as_ref()
-                    .map(|authority| authority.ip());
-
-                let key = self
-                    .request
-                    .choice
-                    .as_ref()
-                    .and_then(|choice| choice.hash_key.as_ref());
-                choose(
-                    table,
-                    &route.selection,
-                    ip,
-                    key.unwrap_or(&self.request.address).as_bytes(),
-                    &tried,
-                    &core.turns,
-                )
-                .ok_or(none)?
+                self.choose_upstream(table, route, &tried)?
             };
-
-            self.attached.upstream = Some(next.load.open(false));
-            self.has_failed.set(false);
-
-            if let Some(key) = &mut self.finish.outcome_key {
-                key.scope = OutcomeScope::Requests {
-                    route: route.id,
-                    upstream: Some(next.id),
-                };
-            }
-
-            self.name_upstream(next);
-            if let Some(logged) = self
-                .attached
-                .counting
-                .as_mut()
-                .and_then(|counting| counting.logged.as_mut())
-            {
-                logged.0.upstream = Some(next.name.clone());
-            }
+            self.begin_attempt(route, next);
 
             if next.slots.is_some() {
                 Box::pin(self.wait_for_slot(route, next)).await?;
@@ -293,19 +268,19 @@ impl Exchange {
                                 next,
                                 &mut answered.response,
                             );
-                            self.attached.sid = affinity.recorder(&core, next);
+                            self.guards.sid = affinity.recorder(&core, next);
                         }
                         return Ok(answered);
                     }
                     UpstreamResult::RoomMoved(room) => {
-                        fixed = Some(Box::pin(self.upstream_of_room(table, route, room)).await?);
+                        pinned = Some(Box::pin(self.upstream_of_room(table, route, room)).await?);
                     }
                 },
                 // Ports are used up for one address at a time, so another upstream may work.
                 Err(error @ (AttemptError::Unreached | AttemptError::Shortage(_))) => {
                     match error {
                         AttemptError::Shortage(LocalShortage::Ports) => {
-                            core.monitor.count_port_shortage()
+                            core.monitor.count_port_shortage();
                         }
                         AttemptError::Shortage(LocalShortage::Descriptors) => {}
                         _ => self.record_failure(next),
@@ -332,22 +307,59 @@ impl Exchange {
         Err(RequestError::Unreachable)
     }
 
+    /// Chooses an upstream by load balancing, among those that the request has not tried.
+    fn choose_upstream<'t>(
+        &self,
+        table: &'t RoutingTable,
+        route: &'t Route,
+        tried: &[UpstreamName],
+    ) -> Result<&'t Upstream, RequestError> {
+        let ip = self.finish.context.group.floating_ip();
+        let choice = self.request.choice.as_ref();
+        let hash_key = choice.and_then(|choice| choice.hash_key.as_ref());
+        let key = hash_key.unwrap_or(&self.request.address).as_bytes();
+        let turns = &self.finish.core.turns;
+
+        match choose(table, &route.selection, ip, key, tried, turns) {
+            Some(upstream) => Ok(upstream),
+            None if tried.is_empty() => Err(RequestError::NoUpstream),
+            None => Err(RequestError::Unreachable),
+        }
+    }
+
+    /// Attributes the request to this upstream: in its load, the outcomes and the access log.
+    fn begin_attempt(&mut self, route: &Route, upstream: &Upstream) {
+        self.guards.upstream = Some(upstream.load.open(false));
+        self.has_failed.set(false);
+
+        if let Some(key) = &mut self.finish.outcome_key {
+            key.scope = OutcomeScope::Requests {
+                route: route.id,
+                upstream: Some(upstream.id),
+            };
+        }
+
+        self.name_upstream(upstream);
+        if let Some(record) = self.guards.log_record() {
+            record.upstream = Some(upstream.name.clone());
+        }
+    }
+
     /// Waits for a place within the upstream's `connections_max`.
     async fn wait_for_slot(
         &mut self,
         route: &Route,
         upstream: &Upstream,
     ) -> Result<(), RequestError> {
-        let (Some((_, slots)), Some(guard)) = (&upstream.slots, &mut self.attached.upstream) else {
+        let (Some((_, slots)), Some(guard)) = (&upstream.slots, &mut self.guards.upstream) else {
             return Ok(());
         };
-        let slot =
-            tokio::time::timeout(route.response_timeout, Arc::clone(slots).acquire_owned()).await;
-        guard.slot = Some(
-            slot.ok()
-                .and_then(Result::ok)
-                .ok_or(RequestError::UpstreamFull)?,
-        );
+
+        let acquire = Arc::clone(slots).acquire_owned();
+        let Ok(Ok(slot)) = tokio::time::timeout(route.response_timeout, acquire).await else {
+            return Err(RequestError::UpstreamFull);
+        };
+        guard.slot = Some(slot);
         Ok(())
     }
 
@@ -386,24 +398,15 @@ impl Exchange {
         route: &'a Route,
         room: RoomKey,
     ) -> Result<&'a Upstream, RequestError> {
-        let ip = self
-            .finish
-            .context
-            .group
-            .authority
-            .as_ref()
-            .map(|authority| authority.ip());
-
-        RoomLookup {
+        let lookup = RoomLookup {
             core: &self.finish.core,
-            ip,
+            ip: self.finish.context.group.floating_ip(),
             table,
             route,
             room,
             client: ClientKey::of(self.request.client_ip),
-        }
-        .upstream()
-        .await
+        };
+        lookup.upstream().await
     }
 
     /// An attempt that ends when the room's upstream is given up. The client would otherwise wait
@@ -420,6 +423,8 @@ impl Exchange {
                 answered,
                 Err(AttemptError::Unreached | AttemptError::Lost(RequestError::Unreachable))
             );
+
+            // Wait for the verdict, so that the request can follow its room instead of failing.
             if is_unreachable && self.is_repeatable() && !upstream.load.is_lost() {
                 self.finish.core.suspect(upstream);
                 sleep_until(asked_at + VERDICT_WAIT).await;
@@ -428,10 +433,11 @@ impl Exchange {
         };
 
         let mut given_up = upstream.load.given_up.subscribe();
+        let is_gone = |given_up: &bool| *given_up && upstream.load.is_lost();
         tokio::select! {
             biased;
             answered = attempt => answered,
-            _ = given_up.wait_for(|given_up| *given_up && upstream.load.is_lost()) => Err(AttemptError::GivenUp),
+            _ = given_up.wait_for(is_gone) => Err(AttemptError::GivenUp),
         }
     }
 
@@ -446,9 +452,11 @@ impl Exchange {
         let core = Rc::clone(&self.finish.core);
         let pool = &core.pool;
 
-        let mut fresh = self.request.client.is_some() || upstream.target.proxy_protocol.is_some();
+        // A tunnel keeps its connection, and a PROXY header ties a connection to one client.
+        let mut needs_new_connection =
+            self.request.client.is_some() || upstream.target.proxy_protocol.is_some();
         loop {
-            let connection = if fresh {
+            let connection = if needs_new_connection {
                 let purpose = if self.request.client.is_some() {
                     Purpose::Upgrade
                 } else {
@@ -533,7 +541,9 @@ impl Exchange {
                     });
                 }
             }
-            fresh = true;
+
+            // The pooled connection was stale, which is no failure of the upstream.
+            needs_new_connection = true;
         }
     }
 
@@ -558,27 +568,28 @@ impl Exchange {
         let status = answered.response.status();
         let now = Instant::now();
         let duration = now.saturating_duration_since(asked_at);
-        if route
-            .failure_rule
-            .as_ref()
-            .is_some_and(|rule| rule.matches(status, self.waited(asked_at, now)))
+
+        if let Some(rule) = &route.failure_rule
+            && rule.matches(status, self.waited(asked_at, now))
         {
             self.record_failure(upstream);
         } else if !self.has_failed.get() {
             upstream.load.outlier_detector.record_success();
         }
 
-        let counts = RequestSample {
+        let sample = RequestSample {
             status: status.as_u16(),
             duration,
             bytes_in: 0,
             bytes_out: 0,
         };
-        upstream.tally.count(core.number, counts);
+        upstream.stats.count(core.number, sample);
+
         if status != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(UpstreamResult::Answered(answered));
         }
 
+        // The upstream may switch only to the protocol that the client requested.
         let UpstreamResponse { mut response, from } = answered;
         let agreed = response.headers().get(header::UPGRADE);
         let kind = self
@@ -599,7 +610,6 @@ impl Exchange {
             route.tunnel_idle_timeout,
             kind,
         );
-
         if let Some(room) = self.request.room
             && !self.request.has_body
             && core
@@ -611,7 +621,7 @@ impl Exchange {
             return Ok(UpstreamResult::RoomMoved(room));
         }
 
-        tunnel.inherit(self.attached.upstream.as_mut());
+        tunnel.inherit(self.guards.upstream.as_mut());
         tokio::task::spawn_local(tunnel.run(client, connection));
         headers::prepare_response(response.headers_mut(), true);
         Ok(UpstreamResult::Answered(UpstreamResponse {
@@ -622,15 +632,15 @@ impl Exchange {
 
     /// Whether the request asked for an upgrade to this protocol.
     fn has_requested(&self, kind: UpgradeKind, protocol: &HeaderValue) -> bool {
-        let is = |requested: &[u8]| protocol.as_bytes().eq_ignore_ascii_case(requested);
+        let is_protocol = |requested: &[u8]| protocol.as_bytes().eq_ignore_ascii_case(requested);
         match kind {
-            UpgradeKind::WebSocket => is(b"websocket"),
+            UpgradeKind::WebSocket => is_protocol(b"websocket"),
             UpgradeKind::Opaque => self
                 .request
                 .headers
                 .to_map()
                 .get(header::UPGRADE)
-                .is_some_and(|sent| is(sent.as_bytes())),
+                .is_some_and(|sent| is_protocol(sent.as_bytes())),
         }
     }
 }

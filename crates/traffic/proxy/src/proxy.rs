@@ -33,7 +33,7 @@ use kept::KeptGroup;
 use parking_lot::{Mutex, MutexGuard};
 use publication::ReviewQueue;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::broadcast;
@@ -69,7 +69,7 @@ struct Inner {
     clients: LastClients,
     /// Handles to all cores' listeners at the node's own addresses, kept until shutdown.
     address_listeners: Mutex<Vec<TcpListener>>,
-    no_more: CancellationToken,
+    accept_stop: CancellationToken,
     /// The listeners at the node's own addresses that are still open.
     open: TaskTracker,
     stop: CancellationToken,
@@ -93,32 +93,25 @@ impl Proxy {
         rooms: Arc<dyn RoomDirectory>,
     ) -> Result<Self, ProxyError> {
         let count = options.cores.max(1);
-        let of = |addresses: &[SocketAddr], scheme| {
-            addresses
-                .iter()
-                .map(move |at| (scheme, *at))
-                .collect::<Vec<_>>()
-        };
-        let own = [
-            of(&options.own, Scheme::Http),
-            of(&options.own_tls, Scheme::Https),
-        ]
-        .concat();
+        let http = options.own.iter().map(|at| (Scheme::Http, *at));
+        let https = options.own_tls.iter().map(|at| (Scheme::Https, *at));
+        let addresses: Vec<_> = http.chain(https).collect();
 
-        let mut listeners = listeners(&own, count)?;
+        let mut listeners = listeners(&addresses, count)?;
         let address_listeners = listeners
             .iter()
             .flatten()
             .map(|(_, listener)| listener.try_clone());
         let address_listeners = address_listeners.collect::<Result<Vec<_>, _>>()?;
+
         let tls = Arc::new(Tls::start(options.key_directory.clone())?);
-        let open = |path: &PathBuf| {
+        let start_log = |path: &PathBuf| {
             AccessLog::start(path).map_err(|source| ProxyError::AccessLog {
                 path: path.clone(),
                 source,
             })
         };
-        let access_log = options.access_log.as_ref().map(open).transpose()?;
+        let access_log = options.access_log.as_ref().map(start_log).transpose()?;
         options.private_paths = crate::respond::files::real_paths(&options.private_paths);
 
         let options = Arc::new(options);
@@ -130,12 +123,12 @@ impl Proxy {
         let sids = Arc::<SidTable>::default();
         let outcomes = Arc::<OutcomeMonitor>::default();
         let admission = Admission::new(Descriptors::now());
-        let no_more = CancellationToken::new();
+        let accept_stop = CancellationToken::new();
         let open = TaskTracker::new();
         let stop = CancellationToken::new();
 
         let (cores, receivers) = Cores::new(count);
-        for (number, given) in receivers.into_iter().enumerate() {
+        for (number, handed_over) in receivers.into_iter().enumerate() {
             let start = WorkerConfig {
                 options: Arc::clone(&options),
                 rooms: Arc::clone(&rooms),
@@ -148,12 +141,12 @@ impl Proxy {
                 passwords: Arc::clone(&passwords),
                 listeners: listeners.pop().unwrap_or_default(),
                 own: Arc::clone(&own),
-                given,
+                handed_over,
                 cores: cores.clone(),
                 admission: Arc::clone(&admission),
                 number,
                 access_log: access_log.clone(),
-                no_more: no_more.clone(),
+                accept_stop: accept_stop.clone(),
                 open: open.token(),
                 stop: stop.clone(),
             };
@@ -167,15 +160,11 @@ impl Proxy {
                 })?;
         }
 
-        let floating = Mutex::default();
-        let address_listeners = Mutex::new(address_listeners);
-
-        let connections = Arc::default();
         let inner = Inner {
             table,
             cores,
             own,
-            floating,
+            floating: Mutex::default(),
             admission,
             failures,
             outcomes,
@@ -188,10 +177,10 @@ impl Proxy {
                 cores: count,
                 ..TableStats::default()
             },
-            connections,
+            connections: Arc::default(),
             clients: LastClients::default(),
-            address_listeners,
-            no_more,
+            address_listeners: Mutex::new(address_listeners),
+            accept_stop,
             open,
             stop,
         };
@@ -259,12 +248,12 @@ impl Proxy {
     pub fn served(&self) -> Vec<(FloatingIpName, Token)> {
         let floating = self.floating();
         let held = floating.groups.iter().filter_map(|(ip, groups)| {
-            let authority = groups
+            let lease = groups
                 .keepable
-                .authority
+                .lease
                 .as_ref()
-                .filter(|authority| authority.holds())?;
-            Some((ip.clone(), authority.token()))
+                .filter(|lease| lease.holds())?;
+            Some((ip.clone(), lease.token()))
         });
         held.collect()
     }

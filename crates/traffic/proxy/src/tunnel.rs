@@ -93,44 +93,44 @@ enum Event {
     Upstream,
     Ended(EndReason),
     /// A deadline may have passed.
-    Look,
+    Timer,
 }
 
 /// A tunnel that is about to start. It is counted from its creation, so that it is never untracked.
 pub(crate) struct Tunnel {
     is_websocket: bool,
-    idle: Duration,
+    idle_timeout: Duration,
     phases: watch::Receiver<Phase>,
     given_up: watch::Receiver<bool>,
-    place: Rc<ConnectionGuard>,
+    guard: Rc<ConnectionGuard>,
     memory: Arc<MemoryAccount>,
     _work: Option<WorkGuard>,
     _as_open: CountGuard,
     _as_served: Option<TunnelClient>,
     /// Whether the tunnel opened during a drain.
-    is_late: bool,
+    opened_in_drain: bool,
     opened: UpstreamGuard,
     live: Option<LiveRoom>,
 }
 
 impl Tunnel {
-    fn new(context: &Context, upstream: &Upstream, idle: Duration) -> Self {
+    fn new(context: &Context, upstream: &Upstream, idle_timeout: Duration) -> Self {
         context
-            .waiting
+            .timeouts
             .memory
             .state
             .is_tunnel
             .store(true, Ordering::Relaxed);
 
         Self {
-            _work: context.place.permit.share.begin(Work::Tunnel),
+            _work: context.guard.permit.share.begin(Work::Tunnel),
             is_websocket: false,
-            idle,
+            idle_timeout,
             phases: context.group.phases(),
             given_up: upstream.load.given_up.subscribe(),
-            place: Rc::clone(&context.place),
-            memory: Arc::clone(&context.waiting.memory),
-            is_late: context.group.is_leaving(),
+            guard: Rc::clone(&context.guard),
+            memory: Arc::clone(&context.timeouts.memory),
+            opened_in_drain: context.group.is_leaving(),
             _as_open: context.group.count(CounterKind::Tunnel),
             _as_served: None,
             opened: upstream.load.open(true),
@@ -148,7 +148,7 @@ impl Tunnel {
         }: &ResponseFinalizer,
         upstream: &Upstream,
         room: Option<RoomKey>,
-        idle: Duration,
+        idle_timeout: Duration,
         kind: UpgradeKind,
     ) -> Self {
         let client = Some(context.client.ip().to_canonical());
@@ -156,7 +156,7 @@ impl Tunnel {
             is_websocket: kind == UpgradeKind::WebSocket,
             _as_served: outcome_key.map(|key| core.outcomes.open_tunnel(key.client)),
             live: room.map(|room| core.live.register(room, &upstream.name, client)),
-            ..Self::new(context, upstream, idle)
+            ..Self::new(context, upstream, idle_timeout)
         }
     }
 
@@ -197,7 +197,7 @@ impl Tunnel {
             biased;
             both = upgraded => both?,
             () = cut_off(&mut self.phases) => return None,
-            () = self.place.permit.share.revoked() => return None,
+            () = self.guard.permit.share.revoked() => return None,
         };
         let Ok(Parts { io, read_buf, .. }) = client.downcast::<TokioIo<Http1ClientIo>>() else {
             tracing::error!("upgrade on an unknown connection type");
@@ -214,24 +214,27 @@ impl Tunnel {
     /// Copies bytes, and then sends the close frame that the reason for the end requires.
     async fn relay(&mut self, copy: &mut Relay) -> EndReason {
         let ended = self.carry(copy).await;
-        if let Some(goodbye) = ended.close_frame().filter(|_| self.is_websocket) {
+        if self.is_websocket
+            && let Some(frame) = ended.close_frame()
+        {
             tokio::select! {
                 biased;
                 () = cut_off(&mut self.phases) => {}
                 // Boxed, so that an open tunnel does not reserve memory for its end.
-                () = Box::pin(copy.send_close_frame(goodbye)) => {}
+                () = Box::pin(copy.send_close_frame(frame)) => {}
             }
         }
         ended
     }
 
+    /// Copies bytes until both sides close, or an event ends the tunnel.
     async fn carry(&mut self, copy: &mut Relay) -> EndReason {
         let mut leave_at = None;
-        if let Some(ended) = self.phase_now(&mut leave_at) {
+        if let Some(ended) = self.apply_phase(&mut leave_at) {
             return ended;
         }
 
-        if self.is_late {
+        if self.opened_in_drain {
             // this client has just been disconnected; it stays until the group closes
             leave_at = None;
         }
@@ -240,22 +243,22 @@ impl Tunnel {
         }
 
         loop {
-            let idle_at = Instant::now()
-                + self
-                    .idle
-                    .saturating_sub(coarse_now().saturating_sub(copy.active));
-
+            let silence = coarse_now().saturating_sub(copy.active);
+            let idle_at = Instant::now() + self.idle_timeout.saturating_sub(silence);
             let wake_at = leave_at.map_or(idle_at, |leave_at: Instant| leave_at.min(idle_at));
+
             let event = {
                 let event = pin!(async {
                     tokio::select! {
                         biased;
                         Ok(()) = self.phases.changed() => Event::Phase,
                         Ok(()) = self.given_up.changed() => Event::Upstream,
-                        why = close_requested(self.live.as_ref()) => Event::Ended(EndReason::Left(why)),
-                        () = self.place.permit.share.revoked() => Event::Ended(EndReason::Evicted),
+                        why = close_requested(self.live.as_ref()) => {
+                            Event::Ended(EndReason::Left(why))
+                        }
+                        () = self.guard.permit.share.revoked() => Event::Ended(EndReason::Evicted),
                         () = self.memory.exceeded() => Event::Ended(EndReason::Evicted),
-                        () = sleep_until(wake_at) => Event::Look,
+                        () = sleep_until(wake_at) => Event::Timer,
                     }
                 });
 
@@ -270,7 +273,7 @@ impl Tunnel {
 
             match event {
                 Event::Phase => {
-                    if let Some(ended) = self.phase_now(&mut leave_at) {
+                    if let Some(ended) = self.apply_phase(&mut leave_at) {
                         return ended;
                     }
                 }
@@ -279,11 +282,11 @@ impl Tunnel {
                 }
                 Event::Upstream => copy.load.loss.follow_doubt(&copy.upstream),
                 Event::Ended(ended) => return ended,
-                Event::Look => {
+                Event::Timer => {
                     if leave_at.is_some_and(|leave_at| Instant::now() >= leave_at) {
                         return EndReason::Moved;
                     }
-                    if coarse_now() >= copy.active + self.idle {
+                    if coarse_now() >= copy.active + self.idle_timeout {
                         return EndReason::Idle;
                     }
                 }
@@ -293,7 +296,7 @@ impl Tunnel {
 
     /// Applies the group's phase to this tunnel. During a drain, tunnels close at random times,
     /// because each causes a handshake at another node.
-    fn phase_now(&mut self, leave_at: &mut Option<Instant>) -> Option<EndReason> {
+    fn apply_phase(&mut self, leave_at: &mut Option<Instant>) -> Option<EndReason> {
         match *self.phases.borrow_and_update() {
             Phase::Open | Phase::Draining(None) | Phase::Kept => *leave_at = None,
             Phase::Draining(Some(window)) => {

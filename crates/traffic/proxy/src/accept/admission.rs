@@ -16,13 +16,13 @@ use std::time::Instant;
 use twinsite_model::spec::ProxySpec;
 
 /// Seconds between two warnings of the same kind, because one per connection would fill the disk.
-const WARN_EVERY: u64 = 30;
+const WARN_INTERVAL_SECONDS: u64 = 30;
 
 /// The node's counts of open connections and streams, and their limits.
 pub(crate) struct Admission {
     descriptors: Descriptors,
     connections: Arc<FairShare>,
-    goodbyes: Arc<FairShare>,
+    overload_responses: Arc<FairShare>,
     /// HTTP/2 requests in flight. One connection may carry many, and each needs its own upstream
     /// connection.
     streams: Arc<FairShare>,
@@ -31,8 +31,8 @@ pub(crate) struct Admission {
     nodes: Mutex<BTreeSet<IpAddr>>,
     pub(crate) memory: MemoryLedger,
     pub(crate) overload: OverloadRecord,
-    full: LogThrottle,
-    exhausted: LogThrottle,
+    full_log: LogThrottle,
+    accept_error_log: LogThrottle,
 }
 
 /// Counts one connection against its core and the node until dropped.
@@ -65,14 +65,14 @@ impl Admission {
         Arc::new(Self {
             descriptors,
             connections: Arc::default(),
-            goodbyes: Arc::default(),
+            overload_responses: Arc::default(),
             streams: Arc::default(),
             max: AtomicU32::new(descriptors.connections_max()),
             nodes: Mutex::default(),
             memory: MemoryLedger::default(),
             overload: OverloadRecord::default(),
-            full: LogThrottle::new(),
-            exhausted: LogThrottle::new(),
+            full_log: LogThrottle::new(),
+            accept_error_log: LogThrottle::new(),
         })
     }
 
@@ -95,43 +95,31 @@ impl Admission {
             Ordering::Relaxed,
         );
 
+        // HTTP/2 requests need descriptors too, so they lower the limit for connections.
         let max = allowed.min(self.descriptors.connections_beside(self.streams.open()));
-        let enough = self.descriptors.leaves_reserve(stream);
+        let leaves_reserve = self.descriptors.leaves_reserve(stream);
         let peer = peer.to_canonical();
-        let by_specification = enough && max == allowed;
+        let by_specification = leaves_reserve && max == allowed;
 
-        let free = enough
-            .then(|| self.connections.take(max, || Some(ClientKey::of(peer))))
-            .flatten();
-        let taken = free.or_else(|| {
-            let is_proxy = limits
-                .trusted_proxies
-                .iter()
-                .chain(&limits.proxy_protocol_from)
-                .any(|it| it.contains(peer));
+        let mut taken = None;
+        if leaves_reserve {
+            taken = self.connections.take(max, || Some(ClientKey::of(peer)));
+        }
+        if taken.is_none() {
             self.record_full(&self.connections, by_specification);
-
-            let applicant = Applicant {
-                key: ClientKey::of(peer),
-                is_proxy,
-            };
-            let is_node = self.is_node(peer);
-            self.connections.take_provisional(
-                applicant,
-                is_node,
-                if enough { max } else { 0 },
-                self.descriptors.leaving_max(),
-            )
-        });
+            taken = self.take_provisional(peer, limits, if leaves_reserve { max } else { 0 });
+        }
 
         let is_for_rejection = taken.is_none();
-        let share = taken.or_else(|| {
-            self.refused(allowed, by_specification);
-            allows_overload_response.then(|| {
-                self.goodbyes
-                    .take(self.descriptors.overload_responses_max(), || None)
-            })?
-        })?;
+        if is_for_rejection {
+            self.record_refusal(allowed, by_specification);
+            if allows_overload_response {
+                let responses_max = self.descriptors.overload_responses_max();
+                taken = self.overload_responses.take(responses_max, || None);
+            }
+        }
+
+        let share = taken?;
         core.fetch_add(1, Ordering::AcqRel);
         Some(ConnectionPermit {
             core: Arc::clone(core),
@@ -140,25 +128,42 @@ impl Admission {
         })
     }
 
+    fn take_provisional(&self, peer: IpAddr, limits: &ProxySpec, max: u32) -> Option<SharePermit> {
+        let is_proxy = limits
+            .trusted_proxies
+            .iter()
+            .chain(&limits.proxy_protocol_from)
+            .any(|prefix| prefix.contains(peer));
+        let applicant = Applicant {
+            key: ClientKey::of(peer),
+            is_proxy,
+        };
+
+        let reserve = self.descriptors.leaving_max();
+        self.connections
+            .take_provisional(applicant, self.is_node(peer), max, reserve)
+    }
+
     /// Acquires a permit for an HTTP/2 request. The limit equals the connection limit.
     pub(crate) fn stream(&self, client: impl Fn() -> ClientKey) -> Option<SharePermit> {
         let allowed = self.max.load(Ordering::Relaxed);
         let max = allowed.min(self.descriptors.streams_beside(self.connections.open()));
-        self.streams.take(max, || Some(client())).or_else(|| {
-            let by_specification = max == allowed && max < self.descriptors.connections_max();
-            self.record_full(&self.streams, by_specification);
-            let applicant = Applicant {
-                key: client(),
-                is_proxy: false,
-            };
-            let permit = self.streams.take_provisional(
-                applicant,
-                false,
-                max,
-                self.descriptors.leaving_max(),
-            );
-            permit.filter(|permit| self.confirm(permit))
-        })
+        if let Some(permit) = self.streams.take(max, || Some(client())) {
+            return Some(permit);
+        }
+
+        let by_specification = max == allowed && max < self.descriptors.connections_max();
+        self.record_full(&self.streams, by_specification);
+
+        // The request has already arrived, so its provisional permit is confirmed at once.
+        let applicant = Applicant {
+            key: client(),
+            is_proxy: false,
+        };
+        let permit =
+            self.streams
+                .take_provisional(applicant, false, max, self.descriptors.leaving_max());
+        permit.filter(|permit| self.confirm(permit))
     }
 
     /// Returns whether a permit may serve a request. For a provisional one, another connection
@@ -168,10 +173,12 @@ impl Admission {
         if !permit.is_provisional() {
             return true;
         }
-        let has_evicted = permit.confirm(self.descriptors.leaving_max());
-        has_evicted
-            .inspect(|has_evicted| evictions().increment((*has_evicted).into()))
-            .is_some()
+
+        let Some(has_evicted) = permit.confirm(self.descriptors.leaving_max()) else {
+            return false;
+        };
+        evictions().increment(has_evicted.into());
+        true
     }
 
     #[cold]
@@ -212,14 +219,14 @@ impl Admission {
         self.streams.open() > max - max / 8
     }
 
-    fn refused(&self, allowed: u32, by_specification: bool) {
+    fn record_refusal(&self, allowed: u32, by_specification: bool) {
         refusals(if by_specification {
             BY_SPECIFICATION
         } else {
             BY_DESCRIPTORS
         })
         .increment(1);
-        if !self.full.should_log() {
+        if !self.full_log.should_log() {
             return;
         }
 
@@ -243,7 +250,7 @@ impl Admission {
     /// Counts and logs a failed `accept`.
     pub(crate) fn cannot_accept(&self, error: &io::Error) {
         metrics::counter!("twinsite_accept_failures_total", "at" => "proxy").increment(1);
-        if self.exhausted.should_log() {
+        if self.accept_error_log.should_log() {
             tracing::warn!(
                 %error,
                 "cannot accept; if too many files are open, raise LimitNOFILE of the node's unit"
@@ -268,23 +275,23 @@ impl Drop for ConnectionPermit {
 /// Limits the rate of a warning.
 #[derive(Debug)]
 pub(crate) struct LogThrottle {
-    born: Instant,
-    /// Earliest time of the next warning, in seconds since `born`.
+    created_at: Instant,
+    /// Earliest time of the next warning, in seconds since `created_at`.
     next: AtomicU64,
 }
 
 impl LogThrottle {
     pub(crate) fn new() -> Self {
         Self {
-            born: Instant::now(),
+            created_at: Instant::now(),
             next: AtomicU64::new(0),
         }
     }
 
     pub(crate) fn should_log(&self) -> bool {
-        let now = self.born.elapsed().as_secs();
+        let now = self.created_at.elapsed().as_secs();
         let next = self.next.load(Ordering::Relaxed);
-        let later = now + WARN_EVERY;
+        let later = now + WARN_INTERVAL_SECONDS;
         now >= next
             && self
                 .next

@@ -49,11 +49,10 @@ impl ClientBody {
 
 /// Separates invalid chunks from a connection that ended early.
 fn classify(error: hyper::Error) -> BodyError {
-    match error
+    let cause = error
         .source()
-        .and_then(|source| source.downcast_ref::<io::Error>())
-        .map(io::Error::kind)
-    {
+        .and_then(|source| source.downcast_ref::<io::Error>());
+    match cause.map(io::Error::kind) {
         Some(io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData) => BodyError::Malformed,
         _ => BodyError::Broken(Box::new(error)),
     }
@@ -72,10 +71,10 @@ impl Body for ClientBody {
             Self::Http2 { stream, left } => (stream, left),
             Self::Empty => return Poll::Ready(None),
         };
+
         let frame = ready!(stream.borrow_mut().poll_frame(cx));
-        if let Some(data) = frame
-            .as_ref()
-            .and_then(|frame| frame.as_ref().ok()?.data_ref())
+        if let Some(Ok(frame)) = &frame
+            && let Some(data) = frame.data_ref()
         {
             *left = left.map(|left| left.saturating_sub(data.len() as u64));
         }

@@ -62,17 +62,16 @@ pub(crate) async fn read(
     result
 }
 
+/// Feeds the input to the parser of rustls until the `ClientHello` is complete.
 async fn parse(io: &mut ClientIo) -> Result<Hello, HelloError> {
     let mut acceptor = Acceptor::default();
     let mut total = 0;
 
     loop {
-        let mut bytes = io
-            .read_ahead()
-            .await
-            .ok()
-            .filter(|bytes| !bytes.is_empty())
-            .ok_or(HelloError::Left)?;
+        let mut bytes = match io.read_ahead().await {
+            Ok([]) | Err(_) => return Err(HelloError::Left),
+            Ok(bytes) => bytes,
+        };
         if total == 0 && bytes[0] != HANDSHAKE {
             return Err(HelloError::NoTls);
         }

@@ -18,17 +18,17 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
 /// Interval at which a closing connection checks whether a handover has bound its socket.
-const BIND_POLL: Duration = Duration::from_millis(5);
+const BIND_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The timeout state of a connection, shared between its reader and its watchdog.
 #[derive(Debug)]
 pub(crate) struct ClientTimeouts {
-    born: Instant,
+    created_at: Instant,
     /// Timeout for a request head. `idle` is the timeout between requests.
     head: Duration,
     idle: Duration,
-    /// Start of the current state in milliseconds since `born`, shifted left by two. The low two
-    /// bits hold the state.
+    /// Start of the current state in milliseconds since `created_at`, shifted left by two. The low
+    /// two bits hold the state.
     since: AtomicU64,
     /// Requests in flight; HTTP/2 allows several.
     requests: AtomicU32,
@@ -39,8 +39,8 @@ pub(crate) struct ClientTimeouts {
     has_response: AtomicBool,
     /// Whether the proxy has sent anything.
     has_written: AtomicBool,
-    /// Time at which writes began to block, in milliseconds since `born`; [`FLOWING`] if they do
-    /// not block.
+    /// Time at which writes began to block, in milliseconds since `created_at`; [`NOT_STALLED`] if
+    /// they do not block.
     stalled_since: AtomicU64,
     /// How long writes may block, in milliseconds. The request's route sets it, and it is at least
     /// `stall_min`.
@@ -56,7 +56,7 @@ pub(crate) struct ClientTimeouts {
 
 /// Vectored writes up to this size are coalesced, because one buffer is cheaper for the kernel than
 /// several.
-const SMALL: usize = 1024;
+const COALESCED_BYTES_MAX: usize = 1024;
 /// Output that waits above the socket of HTTP/2, whose streams count their own: a frame, and half
 /// the buffer of TLS.
 const HTTP2_UNFLUSHED_BYTES: usize = 40 * 1024;
@@ -64,15 +64,16 @@ const HTTP2_UNFLUSHED_BYTES: usize = 40 * 1024;
 /// and one more read.
 const STALLED_BYTES: usize = 2 * READ_BYTES + DOWNLOAD_READ_BYTES;
 
+const KIND_MASK: u64 = 0b11;
 const KIND_HEAD: u64 = 0;
 const KIND_IDLE: u64 = 1;
 const KIND_BUSY: u64 = 2;
-const FLOWING: u64 = u64::MAX;
+const NOT_STALLED: u64 = u64::MAX;
 
 impl ClientTimeouts {
     fn new(head: Duration, idle: Duration, stall_min: Duration) -> Self {
         Self {
-            born: Instant::now(),
+            created_at: Instant::now(),
             head,
             idle,
             since: AtomicU64::new(KIND_HEAD),
@@ -80,7 +81,7 @@ impl ClientTimeouts {
             is_framed: AtomicBool::new(false),
             has_response: AtomicBool::new(false),
             has_written: AtomicBool::new(false),
-            stalled_since: AtomicU64::new(FLOWING),
+            stalled_since: AtomicU64::new(NOT_STALLED),
             stall: AtomicU64::new(idle.as_millis() as u64),
             stall_min,
             outbox: Outbox::default(),
@@ -99,7 +100,7 @@ impl ClientTimeouts {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.has_response.store(false, Ordering::Relaxed);
         self.memory.state.has_request.store(true, Ordering::Relaxed);
-        self.set(KIND_BUSY, at.saturating_duration_since(self.born));
+        self.set(KIND_BUSY, at.saturating_duration_since(self.created_at));
     }
 
     /// Records that the head of a response is final, and is no upgrade.
@@ -109,7 +110,7 @@ impl ClientTimeouts {
 
     /// Whether a response is running whose head can no longer ask the client to reconnect.
     pub(crate) fn is_responding(&self) -> bool {
-        self.since.load(Ordering::Relaxed) & 3 == KIND_BUSY
+        self.since.load(Ordering::Relaxed) & KIND_MASK == KIND_BUSY
             && self.has_response.load(Ordering::Relaxed)
     }
 
@@ -120,7 +121,7 @@ impl ClientTimeouts {
                 .state
                 .has_request
                 .store(false, Ordering::Relaxed);
-            self.set(KIND_IDLE, at.saturating_duration_since(self.born));
+            self.set(KIND_IDLE, at.saturating_duration_since(self.created_at));
         }
     }
 
@@ -141,13 +142,14 @@ impl ClientTimeouts {
 
     /// Whether no bytes have arrived since the last response.
     pub(crate) fn is_idle(&self) -> bool {
-        self.since.load(Ordering::Relaxed) & 3 == KIND_IDLE
+        self.since.load(Ordering::Relaxed) & KIND_MASK == KIND_IDLE
     }
 
     /// Whether the connection has been idle for at least `time`.
     pub(crate) fn is_idle_for(&self, time: Duration) -> bool {
         let since = self.since.load(Ordering::Relaxed);
-        since & 3 == KIND_IDLE && self.born.elapsed() >= Duration::from_millis(since >> 2) + time
+        since & KIND_MASK == KIND_IDLE
+            && self.created_at.elapsed() >= Duration::from_millis(since >> 2) + time
     }
 
     /// Sets how long writes of the response may block.
@@ -160,7 +162,7 @@ impl ClientTimeouts {
     pub(crate) fn age_if_written(&self) -> Option<Duration> {
         self.has_written
             .load(Ordering::Relaxed)
-            .then(|| self.born.elapsed())
+            .then(|| self.created_at.elapsed())
     }
 
     fn wrote(&self, stalls: bool) {
@@ -170,43 +172,49 @@ impl ClientTimeouts {
             .is_stalled
             .store(stalls, Ordering::Relaxed);
         if !stalls {
-            self.stalled_since.store(FLOWING, Ordering::Relaxed);
+            self.stalled_since.store(NOT_STALLED, Ordering::Relaxed);
         } else if !self.is_stalled() {
-            self.stalled_since
-                .store(self.born.elapsed().as_millis() as u64, Ordering::Relaxed);
+            self.stalled_since.store(
+                self.created_at.elapsed().as_millis() as u64,
+                Ordering::Relaxed,
+            );
         }
     }
 
     /// Whether the last write has blocked.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.stalled_since.load(Ordering::Relaxed) != FLOWING
+        self.stalled_since.load(Ordering::Relaxed) != NOT_STALLED
     }
 
     pub(crate) fn has_expired(&self) -> bool {
         self.deadline()
-            .is_some_and(|over| self.born.elapsed() >= over)
+            .is_some_and(|deadline| self.created_at.elapsed() >= deadline)
     }
 
     /// Returns the time of the next check: the current deadline, or the earliest deadline that
     /// could be set meanwhile.
     pub(crate) fn next_check(&self) -> Instant {
-        let now = self.born.elapsed();
+        let now = self.created_at.elapsed();
         let soonest = now + self.head.min(self.idle).min(self.stall_min);
-        self.born + self.deadline().map_or(soonest, |over| over.min(soonest))
+        self.created_at
+            + self
+                .deadline()
+                .map_or(soonest, |deadline| deadline.min(soonest))
     }
 
-    /// Returns the current deadline, measured from `born`.
+    /// Returns the current deadline, measured from `created_at`.
     fn deadline(&self) -> Option<Duration> {
         let since = self.since.load(Ordering::Relaxed);
         let started = Duration::from_millis(since >> 2);
-        let asking = match since & 3 {
+        let read_deadline = match since & KIND_MASK {
             KIND_HEAD => Some(started + self.head),
             KIND_IDLE => Some(started + self.idle),
             _ => None,
         };
+
         let stalled = Duration::from_millis(self.stalled_since.load(Ordering::Relaxed));
-        let taking = self.is_stalled().then(|| stalled + self.stall_limit());
-        asking.into_iter().chain(taking).min()
+        let write_deadline = self.is_stalled().then(|| stalled + self.stall_limit());
+        read_deadline.into_iter().chain(write_deadline).min()
     }
 
     fn stall_limit(&self) -> Duration {
@@ -220,7 +228,7 @@ pub(crate) struct ClientIo {
     /// Input that was read to detect the protocol.
     unread: Bytes,
     group: Arc<Group>,
-    pub(crate) waiting: Arc<ClientTimeouts>,
+    pub(crate) timeouts: Arc<ClientTimeouts>,
     output: Charge,
     bind_poll: Option<Pin<Box<Sleep>>>,
 }
@@ -234,14 +242,14 @@ impl ClientIo {
         idle: Duration,
         stall_min: Duration,
     ) -> Self {
-        let waiting = Arc::new(ClientTimeouts::new(head, idle, stall_min));
+        let timeouts = Arc::new(ClientTimeouts::new(head, idle, stall_min));
         let socket = ClientSocket::new(stream, Arc::clone(&group));
         Self {
             socket,
             unread: Bytes::new(),
             group,
-            output: waiting.memory.charge(0),
-            waiting,
+            output: timeouts.memory.charge(0),
+            timeouts,
             bind_poll: None,
         }
     }
@@ -268,13 +276,17 @@ impl ClientIo {
     }
 
     fn wrote(&mut self, stalls: bool) {
-        self.waiting.wrote(stalls);
+        self.timeouts.wrote(stalls);
         // TLS holds a copy.
-        let waiting = || STALLED_BYTES.min(2 * self.waiting.unflushed.load(Ordering::Relaxed));
-        self.output.set(if stalls { waiting() } else { 0 });
+        let held_bytes = if stalls {
+            STALLED_BYTES.min(2 * self.timeouts.unflushed.load(Ordering::Relaxed))
+        } else {
+            0
+        };
+        self.output.set(held_bytes);
     }
 
-    fn check(&self) -> io::Result<()> {
+    fn check_lease(&self) -> io::Result<()> {
         if self.group.holds() {
             return Ok(());
         }
@@ -291,7 +303,7 @@ impl Drop for ClientIo {
     fn drop(&mut self) {
         let silenced =
             !self.group.holds() || self.group.phase() == Phase::Closed(CloseMode::Involuntary);
-        self.socket.close(silenced || self.waiting.is_stalled());
+        self.socket.close(silenced || self.timeouts.is_stalled());
     }
 }
 
@@ -309,9 +321,9 @@ impl AsyncRead for ClientIo {
             buf.put_slice(&self.unread.split_to(count));
         }
 
-        self.check()?;
+        self.check_lease()?;
         if buf.filled().len() > before {
-            self.waiting.on_read(|| self.waiting.born.elapsed());
+            self.timeouts.on_read(|| self.timeouts.created_at.elapsed());
         }
         Poll::Ready(Ok(()))
     }
@@ -323,7 +335,7 @@ impl AsyncWrite for ClientIo {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.check()?;
+        self.check_lease()?;
         let written = self.socket.poll(|stream| stream.poll_write(cx, buf));
         self.wrote(written.is_pending());
         written
@@ -337,15 +349,13 @@ impl AsyncWrite for ClientIo {
         // A handover cannot bind a closed socket, so a slow client would lose the data that the
         // kernel still has.
         while self.group.is_in_handover() && self.socket.is_unbound() {
-            std::task::ready!(
-                self.bind_poll
-                    .get_or_insert_with(|| Box::pin(sleep(BIND_POLL)))
-                    .as_mut()
-                    .poll(cx)
-            );
+            let timer = self
+                .bind_poll
+                .get_or_insert_with(|| Box::pin(sleep(BIND_POLL_INTERVAL)));
+            std::task::ready!(timer.as_mut().poll(cx));
             self.bind_poll = None;
         }
-        self.check()?;
+        self.check_lease()?;
         self.socket.poll(|stream| stream.poll_shutdown(cx))
     }
 
@@ -354,14 +364,14 @@ impl AsyncWrite for ClientIo {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut small = [0; SMALL];
+        let mut coalesced = [0; COALESCED_BYTES_MAX];
         let mut length = 0;
         for buf in bufs {
-            if let Some(place) = small.get_mut(length..length + buf.len()) {
+            if let Some(place) = coalesced.get_mut(length..length + buf.len()) {
                 place.copy_from_slice(buf);
                 length += buf.len();
             } else {
-                self.check()?;
+                self.check_lease()?;
                 let written = self
                     .socket
                     .poll(|stream| stream.poll_write_vectored(cx, bufs));
@@ -369,7 +379,8 @@ impl AsyncWrite for ClientIo {
                 return written;
             }
         }
-        self.poll_write(cx, &small[..length])
+
+        self.poll_write(cx, &coalesced[..length])
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -447,65 +458,68 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_head_and_an_idle_connection_have_limits_of_their_own() {
         let at = Duration::from_secs;
-        let waiting = ClientTimeouts::new(at(10), at(75), at(5));
-        let is_over =
-            |waiting: &ClientTimeouts, now| waiting.deadline().is_some_and(|over| at(now) >= over);
-        assert!(!is_over(&waiting, 9));
-        assert!(is_over(&waiting, 10), "a new connection must send a head");
+        let timeouts = ClientTimeouts::new(at(10), at(75), at(5));
+        let is_over = |timeouts: &ClientTimeouts, now| {
+            timeouts
+                .deadline()
+                .is_some_and(|deadline| at(now) >= deadline)
+        };
+        assert!(!is_over(&timeouts, 9));
+        assert!(is_over(&timeouts, 10), "a new connection must send a head");
 
-        waiting.set(KIND_BUSY, at(10));
-        assert!(!is_over(&waiting, 1_010), "a request takes its time");
-        waiting.set(KIND_IDLE, at(1_010));
-        assert!(!is_over(&waiting, 1_084));
-        assert!(is_over(&waiting, 1_085));
+        timeouts.set(KIND_BUSY, at(10));
+        assert!(!is_over(&timeouts, 1_010), "a request takes its time");
+        timeouts.set(KIND_IDLE, at(1_010));
+        assert!(!is_over(&timeouts, 1_084));
+        assert!(is_over(&timeouts, 1_085));
 
-        waiting.on_read(|| at(1_080));
-        assert!(!is_over(&waiting, 1_089));
-        waiting.on_read(|| at(1_089));
-        assert!(is_over(&waiting, 1_090), "dripping bytes wins no time");
+        timeouts.on_read(|| at(1_080));
+        assert!(!is_over(&timeouts, 1_089));
+        timeouts.on_read(|| at(1_089));
+        assert!(is_over(&timeouts, 1_090), "dripping bytes wins no time");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_is_idle_only_after_its_last_request() {
         let at = Duration::from_secs;
-        let waiting = ClientTimeouts::new(at(10), at(75), at(5));
-        waiting.set_framed();
-        waiting.busy(Instant::now());
-        waiting.busy(Instant::now());
-        waiting.idle(Instant::now());
-        assert_eq!(waiting.deadline(), None, "one is under way");
+        let timeouts = ClientTimeouts::new(at(10), at(75), at(5));
+        timeouts.set_framed();
+        timeouts.busy(Instant::now());
+        timeouts.busy(Instant::now());
+        timeouts.idle(Instant::now());
+        assert_eq!(timeouts.deadline(), None, "one is under way");
 
-        waiting.idle(Instant::now());
-        let over = waiting.deadline();
-        assert!(over.is_some_and(|over| over >= at(75)));
-        waiting.on_read(|| at(70));
-        assert_eq!(waiting.deadline(), over, "a frame is no request");
+        timeouts.idle(Instant::now());
+        let deadline = timeouts.deadline();
+        assert!(deadline.is_some_and(|deadline| deadline >= at(75)));
+        timeouts.on_read(|| at(70));
+        assert_eq!(timeouts.deadline(), deadline, "a frame is no request");
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_stall_timeout_starts_at_the_first_blocked_write() {
         let at = Duration::from_secs;
-        let waiting = ClientTimeouts::new(at(3_600), at(3_600), at(3));
-        waiting.busy(Instant::now());
-        waiting.set_stall(at(5));
-        assert_eq!(waiting.deadline(), None, "a request takes its time");
+        let timeouts = ClientTimeouts::new(at(3_600), at(3_600), at(3));
+        timeouts.busy(Instant::now());
+        timeouts.set_stall(at(5));
+        assert_eq!(timeouts.deadline(), None, "a request takes its time");
         assert!(
-            waiting.next_check() <= Instant::now() + at(3),
+            timeouts.next_check() <= Instant::now() + at(3),
             "a shorter stall may begin immediately"
         );
 
-        waiting.wrote(true);
-        let over = waiting.deadline().unwrap();
-        assert!(over <= waiting.born.elapsed() + at(5));
+        timeouts.wrote(true);
+        let deadline = timeouts.deadline().unwrap();
+        assert!(deadline <= timeouts.created_at.elapsed() + at(5));
 
-        waiting.stalled_since.store(0, Ordering::Relaxed);
-        waiting.wrote(true);
+        timeouts.stalled_since.store(0, Ordering::Relaxed);
+        timeouts.wrote(true);
         assert_eq!(
-            waiting.deadline(),
+            timeouts.deadline(),
             Some(at(5)),
             "the next refusal begins no period"
         );
-        waiting.wrote(false);
-        assert_eq!(waiting.deadline(), None);
+        timeouts.wrote(false);
+        assert_eq!(timeouts.deadline(), None);
     }
 }

@@ -44,7 +44,7 @@ impl ClientSocket {
     /// Closes the socket. With `resets`, the kernel discards unsent data.
     pub(crate) fn close(&self, resets: bool) {
         let open = self.0.lock().take();
-        if let Some(open) = open.as_ref().filter(|_| resets) {
+        if resets && let Some(open) = &open {
             drop(open.stream.set_zero_linger()); // fails only if the socket is already broken
         }
     }

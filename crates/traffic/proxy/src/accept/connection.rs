@@ -5,7 +5,7 @@ use super::client_body::ClientBody;
 use super::client_io::{ClientIo, ClientTimeouts};
 use super::client_socket::FloatingSocket;
 use super::fair_share::{ClientKey, SharePermit};
-use super::group::{CloseMode, Group, LAST_BYTES, Phase, cut_off, is_closed};
+use super::group::{CLOSE_GRACE_PERIOD, CloseMode, Group, Phase, cut_off, is_closed};
 use super::handshake::{NegotiatedConnection, Protocol, handshake};
 use super::http1_client_io::Http1ClientIo;
 use super::http2::Http2Server;
@@ -33,7 +33,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 /// Idle timeout while the node is nearly full.
-const IDLE_WHEN_CROWDED: Duration = Duration::from_secs(1);
+const NEARLY_FULL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves a connection until it ends or becomes a tunnel.
 pub(crate) async fn serve(
@@ -42,18 +42,19 @@ pub(crate) async fn serve(
     ends: Endpoints,
     role: PortRole,
     group: Arc<Group>,
-    place: ConnectionGuard,
+    guard: ConnectionGuard,
 ) {
-    if place.permit.is_for_rejection() {
+    if guard.permit.is_for_rejection() {
         send_overload_response(stream, group).await;
         return;
     }
-    let place = Rc::new(place);
+    let guard = Rc::new(guard);
     // The socket is closed when this returns, so that an open socket never counts as closed.
-    serve_admitted(core, stream, ends, role, group, &place).await;
-    drop(place);
+    serve_admitted(core, stream, ends, role, group, &guard).await;
+    drop(guard);
 }
 
+/// Runs the handshake, and then the protocol that it has chosen.
 async fn serve_admitted(
     core: Rc<Core>,
     stream: TcpStream,
@@ -63,11 +64,11 @@ async fn serve_admitted(
     }: Endpoints,
     role: PortRole,
     group: Arc<Group>,
-    place: &Rc<ConnectionGuard>,
+    guard: &Rc<ConnectionGuard>,
 ) {
     let table = core.table();
     let limits = table.limits.clone();
-    let stall_min = table.silence_min;
+    let stall_min = table.body_idle_timeout_min;
     drop(table); // a connection must not keep an old table alive
 
     let head_timeout = limits.head_timeout.0;
@@ -80,7 +81,8 @@ async fn serve_admitted(
         stall_min,
     );
 
-    if group.authority.is_some() {
+    // A planned move of a floating IP hands over the sockets of its group.
+    if group.lease.is_some() {
         group.register(FloatingSocket {
             socket: io.socket.clone(),
             client: peer,
@@ -88,13 +90,13 @@ async fn serve_admitted(
         });
     }
 
-    let waiting = Arc::clone(&io.waiting);
+    let timeouts = Arc::clone(&io.timeouts);
     let mut phases = group.phases();
     phases.mark_changed(); // also see a phase that was set before subscribing
     let deadline = Instant::now() + head_timeout;
 
     // Boxed, so that the handshake state is not kept for the whole connection.
-    let greeting = Box::pin(handshake(
+    let negotiation = Box::pin(handshake(
         &core,
         io,
         ends,
@@ -104,13 +106,13 @@ async fn serve_admitted(
     ));
     let negotiated = tokio::select! {
         biased;
-        negotiated = timeout_at(deadline, greeting) => negotiated,
+        negotiated = timeout_at(deadline, negotiation) => negotiated,
         () = is_closed(&mut phases) => return,
-        () = place.permit.share.revoked() => return,
+        () = guard.permit.share.revoked() => return,
     };
 
     let NegotiatedConnection {
-        edge,
+        stream,
         client,
         protocol,
     } = match negotiated {
@@ -122,11 +124,14 @@ async fn serve_admitted(
         Err(_too_late) => return,
     };
 
+    // The wait above may have consumed a change of phase, which `drive` must still see.
     phases.mark_changed();
+
+    // Behind a load balancer, the limits apply to the client that its PROXY header names.
     if client != peer {
-        place.permit.share.assign(ClientKey::of(client.ip()));
+        guard.permit.share.assign(ClientKey::of(client.ip()));
     }
-    waiting
+    timeouts
         .memory
         .assign(&core.admission, ClientKey::of(client.ip()), &limits);
 
@@ -137,24 +142,25 @@ async fn serve_admitted(
         local_ip: local.ip(),
         scheme: role.scheme(),
         group: Arc::clone(&group),
-        waiting: Arc::clone(&waiting),
-        place: Rc::clone(place),
+        timeouts: Arc::clone(&timeouts),
+        guard: Rc::clone(guard),
     });
+
     if let Protocol::Tcp(route) = protocol {
-        return Box::pin(tcp::serve(core, &context, edge, &route)).await;
+        return Box::pin(tcp::serve(core, &context, stream, &route)).await;
     }
 
     let admission = Arc::clone(&core.admission);
     if matches!(protocol, Protocol::Http2) {
-        waiting.set_framed();
+        timeouts.set_framed();
         // Boxed, so that the far more numerous connections of HTTP/1.1 do not reserve its memory.
         Box::pin(drive(
-            Http2Server::new(core, context, edge, limits.head_bytes_max),
+            Http2Server::new(core, context, stream, limits.head_bytes_max),
             Http2Server::graceful_shutdown,
             ShutdownPolicy::WhenDraining,
-            &waiting,
+            &timeouts,
             &admission,
-            &place.permit.share,
+            &guard.permit.share,
             &mut phases,
         ))
         .await;
@@ -163,7 +169,7 @@ async fn serve_admitted(
             answer(&core, &context, request.map(ClientBody::Http1))
         });
         let buffer_bytes = (limits.head_bytes_max as usize).max(8 * 1024);
-        let io = Http1ClientIo::new(edge, Arc::clone(&waiting), buffer_bytes);
+        let io = Http1ClientIo::new(stream, Arc::clone(&timeouts), buffer_bytes);
         let connection = http1::Builder::new()
             // The watchdog distinguishes a slow head from an idle connection, and needs no timer
             // per request.
@@ -176,9 +182,9 @@ async fn serve_admitted(
             connection,
             http1::UpgradeableConnection::graceful_shutdown,
             ShutdownPolicy::WhenClosed,
-            &waiting,
+            &timeouts,
             &admission,
-            &place.permit.share,
+            &guard.permit.share,
             &mut phases,
         )
         .await;
@@ -203,18 +209,18 @@ enum ShutdownPolicy {
 enum Event {
     Phase(Phase),
     /// The timeouts are due to be checked.
-    Look,
+    Timer,
     /// The connection must give way to another client, or its client holds too much memory.
     Revoked,
 }
 
-/// Drives a connection until it ends, its group closes, or it times out. `leave` starts a graceful
-/// shutdown. Returns the connection's result unless a timeout or its group ended it.
+/// Drives a connection until it ends, its group closes, or it times out. `shut_down` starts a
+/// graceful shutdown. Returns the connection's result unless a timeout or its group ended it.
 async fn drive<C: Future>(
     connection: C,
-    leave: impl Fn(Pin<&mut C>),
-    leaves: ShutdownPolicy,
-    waiting: &ClientTimeouts,
+    shut_down: impl Fn(Pin<&mut C>),
+    policy: ShutdownPolicy,
+    timeouts: &ClientTimeouts,
     admission: &Admission,
     permit: &SharePermit,
     phases: &mut watch::Receiver<Phase>,
@@ -227,8 +233,8 @@ async fn drive<C: Future>(
                     biased;
                     Ok(()) = phases.changed() => Event::Phase(*phases.borrow_and_update()),
                     () = permit.revoked() => Event::Revoked,
-                    () = waiting.memory.exceeded() => Event::Revoked,
-                    () = sleep_until(waiting.next_check()) => Event::Look,
+                    () = timeouts.memory.exceeded() => Event::Revoked,
+                    () = sleep_until(timeouts.next_check()) => Event::Timer,
                 }
             });
             tokio::select! {
@@ -241,37 +247,37 @@ async fn drive<C: Future>(
         match event {
             Event::Phase(Phase::Open) => {}
             Event::Phase(Phase::Draining(_)) => {
-                if leaves == ShutdownPolicy::WhenDraining {
-                    leave(connection.as_mut());
+                if policy == ShutdownPolicy::WhenDraining {
+                    shut_down(connection.as_mut());
                 }
             }
             Event::Phase(Phase::Kept) => {
                 // A later response asks for the close itself. hyper's shutdown would spoil an
                 // upgrade.
-                if leaves == ShutdownPolicy::WhenDraining
-                    || waiting.is_idle()
-                    || waiting.is_responding()
+                if policy == ShutdownPolicy::WhenDraining
+                    || timeouts.is_idle()
+                    || timeouts.is_responding()
                 {
-                    leave(connection.as_mut());
+                    shut_down(connection.as_mut());
                 }
             }
             Event::Phase(Phase::Closed(CloseMode::Planned)) => {
                 // Let a new connection send its first request. hyper would close it immediately.
-                if leaves == ShutdownPolicy::WhenDraining || waiting.is_idle() {
-                    leave(connection.as_mut());
+                if policy == ShutdownPolicy::WhenDraining || timeouts.is_idle() {
+                    shut_down(connection.as_mut());
                 }
                 finish_gracefully(connection.as_mut(), phases).await;
                 break;
             }
             Event::Phase(Phase::Closed(CloseMode::Involuntary)) | Event::Revoked => break,
-            Event::Look => {
+            Event::Timer => {
                 // When the node is nearly full, close idle connections to make room for new
                 // clients.
-                if waiting.has_expired()
-                    || (admission.is_nearly_full() && waiting.is_idle_for(IDLE_WHEN_CROWDED))
-                {
-                    if leaves == ShutdownPolicy::WhenDraining {
-                        leave(connection.as_mut());
+                let must_make_room =
+                    admission.is_nearly_full() && timeouts.is_idle_for(NEARLY_FULL_IDLE_TIMEOUT);
+                if must_make_room || timeouts.has_expired() {
+                    if policy == ShutdownPolicy::WhenDraining {
+                        shut_down(connection.as_mut());
                         finish_gracefully(connection.as_mut(), phases).await;
                     }
                     break;
@@ -289,7 +295,7 @@ async fn finish_gracefully<C: Future>(
 ) {
     tokio::select! {
         biased;
-        _ = timeout(LAST_BYTES, connection) => {}
+        _ = timeout(CLOSE_GRACE_PERIOD, connection) => {}
         () = cut_off(phases) => {}
     }
 }

@@ -73,12 +73,12 @@ impl ConnectionTracker {
 
 impl TrackedConnection {
     fn record(&self, is_open: bool) -> bool {
-        let Some(authority) = &self.group.authority else {
+        let Some(lease) = &self.group.lease else {
             return false;
         };
 
-        let ip = authority.ip();
-        let token = authority.token();
+        let ip = lease.ip();
+        let token = lease.token();
         let mut changes = self.all.changes();
         let connections = changes
             .entry(ip.clone())
@@ -134,19 +134,19 @@ mod tests {
     struct Fixture {
         last_port: Cell<u16>,
         all: Arc<ConnectionTracker>,
-        authority: Arc<FakeLease>,
+        lease: Arc<FakeLease>,
         group: Arc<Group>,
     }
 
     impl Fixture {
         fn new() -> Self {
             let ip = FloatingIpName::new("public").unwrap();
-            let authority = Arc::new(FakeLease(ip, true.into()));
-            let group = Group::new(Some(Arc::clone(&authority) as Arc<dyn LeaseCheck>));
+            let lease = Arc::new(FakeLease(ip, true.into()));
+            let group = Group::new(Some(Arc::clone(&lease) as Arc<dyn LeaseCheck>));
             Self {
                 last_port: Cell::new(0),
                 all: Arc::default(),
-                authority,
+                lease,
                 group,
             }
         }
@@ -198,7 +198,7 @@ mod tests {
         let fixture = Fixture::new();
         let (lost, _) = fixture.accept();
         fixture.changed();
-        fixture.authority.1.store(false, Ordering::Relaxed);
+        fixture.lease.1.store(false, Ordering::Relaxed);
         drop(lost);
         assert_eq!(
             fixture.changed(),

@@ -135,10 +135,11 @@ impl Holders {
 
     /// At most `leaving_max` revoked permits exceed the limit while they close.
     fn revoke(&mut self, id: u64, leaving_max: u32) -> Option<()> {
-        (self.leaving < leaving_max)
-            .then(|| self.remove(id))??
-            .revoked
-            .cancel();
+        if self.leaving >= leaving_max {
+            return None;
+        }
+
+        self.remove(id)?.revoked.cancel();
         self.leaving += 1;
         Some(())
     }
@@ -151,7 +152,8 @@ impl Holders {
             self.confirmed.count(applicant.key)
         };
         let (count, largest) = self.confirmed.largest()?;
-        (count >= own + own / 4 + LEAD_MIN && largest != applicant.key).then_some(largest)
+        let has_clear_lead = count >= own + own / 4 + LEAD_MIN;
+        (has_clear_lead && largest != applicant.key).then_some(largest)
     }
 
     /// Returns the oldest permit without work, of the client that has the most.
@@ -173,12 +175,15 @@ impl Holders {
     /// Returns the permit that gives way to the applicant.
     fn victim(&mut self, applicant: Applicant) -> Option<u64> {
         let largest = self.larger_than(applicant)?;
-        self.idle_permit().or_else(|| {
-            self.confirmed
-                .of(largest)
-                .rev()
-                .min_by_key(|id| self.permits.get(id).map(|(_, usage)| usage.work()))
-        })
+        if let Some(idle) = self.idle_permit() {
+            return Some(idle);
+        }
+
+        // Among permits with equal work, the newest gives way.
+        self.confirmed
+            .of(largest)
+            .rev()
+            .min_by_key(|id| self.permits.get(id).map(|(_, usage)| usage.work()))
     }
 }
 
@@ -229,15 +234,15 @@ impl FairShare {
         client: impl FnOnce() -> Option<ClientKey>,
     ) -> Option<SharePermit> {
         let before = self.count_below(max)?;
-        Some(
-            match (before >= max / UNTRACKED_FRACTION).then(client).flatten() {
-                Some(client) => self.track(&mut self.holders.lock(), client, max, false),
-                None => SharePermit {
-                    share: Arc::clone(self),
-                    tracked: None,
-                },
-            },
-        )
+        let is_tracked = before >= max / UNTRACKED_FRACTION;
+        if is_tracked && let Some(client) = client() {
+            return Some(self.track(&mut self.holders.lock(), client, max, false));
+        }
+
+        Some(SharePermit {
+            share: Arc::clone(self),
+            tracked: None,
+        })
     }
 
     /// Takes one of `reserve` provisional permits, if the applicant is a node or a larger client
@@ -250,15 +255,15 @@ impl FairShare {
         reserve: u32,
     ) -> Option<SharePermit> {
         let mut holders = self.holders.lock();
-        if !is_node {
-            holders.larger_than(applicant)?;
+        if !is_node && holders.larger_than(applicant).is_none() {
+            return None;
         }
 
         if holders.provisional.len() >= reserve as usize {
-            let (_, largest) = holders
-                .provisional
-                .largest()
-                .filter(|(_, it)| *it != applicant.key)?;
+            let (_, largest) = holders.provisional.largest()?;
+            if largest == applicant.key {
+                return None;
+            }
             let oldest = holders.provisional.of(largest).next()?;
             holders.revoke(oldest, reserve)?;
         }
@@ -295,6 +300,7 @@ impl SharePermit {
         let usage = self.tracked.as_ref()?;
         let mut holders = self.share.holders.lock();
         let key = holders.permits.get(&usage.id)?.0;
+
         let is_full = self.share.count_below(usage.max).is_none();
         if is_full {
             let victim = holders.victim(Applicant {
@@ -333,9 +339,10 @@ impl SharePermit {
 impl Drop for WorkGuard {
     fn drop(&mut self) {
         let usage = &self.0;
-        if usage.running.fetch_sub(1, Ordering::SeqCst) == 1
-            && !usage.is_listed_as_idle.load(Ordering::SeqCst)
-        {
+        let was_last = usage.running.fetch_sub(1, Ordering::SeqCst) == 1;
+
+        // A search took the permit off the idle list while it worked, so list it again.
+        if was_last && !usage.is_listed_as_idle.load(Ordering::SeqCst) {
             let mut holders = usage.share.holders.lock();
             if let Some((client, usage)) = holders.permits.get(&usage.id).cloned() {
                 holders.insert(client, usage);
@@ -348,7 +355,8 @@ impl Drop for SharePermit {
     fn drop(&mut self) {
         if let Some(usage) = &self.tracked {
             let mut holders = self.share.holders.lock();
-            if holders.remove(usage.id).is_none() {
+            let was_revoked = holders.remove(usage.id).is_none();
+            if was_revoked {
                 holders.leaving -= 1;
             }
         }

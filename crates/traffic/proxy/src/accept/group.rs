@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
+use twinsite_model::FloatingIpName;
 
 /// A handover that has not asked for sockets for this long has failed, or was cancelled.
 const HANDOVER_SILENCE: Duration = Duration::from_secs(1);
@@ -64,7 +65,7 @@ pub(crate) enum Phase {
 /// A group of connections.
 pub(crate) struct Group {
     /// The lease check; `None` at a node's own addresses.
-    pub(crate) authority: Option<Arc<dyn LeaseCheck>>,
+    pub(crate) lease: Option<Arc<dyn LeaseCheck>>,
     phase: watch::Sender<Phase>,
     /// Whether responses ask clients to reconnect. It duplicates the phase, because reading the
     /// phase takes a lock.
@@ -85,9 +86,9 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    pub(crate) fn new(authority: Option<Arc<dyn LeaseCheck>>) -> Arc<Self> {
+    pub(crate) fn new(lease: Option<Arc<dyn LeaseCheck>>) -> Arc<Self> {
         Arc::new(Self {
-            authority,
+            lease,
             phase: watch::Sender::new(Phase::Open),
             leaving: AtomicBool::new(false),
             is_detached: AtomicBool::new(false),
@@ -102,13 +103,15 @@ impl Group {
         })
     }
 
+    /// Returns the group's floating IP; `None` at a node's own addresses.
+    pub(crate) fn floating_ip(&self) -> Option<&FloatingIpName> {
+        self.lease.as_ref().map(|lease| lease.ip())
+    }
+
     /// Whether traffic is still allowed.
     pub(crate) fn holds(&self) -> bool {
         self.is_detached.load(Ordering::Acquire)
-            || self
-                .authority
-                .as_ref()
-                .is_none_or(|authority| authority.holds())
+            || self.lease.as_ref().is_none_or(|lease| lease.holds())
     }
 
     pub(crate) fn register(&self, socket: FloatingSocket) {
@@ -187,16 +190,16 @@ impl Group {
         }
     }
 
-    pub(crate) fn count(self: &Arc<Self>, what: CounterKind) -> CountGuard {
-        self.counter(what).fetch_add(1, Ordering::AcqRel);
+    pub(crate) fn count(self: &Arc<Self>, kind: CounterKind) -> CountGuard {
+        self.counter(kind).fetch_add(1, Ordering::AcqRel);
         CountGuard {
             group: Arc::clone(self),
-            what,
+            kind,
         }
     }
 
-    const fn counter(&self, what: CounterKind) -> &AtomicU32 {
-        match what {
+    const fn counter(&self, kind: CounterKind) -> &AtomicU32 {
+        match kind {
             CounterKind::Connection => &self.connections,
             CounterKind::BoundSocket => &self.bound_sockets,
             CounterKind::Request => &self.requests,
@@ -218,14 +221,14 @@ pub(crate) enum CounterKind {
 /// Holds one unit of a group's counter until dropped.
 pub(crate) struct CountGuard {
     group: Arc<Group>,
-    what: CounterKind,
+    kind: CounterKind,
 }
 
 impl CountGuard {
     /// Also counts this request as an event stream.
     pub(crate) fn mark_event_stream(&mut self) {
-        if self.what == CounterKind::Request {
-            self.what = CounterKind::EventStream;
+        if self.kind == CounterKind::Request {
+            self.kind = CounterKind::EventStream;
             self.group.event_streams.fetch_add(1, Ordering::AcqRel);
         }
     }
@@ -233,11 +236,11 @@ impl CountGuard {
 
 impl Drop for CountGuard {
     fn drop(&mut self) {
-        let before = self.group.counter(self.what).fetch_sub(1, Ordering::AcqRel);
-        if self.what == CounterKind::EventStream {
+        let before = self.group.counter(self.kind).fetch_sub(1, Ordering::AcqRel);
+        if self.kind == CounterKind::EventStream {
             self.group.requests.fetch_sub(1, Ordering::AcqRel);
         }
-        if before == 1 && self.what == CounterKind::Connection {
+        if before == 1 && self.kind == CounterKind::Connection {
             self.group.ended.notify_waiters();
         }
     }
@@ -255,7 +258,7 @@ pub(crate) async fn is_closed(phases: &mut watch::Receiver<Phase>) {
             tokio::select! {
                 biased;
                 () = cut_off(phases) => {}
-                () = sleep(LAST_BYTES) => {}
+                () = sleep(CLOSE_GRACE_PERIOD) => {}
             }
         }
         Ok(_) => {}
@@ -275,4 +278,4 @@ pub(crate) async fn cut_off(phases: &mut watch::Receiver<Phase>) {
 }
 
 /// Grace period for a response in flight when its connection is closed.
-pub(crate) const LAST_BYTES: Duration = Duration::from_millis(100);
+pub(crate) const CLOSE_GRACE_PERIOD: Duration = Duration::from_millis(100);

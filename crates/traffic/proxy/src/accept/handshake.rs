@@ -27,7 +27,7 @@ use twinsite_model::spec::{Cidr, TlsMode};
 const HTTP_2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
 
 /// Time within which the close of a probe follows its handshake.
-const PROBE_CLOSE: Duration = Duration::from_millis(50);
+const PROBE_CLOSE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The protocol that serves a connection.
 pub(crate) enum Protocol {
@@ -38,7 +38,7 @@ pub(crate) enum Protocol {
 
 /// A connection whose protocol can begin.
 pub(crate) struct NegotiatedConnection {
-    pub(crate) edge: ClientStream,
+    pub(crate) stream: ClientStream,
     /// The client's address. For a load balancer's own connections, the balancer's address.
     pub(crate) client: SocketAddr,
     pub(crate) protocol: Protocol,
@@ -78,10 +78,10 @@ pub(crate) async fn handshake(
     deadline: Instant,
 ) -> Result<NegotiatedConnection, HandshakeError> {
     let mut client = peer;
-    if balancers
+    let is_balancer = balancers
         .iter()
-        .any(|prefix| prefix.contains(peer.ip().to_canonical()))
-    {
+        .any(|prefix| prefix.contains(peer.ip().to_canonical()));
+    if is_balancer {
         let named = proxy_protocol::read(&mut io)
             .await
             .inspect_err(|_| count_failure("proxy_protocol"))?;
@@ -96,15 +96,13 @@ pub(crate) async fn handshake(
         }
     };
 
+    // Only a port with TCP routes needs a `Hello`, which chooses among them.
     let hello = match role {
         PortRole::Http => {
-            let protocol = http(
-                io.begins_with(HTTP_2_PREFACE)
-                    .await
-                    .map_err(HandshakeError::Read)?,
-            );
+            let has_preface = io.begins_with(HTTP_2_PREFACE).await;
+            let protocol = http(has_preface.map_err(HandshakeError::Read)?);
             return Ok(NegotiatedConnection {
-                edge: ClientStream::Left(io),
+                stream: ClientStream::Left(io),
                 client,
                 protocol,
             });
@@ -123,7 +121,8 @@ pub(crate) async fn handshake(
         ))
     });
 
-    let (edge, protocol) = match route {
+    // On a TLS port, a connection that no TCP route takes is HTTPS.
+    let (stream, protocol) = match route {
         None if role == PortRole::Tcp => return Err(HandshakeError::NoRoute),
         None => {
             let stream = accept_tls(io, client, core.tls.acceptor(), &core.outcomes).await?;
@@ -147,7 +146,7 @@ pub(crate) async fn handshake(
     };
 
     Ok(NegotiatedConnection {
-        edge,
+        stream,
         client,
         protocol,
     })
@@ -156,11 +155,11 @@ pub(crate) async fn handshake(
 /// Recognises the probes of a port. They must not reach an upstream: MySQL blocks a host after many
 /// empty connections.
 async fn closes_at_once(io: &mut ClientIo) -> bool {
-    timeout(PROBE_CLOSE, io.read_ahead())
-        .await
-        .is_ok_and(|read| read.ok().is_none_or(<[u8]>::is_empty))
+    let read = timeout(PROBE_CLOSE_TIMEOUT, io.read_ahead()).await;
+    matches!(read, Ok(Ok([]) | Err(_)))
 }
 
+/// Runs the TLS handshake, and counts its outcome.
 async fn accept_tls(
     io: ClientIo,
     client: SocketAddr,
@@ -174,16 +173,16 @@ async fn accept_tls(
     let mut stall = StallGuard {
         outcomes,
         key,
-        connection: Some(Arc::clone(&io.waiting)),
+        connection: Some(Arc::clone(&io.timeouts)),
     };
     let accepted = acceptor.accept(io).await;
 
     // A protocol error or an alert is a scanner's usual result.
-    if accepted
-        .as_ref()
-        .err()
-        .is_none_or(|error| error.kind() == io::ErrorKind::InvalidData)
-    {
+    let has_replied = match &accepted {
+        Ok(_) => true,
+        Err(error) => error.kind() == io::ErrorKind::InvalidData,
+    };
+    if has_replied {
         stall.connection = None;
     }
 

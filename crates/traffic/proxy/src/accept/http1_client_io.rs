@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 /// Time for which the rest of a refused upload is discarded.
-const LINGER: Duration = Duration::from_secs(5);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of copies of its input that a connection can hold: hyper's buffer, and those on the way
 /// to an upstream.
 const INPUT_COPIES: usize = 4;
@@ -98,10 +98,13 @@ impl AsyncRead for Http1ClientIo {
 
         let is_body = this.encoder.is_within_body();
         if this.unread.is_empty() {
-            match (buf.remaining() > SLOW_READ_BYTES)
-                .then(|| this.shared.memory.read_limit())
-                .flatten()
-            {
+            // A client that holds much memory is read in small steps.
+            let limit = if buf.remaining() > SLOW_READ_BYTES {
+                this.shared.memory.read_limit()
+            } else {
+                None
+            };
+            match limit {
                 None => ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?,
                 limit => ready!(read_and(cx, &mut this.stream, limit, |_, read| {
                     buf.put_slice(read);
@@ -121,12 +124,12 @@ impl AsyncRead for Http1ClientIo {
 
         // A head collects in the buffer, and a body passes through it.
         let count = buf.filled().len() - before;
-        this.received = if is_body {
+        let buffered = if is_body {
             this.received.max(count)
         } else {
             this.received + count
-        }
-        .min(this.buffer_bytes);
+        };
+        this.received = buffered.min(this.buffer_bytes);
         this.buffer_used = this.buffer_used.max(this.received);
         this.input.raise(INPUT_COPIES * this.received);
         Poll::Ready(Ok(()))
@@ -172,6 +175,8 @@ impl AsyncWrite for Http1ClientIo {
         ready!(this.poll_unwritten(cx))?;
         ready!(Pin::new(&mut this.stream).poll_flush(cx))?;
         this.shared.unflushed.store(0, Ordering::Relaxed);
+
+        // The request that waits for this flush runs in the same task.
         this.shared
             .outbox
             .is_pending
@@ -189,12 +194,17 @@ impl AsyncWrite for Http1ClientIo {
         }
 
         if this.encoder.is_within_body() {
-            let linger = this.linger.get_or_insert_with(|| Box::pin(sleep(LINGER)));
-            while linger.as_mut().poll(cx).is_pending()
-                && ready!(read_and(cx, &mut this.stream, None, |_, read| Poll::Ready(
-                    Ok(!read.is_empty())
-                )))?
-            {}
+            let linger = this
+                .linger
+                .get_or_insert_with(|| Box::pin(sleep(LINGER_TIMEOUT)));
+            while linger.as_mut().poll(cx).is_pending() {
+                let discarded = read_and(cx, &mut this.stream, None, |_, read| {
+                    Poll::Ready(Ok(read.len()))
+                });
+                if ready!(discarded)? == 0 {
+                    break;
+                }
+            }
         }
 
         Poll::Ready(Ok(()))

@@ -37,7 +37,7 @@ pub(crate) struct LastClients(Mutex<Clients>);
 #[derive(Debug, Default)]
 struct Clients {
     networks: OwnNetworks,
-    came: BTreeMap<FloatingIpName, BTreeMap<u16, Arrivals>>,
+    by_ip: BTreeMap<FloatingIpName, BTreeMap<u16, Arrivals>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -69,15 +69,13 @@ impl LastClients {
         }
 
         let now = Instant::now();
-        let routed = (!clients
-            .networks
-            .segments
-            .iter()
-            .any(|segment| segment.contains(client)))
-        .then_some(now);
+        let segments = &clients.networks.segments;
+        let is_on_segment = segments.iter().any(|segment| segment.contains(client));
+        let routed = (!is_on_segment).then_some(now);
         let arrivals = Arrivals { any: now, routed };
-        let Some(ports) = clients.came.get_mut(ip) else {
-            clients.came.insert(ip.clone(), [(port, arrivals)].into());
+
+        let Some(ports) = clients.by_ip.get_mut(ip) else {
+            clients.by_ip.insert(ip.clone(), [(port, arrivals)].into());
             return;
         };
 
@@ -90,7 +88,7 @@ impl LastClients {
 
     pub(crate) fn ages(&self, ip: &FloatingIpName) -> ClientAges {
         let clients = self.clients();
-        let ports = || clients.came.get(ip).into_iter().flatten();
+        let ports = || clients.by_ip.get(ip).into_iter().flatten();
         ClientAges {
             any: ports()
                 .map(|(port, at)| (*port, at.any.elapsed()))

@@ -9,12 +9,12 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The shortest header of either version: `PROXY UNKNOWN\r\n`.
-const SHORTEST: usize = 15;
+const HEADER_BYTES_MIN: usize = 15;
 /// The longest version 1 header (section 2.1).
 const V1_BYTES_MAX: usize = 107;
 /// The signature of a version 2 header (section 2.2), and the length of its fixed part.
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-const V2_FIXED: usize = 16;
+const V2_FIXED_BYTES: usize = 16;
 /// The longest version 2 header that is read. Addresses take 36 bytes, and the rest are extensions
 /// that twinsite ignores.
 const V2_BYTES_MAX: usize = 4 * 1024;
@@ -42,17 +42,17 @@ pub(crate) enum ProxyProtocolError {
 pub(crate) async fn read(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> Result<Option<SocketAddr>, ProxyProtocolError> {
-    let mut header = vec![0; SHORTEST];
+    let mut header = vec![0; HEADER_BYTES_MIN];
     stream.read_exact(&mut header).await?;
     if header.starts_with(V2_SIGNATURE) {
-        header.resize(V2_FIXED, 0);
-        stream.read_exact(&mut header[SHORTEST..]).await?;
-        let length = V2_FIXED + usize::from(u16::from_be_bytes([header[14], header[15]]));
+        header.resize(V2_FIXED_BYTES, 0);
+        stream.read_exact(&mut header[HEADER_BYTES_MIN..]).await?;
+        let length = V2_FIXED_BYTES + usize::from(u16::from_be_bytes([header[14], header[15]]));
         if length > V2_BYTES_MAX {
             return Err(ProxyProtocolError::TooLong(V2_BYTES_MAX));
         }
         header.resize(length, 0);
-        stream.read_exact(&mut header[V2_FIXED..]).await?;
+        stream.read_exact(&mut header[V2_FIXED_BYTES..]).await?;
     } else if header.starts_with(b"PROXY ") {
         // Read byte by byte, so that the data after the line stays unread. This happens once per
         // connection.
@@ -185,7 +185,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), begin in 0_usize..3) {
+        fn arbitrary_input_does_not_panic(
+            bytes in prop::collection::vec(any::<u8>(), 0..300),
+            begin in 0_usize..3,
+        ) {
             let begins: [&[u8]; 3] = [b"", b"PROXY ", V2_SIGNATURE];
             // Any result is fine, as long as there is no panic.
             drop(run(&[begins[begin], &bytes].concat()));

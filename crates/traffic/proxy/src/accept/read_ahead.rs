@@ -15,14 +15,14 @@ pub(crate) const READ_BYTES: usize = 64 * 1024;
 pub(crate) const DOWNLOAD_READ_BYTES: usize = 124 * 1024;
 /// Remaining length from which a body is a download. The many smaller files of a page keep smaller
 /// buffers.
-const DOWNLOAD: u64 = 1 << 20;
+const DOWNLOAD_BYTES_MIN: u64 = 1 << 20;
 /// From this expected size on, bytes are read directly into their final buffer to avoid a copy.
-const LARGE: u64 = 8 * 1024;
+const DIRECT_READ_BYTES_MIN: u64 = 8 * 1024;
 
 thread_local! {
-    static READ_INTO: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into_boxed_slice());
+    static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into_boxed_slice());
     /// For reads of unknown size. One that fills most of it takes it, instead of a copy.
-    static SPARE: RefCell<BytesMut> = RefCell::default();
+    static SPARE_BUFFER: RefCell<BytesMut> = RefCell::default();
 }
 
 /// Reads once and passes the bytes to `then`. The slice is empty at end of stream.
@@ -32,7 +32,7 @@ pub(crate) fn read_and<R: AsyncRead + Unpin, T>(
     limit: Option<usize>,
     then: impl FnOnce(&mut Context<'_>, &[u8]) -> Poll<io::Result<T>>,
 ) -> Poll<io::Result<T>> {
-    READ_INTO.with_borrow_mut(|buffer| {
+    READ_BUFFER.with_borrow_mut(|buffer| {
         let mut buffer = ReadBuf::new(&mut buffer[..limit.unwrap_or(READ_BYTES)]);
         ready!(Pin::new(reader).poll_read(cx, &mut buffer))?;
         then(cx, buffer.filled())
@@ -55,8 +55,11 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
         });
     }
 
-    if let Some(expected) = expected.filter(|expected| read.is_empty() && *expected >= LARGE) {
-        let capacity = if expected >= DOWNLOAD {
+    if read.is_empty()
+        && let Some(expected) = expected
+        && expected >= DIRECT_READ_BYTES_MIN
+    {
+        let capacity = if expected >= DOWNLOAD_BYTES_MIN {
             DOWNLOAD_READ_BYTES
         } else {
             READ_BYTES.min(expected as usize)
@@ -71,7 +74,7 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
         return Poll::Ready(Ok(count));
     }
 
-    SPARE.with_borrow_mut(|spare| {
+    SPARE_BUFFER.with_borrow_mut(|spare| {
         spare.clear();
         spare.reserve(READ_BYTES);
         let count = ready!(poll_read_buf(Pin::new(reader), cx, spare))?;
@@ -100,9 +103,9 @@ mod tests {
     #[tokio::test]
     async fn only_a_full_read_of_a_download_keeps_a_large_buffer() {
         for (expected, arrived, kept) in [
-            (DOWNLOAD, 3 * READ_BYTES, DOWNLOAD_READ_BYTES),
-            (DOWNLOAD, READ_BYTES, READ_BYTES),
-            (DOWNLOAD - 1, 3 * READ_BYTES, READ_BYTES),
+            (DOWNLOAD_BYTES_MIN, 3 * READ_BYTES, DOWNLOAD_READ_BYTES),
+            (DOWNLOAD_BYTES_MIN, READ_BYTES, READ_BYTES),
+            (DOWNLOAD_BYTES_MIN - 1, 3 * READ_BYTES, READ_BYTES),
         ] {
             let sent = vec![7; arrived];
             let mut read = Bytes::new();

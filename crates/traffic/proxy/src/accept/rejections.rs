@@ -12,7 +12,8 @@ const STATUSES: [StatusCode; 3] = [
 ];
 
 fn counter(status: StatusCode) -> metrics::Counter {
-    metrics::counter!("twinsite_proxy_requests_malformed_total", "status" => status.as_str().to_owned())
+    let status = status.as_str().to_owned();
+    metrics::counter!("twinsite_proxy_requests_malformed_total", "status" => status)
 }
 
 /// Starts the counters at zero, because Prometheus sees no increase in a series that has just
@@ -62,7 +63,8 @@ fn record(core: &Core, context: &Context, version: Version, status: StatusCode, 
             &[],
         );
         let mut record = Record::unparsed(origin, version);
-        (record.status, record.error) = (status.as_u16(), Some(reason));
+        record.status = status.as_u16();
+        record.error = Some(reason);
         log.write(&record);
     }
 }

@@ -149,7 +149,8 @@ impl TargetEncoder {
     }
 
     fn next_request(&mut self) -> Position {
-        (self.length, self.is_chunked) = (0, false);
+        self.length = 0;
+        self.is_chunked = false;
         if self.may_upgrade {
             Position::Opaque
         } else {
@@ -255,9 +256,18 @@ mod tests {
 
         /// Every request that hyper accepts keeps its headers and its body.
         #[test]
-        fn fuzz_targets(sent in twinsite_fuzz::mutated(REQUESTS.map(Vec::from).into()), piece in 1_usize..200) {
-            let (before, after) = (parsed(&sent), parsed(&encoded(&sent, piece)));
-            proptest::prop_assert!(after.starts_with(&before), "{:?} became {:?}", before, after);
+        fn fuzz_targets(
+            sent in twinsite_fuzz::mutated(REQUESTS.map(Vec::from).into()),
+            piece in 1_usize..200,
+        ) {
+            let before = parsed(&sent);
+            let after = parsed(&encoded(&sent, piece));
+            proptest::prop_assert!(
+                after.starts_with(&before),
+                "{:?} became {:?}",
+                before,
+                after
+            );
         }
     }
 }

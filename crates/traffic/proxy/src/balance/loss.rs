@@ -85,8 +85,8 @@ impl LossDetector {
     /// Starts or stops the keep-alives on a connection to the upstream.
     pub(crate) fn follow_doubt(&self, stream: &Stream) {
         let is_doubted = self.doubt.lock().is_some();
-        if let Some((ends, watched)) =
-            watch_closely(stream, is_doubted).zip(self.doubt.lock().as_mut())
+        if let Some(ends) = watch_closely(stream, is_doubted)
+            && let Some(watched) = self.doubt.lock().as_mut()
         {
             watched.push(ends);
         }
@@ -95,9 +95,10 @@ impl LossDetector {
     /// Returns some of the connections that send keep-alives. Each call returns others, because
     /// some may have ended.
     pub(crate) fn watched(&self, count: usize) -> Vec<(SocketAddr, SocketAddr)> {
-        self.doubt.lock().as_ref().map_or_else(Vec::new, |watched| {
-            fastrand::choose_multiple(watched.iter().copied(), count)
-        })
+        match self.doubt.lock().as_ref() {
+            Some(watched) => fastrand::choose_multiple(watched.iter().copied(), count),
+            None => Vec::new(),
+        }
     }
 
     /// Records that a tunnel received data from the upstream.
@@ -126,9 +127,11 @@ impl LossDetector {
     }
 
     fn review_at(&self, now: Duration, probes: Option<Reachability>) {
-        let on_tunnels = self.silence(now);
-        let lost = probes
-            .is_some_and(|probes| probes.gone || probes.silence.min(on_tunnels) >= SILENCE_MAX);
+        let tunnel_silence = self.silence(now);
+        let lost = probes.is_some_and(|probes| {
+            let is_hung = probes.silence.min(tunnel_silence) >= SILENCE_MAX;
+            probes.gone || is_hung
+        });
         self.lost.store(lost, Ordering::Relaxed);
     }
 

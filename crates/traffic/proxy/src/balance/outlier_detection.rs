@@ -11,11 +11,11 @@ const EJECT_FACTOR_MAX: u32 = 10;
 /// Minimum fraction of its share that an upstream gets during slow start.
 const SHARE_MIN: f64 = 0.05;
 
-static BORN: LazyLock<Instant> = LazyLock::new(Instant::now);
+static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Returns the milliseconds since the first call; never zero.
 fn now() -> u64 {
-    u64::try_from(BORN.elapsed().as_millis()).unwrap_or(u64::MAX - 1) + 1
+    u64::try_from(EPOCH.elapsed().as_millis()).unwrap_or(u64::MAX - 1) + 1
 }
 
 /// Ejects an upstream after consecutive failures (`health.eject_after`).
@@ -23,7 +23,7 @@ fn now() -> u64 {
 pub(crate) struct OutlierDetector {
     failures: AtomicU32,
     ejections: AtomicU32,
-    out_until: AtomicU64,
+    ejected_until: AtomicU64,
 }
 
 impl OutlierDetector {
@@ -46,7 +46,7 @@ impl OutlierDetector {
             .clamp(1, EJECT_FACTOR_MAX);
         let until = now()
             + u64::try_from((health.eject_for.0 * factor).as_millis()).unwrap_or(u64::MAX / 2);
-        self.out_until.store(until, Ordering::Relaxed);
+        self.ejected_until.store(until, Ordering::Relaxed);
         true
     }
 
@@ -62,7 +62,7 @@ impl OutlierDetector {
     }
 
     pub(crate) fn is_ejected(&self) -> bool {
-        let until = self.out_until.load(Ordering::Relaxed);
+        let until = self.ejected_until.load(Ordering::Relaxed);
         until != 0 && now() < until
     }
 }
@@ -71,14 +71,14 @@ impl OutlierDetector {
 #[derive(Debug, Default)]
 pub(crate) struct SlowStart {
     since: AtomicU64,
-    lasts: AtomicU64,
+    duration: AtomicU64,
 }
 
 impl SlowStart {
     /// Starts the slow start, because the upstream is healthy again.
-    pub(crate) fn begin(&self, lasts: Duration) {
-        self.lasts.store(
-            u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX / 2),
+    pub(crate) fn begin(&self, duration: Duration) {
+        self.duration.store(
+            u64::try_from(duration.as_millis()).unwrap_or(u64::MAX / 2),
             Ordering::Relaxed,
         );
         self.since.store(now(), Ordering::Relaxed);
@@ -87,12 +87,12 @@ impl SlowStart {
     /// Returns the fraction of its share that the upstream gets; `None` outside slow start.
     pub(crate) fn share(&self) -> Option<f64> {
         let since = self.since.load(Ordering::Relaxed);
-        let lasts = self.lasts.load(Ordering::Relaxed);
-        if since == 0 || lasts == 0 {
+        let duration = self.duration.load(Ordering::Relaxed);
+        if since == 0 || duration == 0 {
             return None;
         }
-        let gone = now().saturating_sub(since);
-        (gone < lasts).then(|| (gone as f64 / lasts as f64).max(SHARE_MIN))
+        let elapsed = now().saturating_sub(since);
+        (elapsed < duration).then(|| (elapsed as f64 / duration as f64).max(SHARE_MIN))
     }
 }
 
@@ -137,14 +137,14 @@ mod tests {
     fn the_ejection_time_doubles_up_to_a_limit() {
         let outlier_detector = OutlierDetector::default();
         for factor in [1, 2, 4, 8, 10, 10] {
-            outlier_detector.out_until.store(0, Ordering::Relaxed);
+            outlier_detector.ejected_until.store(0, Ordering::Relaxed);
             outlier_detector.failures.store(2, Ordering::Relaxed);
             let begun = now();
             assert!(outlier_detector.record_failure(&health()));
-            let lasts = outlier_detector.out_until.load(Ordering::Relaxed) - begun;
+            let duration = outlier_detector.ejected_until.load(Ordering::Relaxed) - begun;
             assert!(
-                (100 * factor..100 * factor + 50).contains(&lasts),
-                "{lasts}"
+                (100 * factor..100 * factor + 50).contains(&duration),
+                "{duration}"
             );
         }
     }

@@ -50,11 +50,15 @@ impl<'t> RoomLookup<'_, 't> {
         if upstream.load.is_lost() {
             return false;
         }
+
+        // A move would split the room while any node still has a tunnel to this upstream.
         let is_there = |name: Option<UpstreamName>| name.is_some_and(|name| name == upstream.name);
         is_there(self.core.live.upstream_of(self.room))
             || is_there(self.core.rooms.find_at_peers(self.room).await)
     }
 
+    /// Proposes an upstream to the store, by default that of the room's hash. Returns the upstream
+    /// that the store has assigned, which may be another.
     async fn place(
         &self,
         proposal: Option<UpstreamName>,

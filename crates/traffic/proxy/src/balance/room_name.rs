@@ -76,12 +76,23 @@ mod tests {
 
         /// A name is never empty, and is found again in a query that encodes it.
         #[test]
-        fn fuzz_room_names(bytes in twinsite_fuzz::mutated(
-            ["peerId=1&roomId=board%20room", "roomId=&roomId=%e2%82%ac+x", "room%49d=a;b", "/doc/%ff%2f/x"].map(Vec::from).into()
-        )) {
+        fn fuzz_room_names(
+            bytes in twinsite_fuzz::mutated(
+                [
+                    "peerId=1&roomId=board%20room",
+                    "roomId=&roomId=%e2%82%ac+x",
+                    "room%49d=a;b",
+                    "/doc/%ff%2f/x",
+                ]
+                .map(Vec::from)
+                .into(),
+            ),
+        ) {
             let text = String::from_utf8_lossy(&bytes);
             if let Some(found) = parameter(&text, "roomId").or_else(|| segment(&text, "/doc/")) {
-                let query = form_urlencoded::Serializer::new(String::new()).append_pair("roomId", &found).finish();
+                let query = form_urlencoded::Serializer::new(String::new())
+                    .append_pair("roomId", &found)
+                    .finish();
                 proptest::prop_assert!(!found.is_empty());
                 proptest::prop_assert_eq!(parameter(&query, "roomId"), Some(found));
             }

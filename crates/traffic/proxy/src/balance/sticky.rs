@@ -64,13 +64,12 @@ impl Affinity {
         route: &Route,
     ) -> Option<&'t Upstream> {
         // One cookie serves all tabs, so it cannot know the instance of each session.
-        if let Some(sid) = self
-            .sid
-            .filter(|_| self.is_socket_io || self.mode == Sticky::Sid)
+        let follows_sid = self.is_socket_io || self.mode == Sticky::Sid;
+        if follows_sid
+            && let Some(sid) = self.sid
             && let Some(name) = core.sids.find(sid, &*core.rooms).await
-            && let Some(issuer) = table
-                .of_route(route, &name)
-                .filter(|upstream| !upstream.load.is_lost())
+            && let Some(issuer) = table.of_route(route, &name)
+            && !issuer.load.is_lost()
         {
             return Some(issuer);
         }
@@ -103,14 +102,18 @@ impl Affinity {
         upstream: &Upstream,
         response: &mut Response<()>,
     ) -> bool {
-        let opens = self.is_handshake() || response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        let opens_session =
+            self.is_handshake() || response.status() == StatusCode::SWITCHING_PROTOCOLS;
         let entry = match (self.mode, room) {
             (Sticky::Cookie, _) => Entry::Upstream(upstream.id),
             // The polls of a meeting in another tab must not divert a login.
-            (Sticky::Websocket, Some(room)) if opens || self.sid.is_none() => Entry::Room(room),
-            (Sticky::Websocket, None) if opens => Entry::Upstream(upstream.id),
+            (Sticky::Websocket, Some(room)) if opens_session || self.sid.is_none() => {
+                Entry::Room(room)
+            }
+            (Sticky::Websocket, None) if opens_session => Entry::Upstream(upstream.id),
             (Sticky::Websocket | Sticky::Sid, _) => return false,
         };
+
         let is_of_route = |entry| resolve(core, table, route, entry).is_some();
         let Some(value) = self.cookie.replacing(entry, is_of_route) else {
             return false;
@@ -136,12 +139,12 @@ impl Affinity {
 pub(crate) fn withhold_if_public(headers: &mut HeaderMap) {
     let is_shared =
         |token: &str| token.eq_ignore_ascii_case("public") || token.starts_with("s-maxage=");
-    if !headers
+    let is_public = headers
         .get_all(header::CACHE_CONTROL)
         .iter()
         .flat_map(crate::exchange::headers::tokens)
-        .any(is_shared)
-    {
+        .any(is_shared);
+    if !is_public {
         return;
     }
 

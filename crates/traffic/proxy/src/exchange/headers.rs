@@ -113,15 +113,24 @@ pub(crate) fn address(address: IpAddr) -> HeaderValue {
 
 /// Prepares an upstream's response headers for the client.
 pub(crate) fn prepare_response(headers: &mut HeaderMap, is_upgrade: bool) {
-    let upgrade = headers.get(header::UPGRADE).cloned().filter(|_| is_upgrade);
+    let upgrade = if is_upgrade {
+        headers.get(header::UPGRADE).cloned()
+    } else {
+        None
+    };
+
+    // hyper sends only the trailers that `Trailer` announces, so that header must stay.
     let trailers: Vec<_> = headers.get_all(header::TRAILER).iter().cloned().collect();
     strip_hop_by_hop(headers);
     for announced in trailers {
         headers.append(header::TRAILER, announced);
     }
+
+    // Only this node may set the trace headers.
     for name in [NODE, TOKEN] {
         headers.remove(name);
     }
+
     if let Some(upgrade) = upgrade {
         headers.insert(header::UPGRADE, upgrade);
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));

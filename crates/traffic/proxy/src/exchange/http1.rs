@@ -108,9 +108,9 @@ impl Http1Connection {
     /// system call only if the socket is readable.
     pub(crate) fn is_open(&mut self) -> bool {
         let mut byte = [0];
-        let mut nobody = Context::from_waker(Waker::noop());
+        let mut cx = Context::from_waker(Waker::noop());
         Pin::new(&mut self.stream)
-            .poll_read(&mut nobody, &mut ReadBuf::new(&mut byte))
+            .poll_read(&mut cx, &mut ReadBuf::new(&mut byte))
             .is_pending()
     }
 
@@ -158,7 +158,8 @@ impl Http1Connection {
                         continue;
                     }
 
-                    (self.framing, self.keeps_alive) = (head.framing, head.keeps_alive);
+                    self.framing = head.framing;
+                    self.keeps_alive = head.keeps_alive;
                     self.idle_max = self.idle_max.min(head.idle_max.unwrap_or(Duration::MAX));
                     return Poll::Ready(Ok(head.response));
                 }
@@ -178,8 +179,9 @@ impl Http1Connection {
                     continue;
                 }
 
-                let over = self.sending.upstreams_turn_since(begun) + limit;
-                ready!(self.head_timer.poll_until(cx, over));
+                // The timer first runs until the request is overdue, and then until it fails.
+                let deadline = self.sending.upstreams_turn_since(begun) + limit;
+                ready!(self.head_timer.poll_until(cx, deadline));
                 if limit == timeout {
                     return Poll::Ready(Err(UpstreamError::Late(limit)));
                 }
@@ -204,14 +206,14 @@ impl Http1Connection {
     /// Reads more bytes. End of stream is an error.
     fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let expected = self.framing.left();
-        if ready!(read_some(
+        let count = ready!(read_some(
             cx,
             &mut self.stream,
             &mut self.read,
             expected,
             self.read_limit
-        ))? == 0
-        {
+        ))?;
+        if count == 0 {
             return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
         }
         Poll::Ready(Ok(()))
@@ -281,8 +283,8 @@ impl Http1Connection {
             if self.sending.poll(cx, &mut self.stream).is_ready() {
                 return Poll::Ready(());
             }
-            let over = self.sending.upstreams_turn_since(begun) + self.limit;
-            self.head_timer.poll_until(cx, over)
+            let deadline = self.sending.upstreams_turn_since(begun) + self.limit;
+            self.head_timer.poll_until(cx, deadline)
         })
         .await;
     }

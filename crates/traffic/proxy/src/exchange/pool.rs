@@ -31,15 +31,15 @@ pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// Bytes of a request body that may wait for an HTTP/2 upstream.
 const SEND_BUFFER_BYTES: usize = 32 * 1024;
 /// How long an HTTP/2 connection without requests is kept.
-const LINE_IDLE_MAX: Duration = Duration::from_secs(60);
+const HTTP2_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pool of one core.
 pub(crate) struct Pool {
     pub(crate) connector: Connector,
     idle: RefCell<BTreeMap<Arc<ConnectTarget>, Vec<IdleConnection>>>,
-    lines: RefCell<BTreeMap<Arc<ConnectTarget>, Vec<Http2Connection>>>,
+    multiplexed: RefCell<BTreeMap<Arc<ConnectTarget>, Vec<Http2Connection>>>,
     /// Held while an HTTP/2 connection is being opened.
-    making: RefCell<BTreeMap<Arc<ConnectTarget>, Rc<Mutex<()>>>>,
+    connect_lock: RefCell<BTreeMap<Arc<ConnectTarget>, Rc<Mutex<()>>>>,
 }
 
 struct IdleConnection {
@@ -91,10 +91,10 @@ pub(crate) struct Http2Sender {
 }
 
 impl Http2Sender {
-    fn of(line: &Http2Connection) -> Self {
+    fn of(pooled: &Http2Connection) -> Self {
         Self {
-            sender: line.sender.clone(),
-            stream: StreamGuard::on(&line.streams),
+            sender: pooled.sender.clone(),
+            stream: StreamGuard::on(&pooled.streams),
         }
     }
 }
@@ -135,15 +135,11 @@ impl ConnectError {
 
 impl Pool {
     pub(crate) fn new(dial: DialMap) -> Rc<Self> {
-        let connector = Connector::new(dial);
-        let idle = RefCell::default();
-        let lines = RefCell::default();
-        let making = RefCell::default();
         Rc::new(Self {
-            connector,
-            idle,
-            lines,
-            making,
+            connector: Connector::new(dial),
+            idle: RefCell::default(),
+            multiplexed: RefCell::default(),
+            connect_lock: RefCell::default(),
         })
     }
 
@@ -162,10 +158,11 @@ impl Pool {
             });
         }
         // Boxed only when needed. Inline, this state would be moved with every request.
-        Box::pin(self.make(target, timeout, head_bytes_max)).await
+        Box::pin(self.connect(target, timeout, head_bytes_max)).await
     }
 
-    async fn make(
+    /// Opens a connection, or shares the HTTP/2 connection that another request is opening.
+    async fn connect(
         &self,
         target: &Arc<ConnectTarget>,
         timeout: Duration,
@@ -173,8 +170,8 @@ impl Pool {
     ) -> Result<Connection, ConnectError> {
         if self.connector.may_speak_http2(target) {
             // One connection is opened for all waiting requests.
-            let making = Rc::clone(
-                self.making
+            let connect_lock = Rc::clone(
+                self.connect_lock
                     .borrow_mut()
                     .entry(Arc::clone(target))
                     .or_default(),
@@ -184,7 +181,7 @@ impl Pool {
 
             // Without this timeout, each request would wait for all earlier attempts to an
             // unresponsive upstream.
-            let _turn = tokio::time::timeout(timeout, making.lock())
+            let _turn = tokio::time::timeout(timeout, connect_lock.lock())
                 .await
                 .map_err(late)?;
             if let Some(sender) = self.take_pooled(target, Instant::now()) {
@@ -213,13 +210,13 @@ impl Pool {
         timeout: Duration,
         head_bytes_max: u32,
     ) -> Result<Connection, ConnectError> {
-        let (stream, spoken) = self
+        let (stream, version) = self
             .connector
             .connect_for(client, target, purpose, timeout)
             .await?;
-        super::streams::watch_upstream(&stream, spoken);
+        super::streams::watch_upstream(&stream, version);
 
-        let sender = match spoken {
+        let sender = match version {
             HttpVersion::Http1 => Sender::Http1(Http1Connection::new(stream)),
             HttpVersion::Http2 => {
                 let mut builder = http2::Builder::new(LocalExecutor);
@@ -229,22 +226,22 @@ impl Pool {
                     .initial_connection_window_size(STREAMS_MAX * STREAM_WINDOW_BYTES)
                     .max_send_buf_size(SEND_BUFFER_BYTES);
 
-                let shaken = builder.handshake(TokioIo::new(stream)).await;
+                let handshake = builder.handshake(TokioIo::new(stream)).await;
                 let (sender, connection) =
-                    shaken.inspect_err(|_| self.connector.invalidate(target))?;
+                    handshake.inspect_err(|_| self.connector.invalidate(target))?;
                 tokio::task::spawn_local(async move { drop(connection.await) });
 
-                let line = Http2Connection {
+                let pooled = Http2Connection {
                     sender,
                     streams: Rc::default(),
                 };
-                let shared = Http2Sender::of(&line);
+                let shared = Http2Sender::of(&pooled);
                 if target.proxy_protocol.is_none() {
-                    self.lines
+                    self.multiplexed
                         .borrow_mut()
                         .entry(Arc::clone(target))
                         .or_default()
-                        .push(line);
+                        .push(pooled);
                 }
 
                 Sender::Http2(shared)
@@ -264,24 +261,24 @@ impl Pool {
         }
     }
 
+    /// Returns an HTTP/2 connection with a free stream, or else the newest usable idle connection.
     fn take_pooled(&self, target: &Arc<ConnectTarget>, now: Instant) -> Option<Sender> {
         if !target.protocol.is_default()
-            && let Some(lines) = self.lines.borrow().get(target)
+            && let Some(multiplexed) = self.multiplexed.borrow().get(target)
         {
-            let usable = |line: &&Http2Connection| {
-                !line.sender.is_closed() && line.streams.open.get() < STREAMS_MAX
+            let usable = |pooled: &&Http2Connection| {
+                !pooled.sender.is_closed() && pooled.streams.open.get() < STREAMS_MAX
             };
-            if let Some(line) = lines.iter().find(usable) {
-                return Some(Sender::Http2(Http2Sender::of(line)));
+            if let Some(pooled) = multiplexed.iter().find(usable) {
+                return Some(Sender::Http2(Http2Sender::of(pooled)));
             }
         }
 
         let mut idle = self.idle.borrow_mut();
         let kept = idle.get_mut(target)?;
         while let Some(mut entry) = kept.pop() {
-            if now.saturating_duration_since(entry.since) < entry.connection.idle_max
-                && entry.connection.is_open()
-            {
+            let idle_time = now.saturating_duration_since(entry.since);
+            if idle_time < entry.connection.idle_max && entry.connection.is_open() {
                 return Some(Sender::Http1(entry.connection));
             }
         }
@@ -308,15 +305,15 @@ impl Pool {
         });
 
         let is_idle = |streams: &Streams| {
-            let for_long = |since: Instant| since.elapsed() >= LINE_IDLE_MAX;
+            let for_long = |since: Instant| since.elapsed() >= HTTP2_IDLE_TIMEOUT;
             streams.open.get() == 0 && streams.idle_since.get().is_some_and(for_long)
         };
-        self.making
+        self.connect_lock
             .borrow_mut()
-            .retain(|_, making| Rc::strong_count(making) > 1);
-        self.lines.borrow_mut().retain(|_, lines| {
-            lines.retain(|line| !line.sender.is_closed() && !is_idle(&line.streams));
-            !lines.is_empty()
+            .retain(|_, connect_lock| Rc::strong_count(connect_lock) > 1);
+        self.multiplexed.borrow_mut().retain(|_, multiplexed| {
+            multiplexed.retain(|pooled| !pooled.sender.is_closed() && !is_idle(&pooled.streams));
+            !multiplexed.is_empty()
         });
     }
 }
@@ -324,6 +321,7 @@ impl Pool {
 impl PoolReturn {
     /// Returns the connection to the pool if it is reusable.
     pub(crate) fn give_back(self, mut connection: Box<Http1Connection>) {
+        // The upstream has responded early, and may still read the rest of the request.
         if connection.is_sending() {
             tokio::task::spawn_local(async move { connection.finish_sending().await });
             return;
@@ -372,7 +370,7 @@ mod tests {
                 loop {
                     let (mut stream, _) = listener.accept().await.unwrap();
                     tokio::task::spawn_local(async move {
-                        drop(stream.read_to_end(&mut Vec::new()).await)
+                        drop(stream.read_to_end(&mut Vec::new()).await);
                     });
                 }
             });

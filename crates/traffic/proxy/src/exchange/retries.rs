@@ -29,12 +29,10 @@ pub(crate) struct RetryBudget {
 
 impl Default for RetryBudget {
     fn default() -> Self {
-        let current = Cell::new(0.0);
-        let previous = Cell::new(0.0);
         Self {
             window: Cell::new(Instant::now()),
-            current,
-            previous,
+            current: Cell::new(0.0),
+            previous: Cell::new(0.0),
             reserve: Cell::new(RESERVE_MAX),
         }
     }
@@ -51,24 +49,30 @@ impl RetryBudget {
     /// Returns whether one more attempt is allowed.
     pub(crate) fn withdraw(&self, now: Instant) -> bool {
         self.advance(now);
-        let mut sources = [&self.previous, &self.current, &self.reserve].into_iter();
-        sources
-            .find(|tokens| tokens.get() >= 1.0)
-            .map(|tokens| tokens.set(tokens.get() - 1.0))
-            .is_some()
+
+        // The tokens that expire first are spent first.
+        for tokens in [&self.previous, &self.current, &self.reserve] {
+            if tokens.get() >= 1.0 {
+                tokens.set(tokens.get() - 1.0);
+                return true;
+            }
+        }
+        false
     }
 
+    /// Begins a new window if the current one has ended.
     fn advance(&self, now: Instant) {
         if now < self.window.get() + WINDOW {
             return;
         }
+
         let elapsed = now - self.window.replace(now);
         let tokens = self.current.take();
         self.previous
             .set(if elapsed < 2 * WINDOW { tokens } else { 0.0 });
-        self.reserve.set(
-            (self.reserve.get() + elapsed.as_secs_f64() * RESERVE_PER_SECOND).min(RESERVE_MAX),
-        );
+
+        let refilled = self.reserve.get() + elapsed.as_secs_f64() * RESERVE_PER_SECOND;
+        self.reserve.set(refilled.min(RESERVE_MAX));
     }
 }
 
@@ -85,8 +89,8 @@ mod tests {
             (0..1_000).for_each(|_| budget.deposit(percent, start));
             let retries = |delay| {
                 (0..2_000)
-                    .filter(|_| budget.withdraw(start + delay * WINDOW))
-                    .count()
+                    .map(|_| usize::from(budget.withdraw(start + delay * WINDOW)))
+                    .sum::<usize>()
             };
             assert_eq!(retries(delay), allowed, "{percent} % after {delay} s");
             assert_eq!(retries(delay + 1), 5, "the reserve refills");

@@ -23,8 +23,8 @@ impl Exchange {
         upstream: &Upstream,
         asked_at: Instant,
     ) -> Result<UpstreamResponse, UpstreamError> {
-        (connection.idle_max, connection.read_limit) =
-            (upstream.idle_max, self.attached.waiting.memory.read_limit());
+        connection.idle_max = upstream.idle_max;
+        connection.read_limit = self.guards.timeouts.memory.read_limit();
         let body = self.request.body.take();
         let UpstreamRequest {
             method,
@@ -42,7 +42,7 @@ impl Exchange {
         let on_interim = move |cx: &std::task::Context<'_>, response| {
             // HTTP/1.0 has no interim responses (RFC 9110 section 15.2).
             if this.finish.version != Version::HTTP_10 {
-                this.attached.send_interim(cx, response);
+                this.guards.send_interim(cx, response);
             }
         };
 
@@ -90,14 +90,14 @@ impl Exchange {
         }
 
         let upload = request.body().upload();
+
+        // Completes when the request has waited too long for the response head.
         let unanswered = async {
             let begun = Instant::now();
             // A gRPC server sends its head with the first message, and a call has its own deadline.
             if is_grpc && route.response_timeout == DEFAULT_TIMEOUT {
-                if route
-                    .failure_rule
-                    .as_ref()
-                    .is_some_and(|rule| rule.latency.is_some())
+                if let Some(rule) = &route.failure_rule
+                    && rule.latency.is_some()
                 {
                     upload.response_timeout(begun, route.overdue_after).await;
                     self.record_overdue(route, upstream);
@@ -134,6 +134,8 @@ impl Exchange {
             }
             Err(error) => error,
         };
+
+        // hyper returns a request that it has not begun to send, so a retry is safe.
         if let Some(unsent) = error.take_message() {
             return Err(UpstreamError::Unsent(
                 self.request.has_body.then(|| unsent.into_body()),
@@ -149,9 +151,10 @@ impl Exchange {
         let cause = error
             .source()
             .and_then(|cause| cause.downcast_ref::<h2::Error>());
-        if cause.is_some_and(|cause| {
-            cause.is_library() && cause.reason() == Some(h2::Reason::PROTOCOL_ERROR)
-        }) {
+        if let Some(cause) = cause
+            && cause.is_library()
+            && cause.reason() == Some(h2::Reason::PROTOCOL_ERROR)
+        {
             return Err(ProtocolViolation::Http2.into());
         }
 

@@ -18,9 +18,9 @@ use tokio::time::{Instant, sleep_until};
 #[derive(Debug, Clone, Copy)]
 enum UploadState {
     /// Waiting for more of the body from the client.
-    Clients,
+    AwaitingClient,
     /// Waiting for the upstream, which has had all available data since this time.
-    Upstreams(Instant),
+    AwaitingUpstream(Instant),
     /// The body was too large, timed out or failed.
     Fault,
 }
@@ -51,8 +51,8 @@ impl Upload {
     pub(crate) fn upstreams_turn_since(&self, begun: Instant) -> Instant {
         match self.0.turn.get() {
             // The upstream's wait cannot start before now. A failed body ends the request anyway.
-            UploadState::Clients | UploadState::Fault => Instant::now(),
-            UploadState::Upstreams(since) => since.max(begun),
+            UploadState::AwaitingClient | UploadState::Fault => Instant::now(),
+            UploadState::AwaitingUpstream(since) => since.max(begun),
         }
     }
 
@@ -102,7 +102,7 @@ pub(crate) struct RequestBody {
     returned: Bytes,
     left: u64,
     max: u64,
-    silence: IdleTimeout,
+    idle_timeout: IdleTimeout,
     /// `None` for a stream, which has no minimum rate.
     rate: Option<MinimumRate>,
     upload: Upload,
@@ -110,13 +110,13 @@ pub(crate) struct RequestBody {
 
 impl RequestBody {
     /// A `max` of zero means no limit.
-    pub(crate) fn new(inner: ClientBody, max: u64, silence: Duration) -> Self {
+    pub(crate) fn new(inner: ClientBody, max: u64, idle_timeout: Duration) -> Self {
         let left = if max == 0 { u64::MAX } else { max };
         Self {
             inner: Some(inner),
             left,
             max,
-            silence: IdleTimeout::new(silence),
+            idle_timeout: IdleTimeout::new(idle_timeout),
             ..Self::none()
         }
     }
@@ -124,17 +124,17 @@ impl RequestBody {
     /// Creates an empty body.
     pub(crate) fn none() -> Self {
         let progress = Progress {
-            turn: Cell::new(UploadState::Upstreams(Instant::now())),
+            turn: Cell::new(UploadState::AwaitingUpstream(Instant::now())),
             bytes: Cell::new(0),
             fault: OnceCell::new(),
         };
-        let silence = IdleTimeout::new(Duration::ZERO);
+        let idle_timeout = IdleTimeout::new(Duration::ZERO);
         Self {
             inner: None,
             returned: Bytes::new(),
             left: 0,
             max: 0,
-            silence,
+            idle_timeout,
             rate: Some(MinimumRate::default()),
             upload: Upload(Rc::new(progress)),
         }
@@ -181,20 +181,22 @@ impl Body for RequestBody {
         let Some(inner) = &mut this.inner else {
             return Poll::Ready(None);
         };
+
         let Poll::Ready(frame) = Pin::new(inner).poll_frame(cx) else {
-            this.turn(UploadState::Clients);
-            if this.rate.is_none() && this.silence.limit() == DEFAULT_TIMEOUT {
+            this.turn(UploadState::AwaitingClient);
+            let may_be_quiet = this.rate.is_none() && this.idle_timeout.limit() == DEFAULT_TIMEOUT;
+            if may_be_quiet {
                 return Poll::Pending;
             }
-            ready!(this.silence.poll_expired(cx));
-            return Poll::Ready(Some(
-                Err(this.fail(BodyError::Silent(this.silence.limit()))),
-            ));
+            ready!(this.idle_timeout.poll_expired(cx));
+            return Poll::Ready(Some(Err(
+                this.fail(BodyError::Silent(this.idle_timeout.limit()))
+            )));
         };
 
-        this.turn(UploadState::Upstreams(Instant::now()));
-        let waited = this.silence.elapsed();
-        this.silence.reset();
+        this.turn(UploadState::AwaitingUpstream(Instant::now()));
+        let waited = this.idle_timeout.elapsed();
+        this.idle_timeout.reset();
         let frame = frame.transpose().map_err(|error| this.fail(error))?;
         let Some(frame) = frame else {
             this.inner = None;
@@ -203,12 +205,12 @@ impl Body for RequestBody {
 
         let size = frame.data_ref().map_or(0, |data| data.len() as u64);
         this.upload.0.bytes.set(this.upload.bytes() + size);
-        let period = this.silence.limit().max(DEFAULT_TIMEOUT);
+
+        // Without a minimum rate, a trickle of bytes could hold an upstream's connection for ever.
+        let period = this.idle_timeout.limit().max(DEFAULT_TIMEOUT);
         if !this.is_end_stream()
-            && this
-                .rate
-                .as_mut()
-                .is_some_and(|rate| !rate.is_met(size, waited, period))
+            && let Some(rate) = &mut this.rate
+            && !rate.is_met(size, waited, period)
         {
             return Poll::Ready(Some(Err(this.fail(BodyError::Slow))));
         }

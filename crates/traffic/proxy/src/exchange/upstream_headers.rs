@@ -18,7 +18,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 /// sets it.
 pub(crate) enum UpstreamHeaders {
     /// The original headers, and the forwarding information to add.
-    AsTheyCame(HeaderMap, ForwardedInfo),
+    Original(HeaderMap, ForwardedInfo),
     /// The final headers, computed in advance because the route edits them.
     Edited(HeaderMap),
 }
@@ -89,11 +89,11 @@ impl UpstreamHeaders {
         forwarded: ForwardedInfo,
         edits: Option<(&Edits, Values)>,
     ) -> Self {
-        let as_they_came = Self::AsTheyCame(headers, forwarded);
+        let original = Self::Original(headers, forwarded);
         let Some((edits, values)) = edits else {
-            return as_they_came;
+            return original;
         };
-        let mut edited = as_they_came.to_map();
+        let mut edited = original.to_map();
         edits.apply(values, &mut edited);
         Self::Edited(edited)
     }
@@ -107,45 +107,45 @@ impl UpstreamHeaders {
         map
     }
 
-    /// Calls `give` for each header in order.
-    pub(crate) fn each(&self, mut give: impl FnMut(&HeaderName, &HeaderValue)) {
+    /// Calls `emit` for each header in order.
+    pub(crate) fn each(&self, mut emit: impl FnMut(&HeaderName, &HeaderValue)) {
         match self {
-            Self::AsTheyCame(headers, forwarded) => forwarded.each(headers, &mut give),
+            Self::Original(headers, forwarded) => forwarded.each(headers, &mut emit),
             Self::Edited(headers) => {
                 let framing = [header::CONTENT_LENGTH, header::TRANSFER_ENCODING];
                 headers
                     .iter()
                     .filter(|(name, _)| !framing.contains(name))
-                    .for_each(|(name, value)| give(name, value));
+                    .for_each(|(name, value)| emit(name, value));
             }
         }
     }
 }
 
 impl ForwardedInfo {
-    fn each(&self, headers: &HeaderMap, give: &mut impl FnMut(&HeaderName, &HeaderValue)) {
-        let named = named_in_connection(headers);
+    /// Emits `Host`, then the client's end-to-end headers, then the headers of this hop.
+    fn each(&self, headers: &HeaderMap, emit: &mut impl FnMut(&HeaderName, &HeaderValue)) {
+        let hop_by_hop = named_in_connection(headers);
         let host = self.host.as_ref().or_else(|| headers.get(header::HOST));
         if let Some(host) = host {
-            give(&header::HOST, host);
+            emit(&header::HOST, host);
         }
 
-        // A trusted proxy's value is used only if it is single and valid.
         let mut forwarded_host = None;
         let mut forwarded_port = None;
         let mut takes_trailers = false;
         let mut cookies = 0;
         for (name, value) in headers {
             // A correct client lists `TE` in `Connection`.
-            if !named.is_empty() && named.contains(name) && name != header::TE {
+            if !hop_by_hop.is_empty() && hop_by_hop.contains(name) && name != header::TE {
                 continue;
             }
 
             match source_of(name) {
                 HeaderSource::Cookie if self.version == Version::HTTP_2 => cookies += 1,
-                HeaderSource::Clients | HeaderSource::Cookie => give(name, value),
+                HeaderSource::Clients | HeaderSource::Cookie => emit(name, value),
                 HeaderSource::Te => {
-                    takes_trailers |= headers::lists(headers, &header::TE, "trailers")
+                    takes_trailers |= headers::lists(headers, &header::TE, "trailers");
                 }
                 HeaderSource::ForwardedHost => forwarded_host = Some(value),
                 HeaderSource::ForwardedPort => forwarded_port = Some(value),
@@ -154,19 +154,19 @@ impl ForwardedInfo {
         }
 
         if cookies > 0 {
-            give(&header::COOKIE, &joined_cookies(headers));
+            emit(&header::COOKIE, &joined_cookies(headers));
         }
 
         if takes_trailers {
-            give(&header::TE, &HeaderValue::from_static("trailers"));
+            emit(&header::TE, &HeaderValue::from_static("trailers"));
             // RFC 9110 section 10.1.4. An HTTP/2 connection drops this header.
             if self.upgrade.is_none() {
-                give(&header::CONNECTION, &HeaderValue::from_static("TE"));
+                emit(&header::CONNECTION, &HeaderValue::from_static("TE"));
             }
         }
 
         if let Some(kind) = self.upgrade {
-            give(
+            emit(
                 &header::CONNECTION,
                 &HeaderValue::from_static(if takes_trailers {
                     "upgrade, TE"
@@ -174,39 +174,40 @@ impl ForwardedInfo {
                     "upgrade"
                 }),
             );
-            match headers
-                .get(header::UPGRADE)
-                .filter(|_| kind == UpgradeKind::Opaque)
+            if kind == UpgradeKind::Opaque
+                && let Some(protocol) = headers.get(header::UPGRADE)
             {
-                Some(protocol) => give(&header::UPGRADE, protocol),
-                None => give(&header::UPGRADE, &HeaderValue::from_static("websocket")),
+                emit(&header::UPGRADE, protocol);
+            } else {
+                emit(&header::UPGRADE, &HeaderValue::from_static("websocket"));
             }
         }
 
-        give(&FORWARDED_FOR, &self.address);
-        give(&REAL_IP, &self.address);
-        give(
+        emit(&FORWARDED_FOR, &self.address);
+        emit(&REAL_IP, &self.address);
+        emit(
             &FORWARDED_PROTO,
             &HeaderValue::from_static(scheme_name(self.origin.scheme)),
         );
 
-        let is_believed = |value: &HeaderValue, name: HeaderName| {
+        // A trusted proxy's value is used only if it is single and valid.
+        let is_trusted = |value: &HeaderValue, name: HeaderName| {
             self.origin.is_trusted
                 && !value.is_empty()
                 && headers.get_all(name).iter().nth(1).is_none()
         };
-        let forwarded_host = forwarded_host.filter(|value| is_believed(value, FORWARDED_HOST));
+        let forwarded_host = forwarded_host.filter(|value| is_trusted(value, FORWARDED_HOST));
         if let Some(host) = forwarded_host.or(host) {
-            give(&FORWARDED_HOST, host);
+            emit(&FORWARDED_HOST, host);
         }
 
         let is_port =
             |value: &HeaderValue| value.to_str().is_ok_and(|port| port.parse::<u16>().is_ok());
         let forwarded_port =
-            forwarded_port.filter(|value| is_believed(value, FORWARDED_PORT) && is_port(value));
+            forwarded_port.filter(|value| is_trusted(value, FORWARDED_PORT) && is_port(value));
         match forwarded_port {
-            Some(port) => give(&FORWARDED_PORT, port),
-            None => give(&FORWARDED_PORT, &self.port()),
+            Some(port) => emit(&FORWARDED_PORT, port),
+            None => emit(&FORWARDED_PORT, &self.port()),
         }
 
         let via = if self.version == Version::HTTP_2 {
@@ -214,7 +215,7 @@ impl ForwardedInfo {
         } else {
             "1.1 twinsite"
         };
-        give(&header::VIA, &HeaderValue::from_static(via));
+        emit(&header::VIA, &HeaderValue::from_static(via));
     }
 
     /// Returns the local port of the client's connection as a header value.

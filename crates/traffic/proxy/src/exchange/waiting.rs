@@ -28,10 +28,10 @@ impl Exchange {
     /// count.
     pub(super) fn waited(&self, since: Instant, now: Instant) -> Duration {
         let upload = self
-            .attached
-            .counting
+            .guards
+            .accounting
             .as_ref()
-            .and_then(|counting| counting.upload.as_ref());
+            .and_then(|accounting| accounting.upload.as_ref());
         now.saturating_duration_since(
             upload.map_or(since, |upload| upload.upstreams_turn_since(since)),
         )
@@ -41,10 +41,8 @@ impl Exchange {
     /// continues.
     #[cold]
     pub(super) fn record_overdue(&self, route: &Route, upstream: &Upstream) {
-        if route
-            .failure_rule
-            .as_ref()
-            .is_some_and(|rule| rule.latency.is_some())
+        if let Some(rule) = &route.failure_rule
+            && rule.latency.is_some()
         {
             self.record_failure(upstream);
             self.finish.record(Outcome::Late);

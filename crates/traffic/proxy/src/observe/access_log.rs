@@ -25,9 +25,9 @@ const FILE_MODE: u32 = 0o640;
 /// Capacity of the queue for a slow disk. Further lines are dropped and counted.
 const LINES_MAX: usize = 8_192;
 /// Idle time after which buffered lines are flushed.
-const FLUSH_EVERY: Duration = Duration::from_millis(200);
+const FLUSH_DELAY: Duration = Duration::from_millis(200);
 /// Interval between checks whether the file was rotated.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The log entry of one request.
 #[derive(Debug, Serialize)]
@@ -177,12 +177,13 @@ impl LogFile {
         })
     }
 
+    /// Writes lines until the log is dropped. It warns once for each series of failed writes.
     fn run(mut self, inbox: &Receiver<Vec<u8>>) {
-        let mut looked = std::time::Instant::now();
-        let mut complained = false;
+        let mut checked_at = std::time::Instant::now();
+        let mut has_warned = false;
 
         loop {
-            let written = match inbox.recv_timeout(FLUSH_EVERY) {
+            let written = match inbox.recv_timeout(FLUSH_DELAY) {
                 Ok(line) => self.file.write_all(&line),
                 Err(RecvTimeoutError::Timeout) => self.file.flush(),
                 Err(RecvTimeoutError::Disconnected) => {
@@ -192,7 +193,7 @@ impl LogFile {
             };
 
             if let Err(error) = &written
-                && !complained
+                && !has_warned
             {
                 tracing::warn!(
                     path = %self.path.display(),
@@ -200,10 +201,10 @@ impl LogFile {
                     "access log write failed; requests are not affected"
                 );
             }
+            has_warned = written.is_err();
 
-            complained = written.is_err();
-            if looked.elapsed() >= LOOK_EVERY {
-                looked = std::time::Instant::now();
+            if checked_at.elapsed() >= ROTATION_CHECK_INTERVAL {
+                checked_at = std::time::Instant::now();
                 self.reopen_if_moved();
             }
         }
@@ -270,7 +271,8 @@ mod tests {
         );
 
         let mut one = record("/secret-room");
-        (one.status, one.upstream) = (200, Some("one".parse().unwrap()));
+        one.status = 200;
+        one.upstream = Some("one".parse().unwrap());
         log.write(&one);
         log.write(&record("/secret-room"));
         log.write(&record("/other"));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long the alarm outlasts the last rejection. Its text changes at most this often.
-const HOLD: Duration = Duration::from_secs(15);
+const ALARM_HOLD_TIME: Duration = Duration::from_secs(15);
 
 /// A limit of the node.
 #[derive(Clone, Copy)]
@@ -35,14 +35,14 @@ impl OverloadRecord {
     pub(crate) fn record(&self, limit: Limit, client: impl FnOnce() -> Option<ClientKey>) {
         let now = Instant::now();
         match &mut *self.0.lock() {
-            Some(known) if now < known.noted_at + HOLD => known.last_at = now,
+            Some(known) if now < known.noted_at + ALARM_HOLD_TIME => known.last_at = now,
             known => {
                 *known = Some(Overload {
                     limit,
                     client: client(),
                     noted_at: now,
                     last_at: now,
-                })
+                });
             }
         }
     }
@@ -51,7 +51,7 @@ impl OverloadRecord {
     pub(crate) fn describe(&self) -> Option<String> {
         let known = *self.0.lock();
         let Overload { limit, client, .. } =
-            known.filter(|known| known.last_at.elapsed() < HOLD)?;
+            known.filter(|known| known.last_at.elapsed() < ALARM_HOLD_TIME)?;
         let (what, remedy) = match limit {
             Limit::Connections => ("connections", "raise proxy.connections_max"),
             Limit::Descriptors => ("open files", "raise LimitNOFILE of the node's unit"),
@@ -78,10 +78,10 @@ mod tests {
         let record = OverloadRecord::default();
         for _ in 0..3 {
             record.record(Limit::Connections, || None);
-            tokio::time::advance(HOLD * 2 / 3).await;
+            tokio::time::advance(ALARM_HOLD_TIME * 2 / 3).await;
             assert!(record.describe().unwrap().contains("many clients"));
         }
-        tokio::time::advance(HOLD / 3).await;
+        tokio::time::advance(ALARM_HOLD_TIME / 3).await;
         assert_eq!(record.describe(), None);
     }
 }

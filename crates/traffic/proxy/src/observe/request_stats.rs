@@ -141,10 +141,10 @@ impl StatsRegistry {
     /// Returns the statistics for a name, creating them if needed.
     pub(crate) fn of(&self, name: &str, cores: usize) -> Arc<RequestStats> {
         let mut all = self.all();
-        let tally = all
+        let stats = all
             .entry(name.to_owned())
             .or_insert_with(|| Arc::new(RequestStats::new(cores)));
-        Arc::clone(tally)
+        Arc::clone(stats)
     }
 
     /// Drops the statistics of names that no longer exist, so that frequent renaming does not leak
@@ -178,16 +178,16 @@ impl StatsRegistry {
         let all = self.all().clone();
         let name = format!("twinsite_{kind}_answers_total");
         page.begin(&name, "counter");
-        for (label, tally) in &all {
-            for (class, count) in CLASSES.iter().zip(tally.answers()) {
+        for (label, stats) in &all {
+            for (class, count) in CLASSES.iter().zip(stats.answers()) {
                 page.line(&name, &[(kind, label), ("class", class)], count);
             }
         }
 
         let name = format!("twinsite_{kind}_seconds");
         page.begin(&name, "histogram");
-        for (label, tally) in &all {
-            let counts = tally.durations();
+        for (label, stats) in &all {
+            let counts = stats.durations();
             for (end, count) in BUCKET_NAMES.iter().zip(counts) {
                 page.line(
                     &format!("{name}_bucket"),
@@ -196,7 +196,7 @@ impl StatsRegistry {
                 );
             }
 
-            let sum = Duration::from_micros(tally.sum(|slot| &slot.microseconds)).as_secs_f64();
+            let sum = Duration::from_micros(stats.sum(|slot| &slot.microseconds)).as_secs_f64();
             page.line(&format!("{name}_sum"), &[(kind, label)], sum);
             page.line(
                 &format!("{name}_count"),
@@ -211,16 +211,16 @@ impl StatsRegistry {
 
         let name = format!("twinsite_{kind}_bytes_total");
         page.begin(&name, "counter");
-        for (label, tally) in &all {
+        for (label, stats) in &all {
             page.line(
                 &name,
                 &[(kind, label), ("direction", &"in")],
-                tally.sum(|slot| &slot.bytes_in),
+                stats.sum(|slot| &slot.bytes_in),
             );
             page.line(
                 &name,
                 &[(kind, label), ("direction", &"out")],
-                tally.sum(|slot| &slot.bytes_out),
+                stats.sum(|slot| &slot.bytes_out),
             );
         }
     }
@@ -242,13 +242,13 @@ mod tests {
     #[test]
     fn the_counters_of_all_cores_are_summed() {
         let tallies = StatsRegistry::default();
-        let tally = tallies.of("web", 2);
-        tally.count(0, took(0, 200));
-        tally.count(1, took(1, 204));
-        tally.count(1, took(7, 503));
-        tally.count(0, took(60_000, 101));
-        tally.count(9, took(0, 200)); // there is no such core
-        assert!(Arc::ptr_eq(&tally, &tallies.of("web", 2)));
+        let stats = tallies.of("web", 2);
+        stats.count(0, took(0, 200));
+        stats.count(1, took(1, 204));
+        stats.count(1, took(7, 503));
+        stats.count(0, took(60_000, 101));
+        stats.count(9, took(0, 200)); // there is no such core
+        assert!(Arc::ptr_eq(&stats, &tallies.of("web", 2)));
 
         tallies.of("gone", 2);
         tallies.keep(|name| name == "web");

@@ -15,7 +15,7 @@ use twinsite_model::FloatingIpName;
 /// Maximum time for connections to close gracefully.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Polling interval while waiting for an address to drain.
-const DRAIN_POLL: Duration = Duration::from_millis(10);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The connections of one address under one token.
 #[derive(Clone)]
@@ -53,7 +53,7 @@ impl Proxy {
         stream: TcpStream,
         client: SocketAddr,
         server: SocketAddr,
-        authority: &Arc<dyn LeaseCheck>,
+        lease: &Arc<dyn LeaseCheck>,
     ) {
         let table = self.inner.table.load();
         let Some(core) = self.inner.cores.least_busy() else {
@@ -61,27 +61,26 @@ impl Proxy {
         };
 
         let ends = Endpoints { client, server };
-        let role = table.port_role(
-            table.scheme_at(authority.ip(), server.port()),
-            server.port(),
-        );
+        let role = table.port_role(table.scheme_at(lease.ip(), server.port()), server.port());
         self.inner
             .clients
-            .note(authority.ip(), server.port(), client.ip());
+            .note(lease.ip(), server.port(), client.ip());
 
-        let is_clear = role == PortRole::Http;
+        // The overload response is plain HTTP, so other ports close without one.
+        let is_plain_http = role == PortRole::Http;
         let Some(permit) = self.inner.admission.acquire(
             &core.taken,
             &stream,
             client.ip(),
             &table.limits,
-            is_clear,
+            is_plain_http,
         ) else {
             return;
         };
 
+        // Another host cannot reach a client on this one, so a handover cannot keep its connection.
         let is_remote = server.ip() != client.ip() && !self.inner.clients.is_inner(client.ip());
-        let (group, counted) = self.join_group(authority, is_remote && !permit.is_for_rejection());
+        let (group, counted) = self.join_group(lease, is_remote && !permit.is_for_rejection());
         let open = self
             .inner
             .connections
@@ -100,7 +99,7 @@ impl Proxy {
     /// Counts the connection under the lock, so that it cannot join a group that is being detached.
     fn join_group(
         &self,
-        authority: &Arc<dyn LeaseCheck>,
+        lease: &Arc<dyn LeaseCheck>,
         is_keepable: bool,
     ) -> (Arc<Group>, CountGuard) {
         let join = |groups: &AddressGroups| {
@@ -113,29 +112,31 @@ impl Proxy {
         };
 
         let mut floating = self.floating();
-        if let Some(groups) = floating.groups.get(authority.ip()) {
-            let same = groups
+        if let Some(groups) = floating.groups.get(lease.ip()) {
+            let has_same_token = groups
                 .keepable
-                .authority
+                .lease
                 .as_ref()
-                .is_some_and(|known| known.token() == authority.token());
-            if same && !matches!(groups.keepable.phase(), Phase::Closed(_)) {
+                .is_some_and(|known| known.token() == lease.token());
+            if has_same_token && !matches!(groups.keepable.phase(), Phase::Closed(_)) {
                 return join(groups);
             }
+
+            // The groups are replaced below, so their connections must end now.
             groups.set_phase(Phase::Closed(CloseMode::Involuntary));
         }
 
-        let [keepable, transient] = [(); 2].map(|()| Group::new(Some(Arc::clone(authority))));
+        let [keepable, transient] = [(); 2].map(|()| Group::new(Some(Arc::clone(lease))));
         let groups = AddressGroups {
             keepable,
             transient,
         };
-        if floating.drains.contains(authority.ip()) {
+        if floating.drains.contains(lease.ip()) {
             groups.set_phase(Phase::Draining(None));
         }
 
         let joined = join(&groups);
-        floating.groups.insert(authority.ip().clone(), groups);
+        floating.groups.insert(lease.ip().clone(), groups);
         joined
     }
 
@@ -149,10 +150,8 @@ impl Proxy {
     pub fn drain_floating(&self, ip: &FloatingIpName) {
         let mut floating = self.floating();
         floating.drains.insert(ip.clone());
-        if let Some(groups) = floating
-            .groups
-            .get(ip)
-            .filter(|groups| groups.keepable.phase() == Phase::Open)
+        if let Some(groups) = floating.groups.get(ip)
+            && groups.keepable.phase() == Phase::Open
         {
             groups.set_phase(Phase::Draining(None));
         }
@@ -169,7 +168,7 @@ impl Proxy {
             }
         };
         while load().is_some_and(|load| load.requests > load.event_streams) {
-            tokio::time::sleep(DRAIN_POLL).await;
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
 
@@ -177,10 +176,8 @@ impl Proxy {
     pub fn undrain_floating(&self, ip: &FloatingIpName) {
         let mut floating = self.floating();
         floating.drains.remove(ip);
-        if let Some(groups) = floating
-            .groups
-            .get(ip)
-            .filter(|it| matches!(it.keepable.phase(), Phase::Draining(_)))
+        if let Some(groups) = floating.groups.get(ip)
+            && matches!(groups.keepable.phase(), Phase::Draining(_))
         {
             groups.set_phase(Phase::Open);
         }
@@ -206,11 +203,11 @@ impl Proxy {
         };
 
         close_groups(&groups.both(), closing, timeout).await;
+
+        // A new connection may have replaced the groups during the wait.
         let mut floating = self.floating();
-        if floating
-            .groups
-            .get(ip)
-            .is_some_and(|known| Arc::ptr_eq(&known.transient, &groups.transient))
+        if let Some(known) = floating.groups.get(ip)
+            && Arc::ptr_eq(&known.transient, &groups.transient)
         {
             floating.groups.remove(ip);
         }
@@ -228,10 +225,8 @@ pub(super) async fn close_groups(groups: &[&Arc<Group>], closing: CloseMode, tim
         }
     };
 
-    if tokio::time::timeout(timeout.min(CLOSE_TIMEOUT), close(closing))
-        .await
-        .is_err()
-    {
+    let graceful = tokio::time::timeout(timeout.min(CLOSE_TIMEOUT), close(closing)).await;
+    if graceful.is_err() {
         let left = groups
             .iter()
             .map(|group| group.load().connections)

@@ -66,7 +66,8 @@ impl Proxy {
             return false;
         }
 
-        let next = Group::new(current.authority.clone());
+        // Later connections are not bound, so they join a new group that still checks the lease.
+        let next = Group::new(current.lease.clone());
         next.set_phase(current.phase());
         let group = std::mem::replace(current, next);
         let ip = Some(ip.clone());
@@ -75,11 +76,12 @@ impl Proxy {
         // Idle connections stay for now. Their close would wait for the next owner, and cross
         // requests on its way.
         group.set_phase(Phase::Draining(None));
-        floating
-            .kept
-            .iter_mut()
-            .filter(|kept| kept.ip == ip)
-            .for_each(|kept| kept.since = since);
+
+        for kept in &mut floating.kept {
+            if kept.ip == ip {
+                kept.since = since;
+            }
+        }
         floating.kept.push(KeptGroup { ip, group, since });
         true
     }
@@ -140,6 +142,8 @@ impl Proxy {
             .into_iter()
             .map(|(name, count)| ((name, None), count))
             .collect();
+
+        // The totals include the tunnels of rooms, so move each of those to its own place.
         for (room, upstream) in self.live_rooms() {
             *places.entry((upstream.clone(), Some(room))).or_default() += 1;
             places
@@ -184,17 +188,14 @@ impl Proxy {
     /// Counts the data that an earlier process has got from an upstream. Returns whether that
     /// upstream is lost or removed.
     pub fn adopt_activity(&self, name: &UpstreamName, silence: Duration) -> bool {
-        self.inner
-            .table
-            .load()
-            .upstream(name)
-            .is_none_or(|upstream| {
-                upstream
-                    .load
-                    .loss
-                    .received(coarse_now().saturating_sub(silence));
-                upstream.load.is_lost()
-            })
+        let table = self.inner.table.load();
+        let Some(upstream) = table.upstream(name) else {
+            return true;
+        };
+
+        let received_at = coarse_now().saturating_sub(silence);
+        upstream.load.loss.received(received_at);
+        upstream.load.is_lost()
     }
 
     /// Takes the successor's verdict on all upstreams. The quiet streams of a lost one end.
@@ -217,13 +218,11 @@ impl Proxy {
     pub fn close_tunnels(&self, (name, room): &TunnelPlace) {
         match room {
             Some(room) => self.inner.live.close(*room, |upstream| upstream == name),
-            None => self
-                .inner
-                .table
-                .load()
-                .upstream(name)
-                .iter()
-                .for_each(|it| it.load.set_given_up(true)),
+            None => {
+                if let Some(upstream) = self.inner.table.load().upstream(name) {
+                    upstream.load.set_given_up(true);
+                }
+            }
         }
     }
 }

@@ -48,15 +48,21 @@ impl Proxy {
                 .load
                 .apply_verdict(state.verdict(&upstream.name), table.health.slow_start.0);
         }
+
+        // The table comes first, so that the clients of closed tunnels reconnect by the new one.
         self.inner.table.store(Arc::new(table.clone()));
-        upstreams().for_each(|upstream| upstream.load.set_given_up(table.gives_up(upstream)));
+        for upstream in upstreams() {
+            upstream.load.set_given_up(table.gives_up(upstream));
+        }
 
         if is_rebuilt {
-            let removed = former
-                .upstreams
-                .iter()
-                .filter(|upstream| table.upstream(&upstream.name).is_none());
-            removed.for_each(|upstream| upstream.load.set_given_up(true));
+            for upstream in former.upstreams.iter() {
+                if table.upstream(&upstream.name).is_none() {
+                    upstream.load.set_given_up(true);
+                }
+            }
+
+            // The queued indices belong to the former table.
             reviews.changed.clear();
         }
         reviews.changed.extend(affected);
@@ -69,14 +75,16 @@ impl Proxy {
         name: &UpstreamName,
         is_doubted: bool,
     ) -> Vec<(std::net::SocketAddr, std::net::SocketAddr)> {
-        const SAMPLE: usize = 8;
+        const SAMPLE_SIZE: usize = 8;
         let table = self.inner.table.load();
         let Some(load) = table.upstream(name).map(|upstream| &upstream.load) else {
             return Vec::new();
         };
+
+        // The open connections watch this channel, so it also wakes them when the doubt changes.
         load.given_up
             .send_if_modified(|_| load.loss.set_doubt(is_doubted));
-        load.loss.watched(SAMPLE)
+        load.loss.watched(SAMPLE_SIZE)
     }
 
     /// Checks unhealthy upstreams against this node's probe results, and closes the tunnels to

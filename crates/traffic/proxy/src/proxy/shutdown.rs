@@ -12,7 +12,7 @@ use tokio::time::timeout;
 const NO_INTERFACE: Option<NonZeroU32> = NonZeroU32::new(i32::MAX.unsigned_abs());
 /// Time for TCP handshakes in progress to complete. A more distant client fails to connect and
 /// retries.
-const HANDSHAKES_END: Duration = Duration::from_millis(2);
+const HANDSHAKE_WAIT: Duration = Duration::from_millis(2);
 
 impl Proxy {
     /// Sets whether responses at this node's own addresses ask clients to reconnect.
@@ -33,8 +33,8 @@ impl Proxy {
     /// picks one listener of an address before it checks the interface.
     async fn refuse(&self) {
         let address_listeners = std::mem::take(&mut *self.inner.address_listeners.lock());
-        for fixture in &address_listeners {
-            if let Err(error) = SockRef::from(fixture).bind_device_by_index_v4(NO_INTERFACE) {
+        for listener in &address_listeners {
+            if let Err(error) = SockRef::from(listener).bind_device_by_index_v4(NO_INTERFACE) {
                 // Before Linux 5.7 this needs CAP_NET_RAW. Without it, only connections in the next
                 // microseconds are reset.
                 tracing::debug!(
@@ -44,12 +44,12 @@ impl Proxy {
             }
         }
         drop(address_listeners);
-        tokio::time::sleep(HANDSHAKES_END).await;
+        tokio::time::sleep(HANDSHAKE_WAIT).await;
     }
 
     pub(super) async fn stop_accepting(&self) {
         self.refuse().await;
-        self.inner.no_more.cancel();
+        self.inner.accept_stop.cancel();
         self.inner.open.close();
         // Wait for the listeners first, so that their last accepted connections are drained too.
         let _slow = timeout(CLOSE_TIMEOUT, self.inner.open.wait()).await;
@@ -58,6 +58,7 @@ impl Proxy {
     /// Stops accepting connections, then closes the existing ones within `grace`.
     pub async fn shutdown(&self, grace: Duration) {
         self.stop_accepting().await;
+
         let own = &self.inner.own;
         own.set_phase(Phase::Draining(Some(grace.min(Duration::from_secs(1)))));
         let quiet = async {
@@ -66,6 +67,7 @@ impl Proxy {
             }
         };
         let _late = timeout(grace, quiet).await;
+
         own.set_phase(Phase::Closed(CloseMode::Planned));
         let _slow = timeout(CLOSE_TIMEOUT, own.empty()).await;
         self.inner.stop.cancel();

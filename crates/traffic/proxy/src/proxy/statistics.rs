@@ -49,12 +49,13 @@ impl Proxy {
     pub fn write_metrics(&self, page: &mut MetricsPage) {
         self.inner.stats.routes.render("route", page);
         self.inner.stats.upstreams.render("upstream", page);
+
         let load = self.load();
         page.gauge("twinsite_proxy_open_connections", load.connections);
         page.gauge("twinsite_proxy_open_requests", load.requests);
         page.gauge("twinsite_proxy_open_tunnels", load.tunnels);
-        page.begin("twinsite_upstream_open", "gauge");
 
+        page.begin("twinsite_upstream_open", "gauge");
         for upstream in self.inner.table.load().upstreams.iter() {
             let name = &upstream.name;
             let tunnels = upstream.load.tunnels.load(Ordering::Relaxed);

@@ -40,7 +40,7 @@ pub(crate) struct BlockingTask {
     pub(crate) work: BlockingWork,
     pub(crate) table: Arc<RoutingTable>,
     pub(crate) began: Instant,
-    pub(crate) attached: ResponseGuards,
+    pub(crate) guards: ResponseGuards,
     pub(crate) finish: ResponseFinalizer,
 }
 
@@ -58,51 +58,52 @@ impl BlockingTask {
         }
     }
 
+    /// Does the blocking work, and returns the request's next step.
     async fn advance(self: Box<Self>) -> Dispatch {
         let Self {
             work,
             table,
             began,
-            mut attached,
+            mut guards,
             finish,
         } = *self;
 
         let response = match work {
-            BlockingWork::Lookup(waiting) => {
-                let (request, mut memo) = *waiting;
+            BlockingWork::Lookup(pending) => {
+                let (request, mut memo) = *pending;
                 match within(LOOKUP_TIMEOUT, memo.files.resolve()).await {
                     Ok(()) => {
-                        return forward::dispatch(request, memo, table, began, attached, finish);
+                        return forward::dispatch(request, memo, table, began, guards, finish);
                     }
                     Err(error) => {
-                        failure(&error, &mut attached).map(|text| ResponseBody::own(text, attached))
+                        failure(&error, &mut guards).map(|text| ResponseBody::own(text, guards))
                     }
                 }
             }
-            BlockingWork::Password(waiting) => {
-                let (request, mut memo, client, login) = *waiting;
+            BlockingWork::Password(pending) => {
+                let (request, mut memo, client, login) = *pending;
                 if let Some(is_right) = finish.core.passwords.check(client, login).await {
                     memo.has_wrong_password = !is_right;
                     memo.captures.take();
-                    return forward::dispatch(request, memo, table, began, attached, finish);
+                    return forward::dispatch(request, memo, table, began, guards, finish);
                 }
-                error_response(&RequestError::TooManyPasswords, attached)
+                error_response(&RequestError::TooManyPasswords, guards)
             }
             BlockingWork::ErrorPage(route, error) => {
-                error_page::respond(&finish.core, &table.routes[route], *error, attached).await
+                error_page::respond(&finish.core, &table.routes[route], *error, guards).await
             }
             BlockingWork::Serve(route, request) => {
                 let route = &table.routes[route];
                 match within(route.response_timeout, request.answer()).await {
                     Ok(response) => {
-                        response.map(|file| body(file, route.body_idle_timeout, attached))
+                        response.map(|file| body(file, route.body_idle_timeout, guards))
                     }
                     Err(error) => {
                         error_page::respond(
                             &finish.core,
                             route,
-                            failure(&error, &mut attached),
-                            attached,
+                            failure(&error, &mut guards),
+                            guards,
                         )
                         .await
                     }
@@ -117,18 +118,18 @@ async fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>)
     tokio::time::timeout(timeout, work).await?
 }
 
-fn body(file: Option<FileBody>, idle_timeout: Duration, attached: ResponseGuards) -> ResponseBody {
+fn body(file: Option<FileBody>, idle_timeout: Duration, guards: ResponseGuards) -> ResponseBody {
     match file {
         Some(file) => {
-            ResponseBody::upstream(UpstreamBody::File(Box::new(file)), idle_timeout, attached)
+            ResponseBody::upstream(UpstreamBody::File(Box::new(file)), idle_timeout, guards)
         }
-        None => ResponseBody::own(Bytes::new(), attached),
+        None => ResponseBody::own(Bytes::new(), guards),
     }
 }
 
 /// Builds the response for an error. Only the access log gets the reason.
-fn failure(error: &io::Error, attached: &mut ResponseGuards) -> Response<Bytes> {
-    attached.log_error(error);
+fn failure(error: &io::Error, guards: &mut ResponseGuards) -> Response<Bytes> {
+    guards.log_error(error);
     let mut response = Response::default();
     *response.status_mut() = files::error_status(error);
     response

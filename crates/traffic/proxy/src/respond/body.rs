@@ -36,7 +36,7 @@ const BACKLOG_BYTES_MIN: usize = 4 * 1024;
 
 /// The data that is recorded when a request ends.
 pub(crate) struct RequestAccounting {
-    pub(crate) tally: Arc<RequestStats>,
+    pub(crate) stats: Arc<RequestStats>,
     pub(crate) core: usize,
     pub(crate) began: Instant,
     pub(crate) status: u16,
@@ -54,7 +54,7 @@ impl RequestAccounting {
         let duration = now.saturating_duration_since(self.began);
         let status = self.status;
         let bytes_out = self.bytes_out;
-        self.tally.count(
+        self.stats.count(
             self.core,
             RequestSample {
                 status,
@@ -67,7 +67,9 @@ impl RequestAccounting {
         if let Some(logged) = self.logged {
             let (mut record, log) = *logged;
             record.duration_us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-            (record.status, record.bytes_in, record.bytes_out) = (status, bytes_in, bytes_out);
+            record.status = status;
+            record.bytes_in = bytes_in;
+            record.bytes_out = bytes_out;
             log.write(&record);
         }
     }
@@ -77,12 +79,12 @@ impl RequestAccounting {
 pub(crate) struct ResponseGuards {
     pub(crate) _work: Option<WorkGuard>,
     /// None before a route is found.
-    pub(crate) counting: Option<RequestAccounting>,
+    pub(crate) accounting: Option<RequestAccounting>,
     pub(crate) request: Option<CountGuard>,
     pub(crate) upstream: Option<UpstreamGuard>,
     /// Reader of the body, if it opens a Socket.IO session that must be remembered.
     pub(crate) sid: Option<Box<SidRecorder>>,
-    pub(crate) waiting: Arc<crate::accept::client_io::ClientTimeouts>,
+    pub(crate) timeouts: Arc<crate::accept::client_io::ClientTimeouts>,
     /// With HTTP/2, the timeout for a client that stops reading.
     pub(crate) stream: Option<Rc<StreamState>>,
 }
@@ -92,7 +94,7 @@ impl ResponseGuards {
     pub(crate) fn send_interim(&self, cx: &Context<'_>, response: Response<()>) {
         match &self.stream {
             Some(stream) => stream.send_interim(response),
-            None => self.waiting.outbox.send_interim(cx, &response),
+            None => self.timeouts.outbox.send_interim(cx, &response),
         }
     }
 
@@ -100,12 +102,14 @@ impl ResponseGuards {
     /// data.
     #[inline]
     fn poll_read_limit(&self, cx: &Context<'_>) -> Poll<Option<usize>> {
-        let waiting = &self.waiting;
-        let limit = self.waiting.memory.read_limit();
-        if limit.is_some() && self.stream.is_none() && waiting.unflushed.load(Ordering::Relaxed) > 0
+        let timeouts = &self.timeouts;
+        let limit = self.timeouts.memory.read_limit();
+        if limit.is_some()
+            && self.stream.is_none()
+            && timeouts.unflushed.load(Ordering::Relaxed) > 0
         {
-            ready!(waiting.outbox.poll_flushed());
-            waiting.outbox.request_flush(cx);
+            ready!(timeouts.outbox.poll_flushed());
+            timeouts.outbox.request_flush(cx);
             return Poll::Pending;
         }
         Poll::Ready(limit)
@@ -113,26 +117,28 @@ impl ResponseGuards {
 
     /// Adds the reason for a failure to the access log entry.
     pub(crate) fn log_error(&mut self, error: &dyn Display) {
-        if let Some(logged) = self
-            .counting
-            .as_mut()
-            .and_then(|counting| counting.logged.as_mut())
-        {
-            logged.0.error = Some(error.to_string());
+        if let Some(record) = self.log_record() {
+            record.error = Some(error.to_string());
         }
+    }
+
+    /// Returns the request's access log entry, if it has one.
+    pub(crate) fn log_record(&mut self) -> Option<&mut Record> {
+        let (record, _) = self.accounting.as_mut()?.logged.as_deref_mut()?;
+        Some(record)
     }
 }
 
 impl Drop for ResponseGuards {
     fn drop(&mut self) {
         let now = Instant::now();
-        self.waiting.idle(now);
+        self.timeouts.idle(now);
         // Both fields are only guards. Drop them explicitly: first the upstream, then the request
         // that waited for it.
         drop(self.upstream.take());
         drop(self.request.take());
-        if let Some(counting) = self.counting.take() {
-            counting.count(now);
+        if let Some(accounting) = self.accounting.take() {
+            accounting.count(now);
         }
     }
 }
@@ -141,7 +147,7 @@ impl Drop for ResponseGuards {
 pub(crate) struct ResponseBody {
     source: Source,
     encoding: Option<Box<Encoding>>,
-    attached: ResponseGuards,
+    guards: ResponseGuards,
 }
 
 /// State of streaming compression.
@@ -157,7 +163,7 @@ enum Source {
     Own(Full<Bytes>),
     Upstream {
         from: UpstreamBody,
-        silence: IdleTimeout,
+        idle_timeout: IdleTimeout,
         /// Set if silence ends the body only when its upstream is lost.
         quiet: Option<Box<StreamWatcher>>,
         backlog: Option<Charge>,
@@ -199,7 +205,7 @@ impl UpstreamBody {
 
     /// Counts the bytes that can collect here until the next poll.
     #[inline]
-    fn charge_backlog(&self, backlog: &mut Option<Charge>, attached: &ResponseGuards) {
+    fn charge_backlog(&self, backlog: &mut Option<Charge>, guards: &ResponseGuards) {
         let within =
             |left: u64, max: usize| usize::try_from(left).map_or(max, |left| left.min(max));
         let bytes = match self {
@@ -217,7 +223,7 @@ impl UpstreamBody {
             Some(charge) if matches!(self, Self::File(_)) => charge.raise(bytes),
             Some(charge) => charge.set(bytes),
             None if bytes >= BACKLOG_BYTES_MIN => {
-                *backlog = Some(attached.waiting.memory.charge(bytes))
+                *backlog = Some(guards.timeouts.memory.charge(bytes));
             }
             None => {}
         }
@@ -258,42 +264,47 @@ impl UpstreamBody {
 }
 
 impl ResponseBody {
-    pub(crate) fn own(bytes: Bytes, attached: ResponseGuards) -> Self {
+    pub(crate) fn own(bytes: Bytes, guards: ResponseGuards) -> Self {
         Self {
             source: Source::Own(Full::new(bytes)),
             encoding: None,
-            attached,
+            guards,
         }
     }
 
-    /// Wraps an upstream's body. `silence` is its idle timeout.
+    /// Wraps an upstream's body. `idle_timeout` is its idle timeout.
     pub(crate) fn upstream(
         mut from: UpstreamBody,
-        silence: Duration,
-        attached: ResponseGuards,
+        idle_timeout: Duration,
+        guards: ResponseGuards,
     ) -> Self {
         from.give_back_at_end();
-        let silence = IdleTimeout::new(silence);
+        let idle_timeout = IdleTimeout::new(idle_timeout);
         let mut backlog = None;
-        from.charge_backlog(&mut backlog, &attached);
+        from.charge_backlog(&mut backlog, &guards);
         Self {
             source: Source::Upstream {
                 from,
-                silence,
+                idle_timeout,
                 quiet: None,
                 backlog,
             },
             encoding: None,
-            attached,
+            guards,
         }
     }
 
     /// Lets the body be quiet for as long as its upstream lives.
     pub(crate) fn allow_silence(&mut self) {
-        if let Source::Upstream { silence, quiet, .. } = &mut self.source {
-            *silence = IdleTimeout::new(crate::exchange::streams::CHECK_AFTER);
+        if let Source::Upstream {
+            idle_timeout,
+            quiet,
+            ..
+        } = &mut self.source
+        {
+            *idle_timeout = IdleTimeout::new(crate::exchange::streams::CHECK_AFTER);
             *quiet = self
-                .attached
+                .guards
                 .upstream
                 .as_ref()
                 .map(|upstream| Box::new(StreamWatcher::new(&upstream.load)));
@@ -307,23 +318,22 @@ type ResponseBodyError = Box<dyn StdError + Send + Sync>;
 impl ResponseBody {
     /// Records the response status for the statistics.
     pub(crate) fn set_status(&mut self, status: StatusCode) {
-        if let Some(counting) = &mut self.attached.counting {
-            counting.status = status.as_u16();
+        if let Some(accounting) = &mut self.guards.accounting {
+            accounting.status = status.as_u16();
         }
     }
 
     pub(crate) fn mark_event_stream(&mut self) {
-        self.attached
-            .request
-            .iter_mut()
-            .for_each(CountGuard::mark_event_stream);
+        if let Some(request) = &mut self.guards.request {
+            request.mark_event_stream();
+        }
     }
 
     /// Compresses this body with `encoder`.
     pub(crate) fn with_encoder(mut self, encoder: Encoder) -> Self {
         let charge = self
-            .attached
-            .waiting
+            .guards
+            .timeouts
             .memory
             .charge(encoder.memory_bytes(self.size_hint().exact()));
         self.encoding = Some(Box::new(Encoding {
@@ -334,6 +344,7 @@ impl ResponseBody {
         self
     }
 
+    /// Polls the next frame before compression, and enforces the idle timeout.
     fn poll_source(
         &mut self,
         cx: &mut Context<'_>,
@@ -344,52 +355,58 @@ impl ResponseBody {
                 .map_err(|never| match never {}),
             Source::Upstream {
                 from,
-                silence,
+                idle_timeout,
                 quiet,
                 backlog,
             } => {
-                let limit = ready!(self.attached.poll_read_limit(cx));
+                let limit = ready!(self.guards.poll_read_limit(cx));
                 let frame = if let Poll::Ready(frame) = from.poll_frame(cx, limit) {
                     frame
                 } else {
-                    backlog.take_if(|_| !matches!(from, UpstreamBody::File(_)));
+                    // A pending upstream has no backlog, but a file keeps its buffers.
+                    if !matches!(from, UpstreamBody::File(_)) {
+                        *backlog = None;
+                    }
                     if let (Some(quiet), UpstreamBody::Http1(Some((connection, _)))) =
                         (&mut *quiet, &*from)
                     {
                         quiet.poll(cx, connection.stream());
                     }
-                    ready!(silence.poll_expired(cx));
+                    ready!(idle_timeout.poll_expired(cx));
 
+                    // For a quiet stream, the timeout only checks whether its upstream is lost.
                     while quiet.is_some()
-                        && self
-                            .attached
-                            .upstream
-                            .as_ref()
-                            .is_some_and(|it| !it.load.is_lost())
+                        && let Some(upstream) = &self.guards.upstream
+                        && !upstream.load.is_lost()
                     {
-                        silence.reset();
-                        ready!(silence.poll_expired(cx));
+                        idle_timeout.reset();
+                        ready!(idle_timeout.poll_expired(cx));
                     }
-                    Some(Err(BodyError::Silent(silence.limit()).into()))
+                    Some(Err(BodyError::Silent(idle_timeout.limit()).into()))
                 };
 
-                silence.reset();
+                idle_timeout.reset();
                 match frame {
                     Some(Err(error)) => return self.fail(cx, error),
                     Some(Ok(ref frame)) => {
-                        self.attached
-                            .sid
-                            .take_if(|sid| frame.data_ref().is_some_and(|data| sid.read(data)));
+                        if let Some(recorder) = &mut self.guards.sid
+                            && let Some(data) = frame.data_ref()
+                        {
+                            let is_done = recorder.read(data);
+                            if is_done {
+                                self.guards.sid = None;
+                            }
+                        }
                     }
                     None => {}
                 }
 
                 from.give_back_at_end();
-                from.charge_backlog(backlog, &self.attached);
+                from.charge_backlog(backlog, &self.guards);
                 Poll::Ready(frame)
             }
             Source::Failed(error) => {
-                ready!(self.attached.waiting.outbox.poll_flushed());
+                ready!(self.guards.timeouts.outbox.poll_flushed());
                 Poll::Ready(error.take().map(Err))
             }
         }
@@ -399,10 +416,10 @@ impl ResponseBody {
     /// buffer on an error.
     #[cold]
     fn fail<T>(&mut self, cx: &Context<'_>, error: ResponseBodyError) -> Poll<T> {
-        self.attached.log_error(&error);
+        self.guards.log_error(&error);
         self.source = Source::Failed(Some(error));
-        if self.attached.stream.is_none() {
-            self.attached.waiting.outbox.request_flush(cx);
+        if self.guards.stream.is_none() {
+            self.guards.timeouts.outbox.request_flush(cx);
         }
         cx.waker().wake_by_ref();
         Poll::Pending
@@ -475,7 +492,10 @@ impl Body for ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
         let this = &mut *self;
-        if let Some(stream) = &this.attached.stream {
+
+        // HTTP/2 polls only after the client has made room, so its stall timeout runs between
+        // polls.
+        if let Some(stream) = &this.guards.stream {
             stream.stop();
         }
 
@@ -486,14 +506,15 @@ impl Body for ResponseBody {
         };
 
         if let Poll::Ready(Some(Ok(frame))) = &frame {
-            if let (Some(counting), Some(data)) = (&mut this.attached.counting, frame.data_ref()) {
-                counting.bytes_out += data.len() as u64;
+            if let (Some(accounting), Some(data)) = (&mut this.guards.accounting, frame.data_ref())
+            {
+                accounting.bytes_out += data.len() as u64;
             }
-            if let Some(stream) = &this.attached.stream {
+            if let Some(stream) = &this.guards.stream {
                 stream.start();
             } else {
-                this.attached
-                    .waiting
+                this.guards
+                    .timeouts
                     .unflushed
                     .fetch_add(frame.data_ref().map_or(0, Bytes::len), Ordering::Relaxed);
             }

@@ -11,7 +11,7 @@ use twinsite_model::spec::Compression;
 /// Minimum body size. Compression saves little on shorter bodies.
 const BYTES_MIN: u64 = 512;
 /// Amount of compressed output that is sent without waiting for a flush.
-const CHUNK: usize = 16 * 1024;
+const CHUNK_BYTES: usize = 16 * 1024;
 /// A compromise between speed and ratio. The zstd level is its default; releases leave out higher
 /// ones.
 const GZIP_LEVEL: u32 = 5;
@@ -59,7 +59,10 @@ impl EncodingPreference {
                 .append(header::VARY, HeaderValue::from_static("accept-encoding"));
         }
 
-        let Some(encoding) = self.encoding.filter(|_| !self.is_head) else {
+        if self.is_head {
+            return Ok(None);
+        }
+        let Some(encoding) = self.encoding else {
             return Ok(None);
         };
 
@@ -235,7 +238,7 @@ fn weaken_etag(headers: &mut HeaderMap) {
 pub(crate) struct Encoder {
     kind: Kind,
     /// Whether there is input that has not been flushed.
-    holds: bool,
+    has_unflushed: bool,
 }
 
 enum Kind {
@@ -257,7 +260,10 @@ impl Encoder {
                 Kind::Zstd(Box::new(encoder))
             }
         };
-        Ok(Self { kind, holds: false })
+        Ok(Self {
+            kind,
+            has_unflushed: false,
+        })
     }
 
     /// Returns an estimate of the memory that a body of this length needs. zstd's window fills with
@@ -278,13 +284,13 @@ impl Encoder {
             Kind::Gzip(encoder) => encoder.write_all(bytes)?,
             Kind::Zstd(encoder) => encoder.write_all(bytes)?,
         }
-        self.holds = true;
-        Ok((self.ready().len() >= CHUNK).then(|| self.take()))
+        self.has_unflushed = true;
+        Ok((self.ready().len() >= CHUNK_BYTES).then(|| self.take()))
     }
 
     /// Flushes and returns all pending output, if there is any. Called when the source pauses.
     pub(crate) fn flush(&mut self) -> io::Result<Option<Bytes>> {
-        if !std::mem::take(&mut self.holds) {
+        if !std::mem::take(&mut self.has_unflushed) {
             return Ok(None);
         }
         match &mut self.kind {
@@ -476,11 +482,20 @@ mod tests {
 
         #[test]
         fn compression_round_trips(
-            pieces in prop::collection::vec((prop::collection::vec(any::<u8>(), 0..30_000), any::<bool>()), 0..6),
+            pieces in prop::collection::vec(
+                (prop::collection::vec(any::<u8>(), 0..30_000), any::<bool>()),
+                0..6,
+            ),
             gzip in any::<bool>(),
         ) {
-            let encoding = if gzip { Compression::Gzip } else { Compression::Zstd };
-            let (mut encoder, mut out, mut all) = (Encoder::new(encoding).unwrap(), Vec::new(), Vec::new());
+            let encoding = if gzip {
+                Compression::Gzip
+            } else {
+                Compression::Zstd
+            };
+            let mut encoder = Encoder::new(encoding).unwrap();
+            let mut out = Vec::new();
+            let mut all = Vec::new();
             for (piece, pause) in pieces {
                 all.extend_from_slice(&piece);
                 out.extend(encoder.write(&piece).unwrap().unwrap_or_default());
@@ -500,14 +515,28 @@ mod tests {
         /// For any `Accept-Encoding`, the chosen encoding was requested, and is also chosen if it
         /// is the only offer.
         #[test]
-        fn fuzz_accept_encoding(bytes in twinsite_fuzz::mutated(
-            ["gzip, deflate, br, zstd", "gzip;q=0.5, zstd;q=0.4, identity; q=0.1", "*;q=0.3,zstd;Q=0"].map(Vec::from).into()
-        )) {
-            let Ok(line) = HeaderValue::from_bytes(&bytes) else { return Ok(()) };
+        fn fuzz_accept_encoding(
+            bytes in twinsite_fuzz::mutated(
+                [
+                    "gzip, deflate, br, zstd",
+                    "gzip;q=0.5, zstd;q=0.4, identity; q=0.1",
+                    "*;q=0.3,zstd;Q=0",
+                ]
+                .map(Vec::from)
+                .into(),
+            ),
+        ) {
+            let Ok(line) = HeaderValue::from_bytes(&bytes) else {
+                return Ok(());
+            };
             let headers = HeaderMap::from_iter([(header::ACCEPT_ENCODING, line)]);
             if let Some(chosen) = accepted(&headers, &[Compression::Zstd, Compression::Gzip]) {
                 let text = String::from_utf8_lossy(&bytes).to_ascii_lowercase();
-                proptest::prop_assert!(text.contains(name(chosen)) || text.contains('*'), "{}", text);
+                proptest::prop_assert!(
+                    text.contains(name(chosen)) || text.contains('*'),
+                    "{}",
+                    text
+                );
                 proptest::prop_assert_eq!(accepted(&headers, &[chosen]), Some(chosen));
             }
         }

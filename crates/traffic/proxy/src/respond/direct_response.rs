@@ -10,7 +10,7 @@ use std::time::Duration;
 use twinsite_model::{FloatingIpName, Token};
 
 /// The page at which a node reports its identity and its token.
-pub(crate) const WHO_PATH: &str = "/.well-known/twinsite";
+pub(crate) const IDENTITY_PATH: &str = "/.well-known/twinsite";
 
 /// Reasons for which a request is not forwarded or gets no upstream response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -128,6 +128,7 @@ impl RequestError {
             header::CONTENT_TYPE,
             HeaderValue::from_static("text/plain; charset=utf-8"),
         );
+
         if self.closes() {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -142,11 +143,11 @@ impl RequestError {
 /// invalid.
 pub(crate) fn from_route(
     answer: &DirectResponse,
-    facts: &MatchInput<'_>,
+    input: &MatchInput<'_>,
 ) -> Option<Response<Bytes>> {
     let (status, body) = match answer {
         DirectResponse::Redirect(redirect) => (redirect.status, String::new()),
-        DirectResponse::Respond(respond) => (respond.status, facts.text(&respond.body)),
+        DirectResponse::Respond(respond) => (respond.status, input.text(&respond.body)),
     };
     let has_text = !body.is_empty();
     let mut response = Response::new(Bytes::from(body));
@@ -156,7 +157,7 @@ pub(crate) fn from_route(
     if let DirectResponse::Redirect(redirect) = answer {
         headers.insert(
             header::LOCATION,
-            super::redirect::location(&redirect.to, facts)?,
+            super::redirect::location(&redirect.to, input)?,
         );
     }
 
@@ -177,7 +178,7 @@ pub(crate) fn from_route(
 
 /// The header that the identity page echoes, so that a probe can fill whole packets in both
 /// directions.
-const PADDING: &str = "x-twinsite-padding";
+const PADDING_HEADER: &str = "x-twinsite-padding";
 
 /// Builds the identity page.
 pub(crate) fn identity_page(
@@ -186,12 +187,13 @@ pub(crate) fn identity_page(
     request: &http::HeaderMap,
 ) -> Response<Bytes> {
     // All values consist of letters, digits, dots and dashes, so they need no escaping.
-    let held = held.map_or_else(
-        || "null,\"floating_ip\":null".to_owned(),
-        |(ip, token)| format!("\"{token}\",\"floating_ip\":\"{ip}\""),
-    );
+    let held = match held {
+        Some((ip, token)) => format!("\"{token}\",\"floating_ip\":\"{ip}\""),
+        None => "null,\"floating_ip\":null".to_owned(),
+    };
     let text = format!(
-        "{{\"cluster\":\"{}\",\"node\":\"{}\",\"node_id\":{},\"incarnation\":\"{}\",\"token\":{held}}}\n",
+        "{{\"cluster\":\"{}\",\"node\":\"{}\",\"node_id\":{},\
+         \"incarnation\":\"{}\",\"token\":{held}}}\n",
         options.cluster, options.name, options.node, options.incarnation
     );
 
@@ -202,8 +204,8 @@ pub(crate) fn identity_page(
         HeaderValue::from_static("application/json"),
     );
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    if let Some(padding) = request.get(PADDING) {
-        headers.insert(PADDING, padding.clone());
+    if let Some(padding) = request.get(PADDING_HEADER) {
+        headers.insert(PADDING_HEADER, padding.clone());
     }
     response
 }

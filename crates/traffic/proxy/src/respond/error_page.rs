@@ -39,7 +39,7 @@ pub(crate) async fn respond(
     core: &Core,
     route: &Route,
     error: Response<Bytes>,
-    attached: ResponseGuards,
+    guards: ResponseGuards,
 ) -> Response<ResponseBody> {
     let (mut head, text) = error.into_parts();
     let status = head.status;
@@ -48,7 +48,7 @@ pub(crate) async fn respond(
         .iter()
         .find(|page| page.is_for(status.as_u16()))
     else {
-        return Response::from_parts(head, ResponseBody::own(text, attached));
+        return Response::from_parts(head, ResponseBody::own(text, guards));
     };
 
     let fill = |text: &str| {
@@ -69,7 +69,7 @@ pub(crate) async fn respond(
                 ResponseBody::upstream(
                     UpstreamBody::File(Box::new(file)),
                     route.body_idle_timeout,
-                    attached,
+                    guards,
                 )
             }
             Err(error) => {
@@ -80,7 +80,7 @@ pub(crate) async fn respond(
                         "error page unusable; copy it to this host, and let all users read it"
                     );
                 }
-                return Response::from_parts(head, ResponseBody::own(text, attached));
+                return Response::from_parts(head, ResponseBody::own(text, guards));
             }
         }
     } else {
@@ -88,7 +88,7 @@ pub(crate) async fn respond(
             header::CONTENT_TYPE,
             HeaderValue::from_static("text/plain; charset=utf-8"),
         );
-        ResponseBody::own(fill(&page.body).into(), attached)
+        ResponseBody::own(fill(&page.body).into(), guards)
     };
 
     head.headers.remove(header::CACHE_CONTROL); // that of the built-in page

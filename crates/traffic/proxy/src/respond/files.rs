@@ -69,7 +69,7 @@ impl FileServer {
 
     pub(crate) fn request(
         self: &Arc<Self>,
-        facts: &MatchInput<'_>,
+        input: &MatchInput<'_>,
         options: &Arc<ProxyOptions>,
         memory: &Arc<MemoryAccount>,
     ) -> FileRequest {
@@ -79,10 +79,10 @@ impl FileServer {
             _charge: memory.charge(2 * read_bytes),
             server: Arc::clone(self),
             options: Arc::clone(options),
-            method: facts.method.clone(),
-            headers: facts.headers.clone(),
-            path: facts.normal_path().to_owned(),
-            original: facts.original.clone(),
+            method: input.method.clone(),
+            headers: input.headers.clone(),
+            path: input.normal_path().to_owned(),
+            original: input.original.clone(),
         }
     }
 
@@ -129,13 +129,13 @@ impl FileServer {
             }
         })?;
 
-        let public = |path: &str| find(&root, path)?.unless_private(private);
-        let visible = |path: &str| {
+        let find_public = |path: &str| find(&root, path)?.unless_private(private);
+        let find_visible = |path: &str| {
             if self.hides(path) {
                 return Err(io::ErrorKind::NotFound.into());
             }
 
-            let entry = public(path).inspect_err(|error| {
+            let entry = find_public(path).inspect_err(|error| {
                 if error.kind() == io::ErrorKind::PermissionDenied && self.log.should_log() {
                     let root = root.display();
                     tracing::warn!(
@@ -159,8 +159,8 @@ impl FileServer {
             }
         };
 
-        let regular = |path: &str| visible(path).ok().filter(|entry| !entry.is_directory);
-        let entry = visible(path)?;
+        let find_file = |path: &str| find_visible(path).ok().filter(|entry| !entry.is_directory);
+        let entry = find_visible(path)?;
         let is_index = entry.is_directory;
         let (name, file) = if is_index {
             let mut names = self
@@ -169,15 +169,15 @@ impl FileServer {
                 .iter()
                 .map(|index| format!("{path}/{index}"));
             names
-                .find_map(|name| regular(&name).map(|file| (name, file)))
+                .find_map(|name| find_file(&name).map(|file| (name, file)))
                 .ok_or(io::ErrorKind::NotFound)?
         } else {
             (path.to_owned(), entry)
         };
 
         // A hidden copy still stands for its visible file.
-        let copy = |encoding| {
-            public(&format!("{name}.{}", names_of(encoding).1))
+        let find_copy = |encoding| {
+            find_public(&format!("{name}.{}", names_of(encoding).1))
                 .ok()
                 .filter(|it| !it.is_directory)
         };
@@ -187,7 +187,7 @@ impl FileServer {
         });
         let mut copies = accepted
             .into_iter()
-            .filter_map(|encoding| Some((copy(encoding)?, Some(encoding))));
+            .filter_map(|encoding| Some((find_copy(encoding)?, Some(encoding))));
         let (file, encoding) = copies.next().unwrap_or((file, None));
         Ok(Selection {
             file,
@@ -223,6 +223,7 @@ impl FileRequest {
                 .map(|selection| (self, selection))
         };
         let (this, selection) = tokio::task::spawn_blocking(select).await??;
+
         if !matches!(this.method, Method::GET | Method::HEAD) {
             return Ok(without_body(
                 StatusCode::METHOD_NOT_ALLOWED,
@@ -260,10 +261,12 @@ impl FileRequest {
                 .insert(header::VARY, HeaderValue::from_static("accept-encoding"));
         }
 
-        Ok(Response::from_parts(
-            head,
-            body.filter(|_| this.method == Method::GET),
-        ))
+        let body = if this.method == Method::GET {
+            body
+        } else {
+            None
+        };
+        Ok(Response::from_parts(head, body))
     }
 
     /// Opens the file. `tower-http` panics at a time that no HTTP date can express, so such a file
@@ -297,10 +300,9 @@ impl FileRequest {
         let original = normalize_path(self.original.path());
         let bare = original.trim_end_matches('/');
         let own = self.path.trim_end_matches('/');
-        if original.ends_with('/') == is_index
-            || bare.is_empty()
-            || bare.rsplit('/').next() != own.rsplit('/').next()
-        {
+        let is_canonical = original.ends_with('/') == is_index || bare.is_empty();
+        let is_renamed = bare.rsplit('/').next() != own.rsplit('/').next();
+        if is_canonical || is_renamed {
             return None;
         }
 
@@ -326,22 +328,21 @@ impl FileRequest {
             .with_buf_chunk_size(self.read_bytes)
             .ignore_multi_range_requests(true);
         let mut request = Request::new(());
-        (*request.method_mut(), *request.headers_mut()) =
-            (self.method.clone(), self.headers.clone());
+        *request.method_mut() = self.method.clone();
+        *request.headers_mut() = self.headers.clone();
 
         // An unknown unit must be ignored (RFC 9110 section 14.2).
-        match self
+        let range = self
             .headers
             .get(header::RANGE)
-            .and_then(|range| range.to_str().ok()?.strip_prefix("bytes="))
-        {
+            .and_then(|range| range.to_str().ok()?.strip_prefix("bytes="));
+        match range {
             Some(range) if file.length > 0 => {
                 // A suffix that is longer than the file selects all of it (RFC 9110 section
                 // 14.1.2).
-                if range
-                    .strip_prefix('-')
-                    .and_then(|suffix| suffix.parse().ok())
-                    > Some(file.length)
+                if let Some(suffix) = range.strip_prefix('-')
+                    && let Ok(suffix_length) = suffix.parse::<u64>()
+                    && suffix_length > file.length
                 {
                     request
                         .headers_mut()
@@ -402,12 +403,13 @@ pub(crate) fn content_type(name: &str) -> HeaderValue {
     let kind = mime_guess::from_path(name)
         .first_raw()
         .unwrap_or("application/octet-stream");
-    let with_charset = kind
-        .starts_with("text/")
-        .then(|| HeaderValue::try_from(format!("{kind}; charset=utf-8")).ok());
-    with_charset
-        .flatten()
-        .unwrap_or(HeaderValue::from_static(kind))
+    if kind.starts_with("text/")
+        && let Ok(with_charset) = HeaderValue::try_from(format!("{kind}; charset=utf-8"))
+    {
+        return with_charset;
+    }
+
+    HeaderValue::from_static(kind)
 }
 
 /// Returns the status for an error of the file system.

@@ -16,12 +16,12 @@ use std::rc::Rc;
 /// Builds the plain-text response for an error.
 pub(crate) fn error_response(
     problem: &RequestError,
-    mut attached: ResponseGuards,
+    mut guards: ResponseGuards,
 ) -> Response<ResponseBody> {
-    attached.log_error(problem);
+    guards.log_error(problem);
     problem
         .answer()
-        .map(|bytes| ResponseBody::own(bytes, attached))
+        .map(|bytes| ResponseBody::own(bytes, guards))
 }
 
 /// The final processing of every response before it is sent.
@@ -74,6 +74,7 @@ impl ResponseFinalizer {
         }
     }
 
+    /// Counts a response, applies the route's edits and compression, and adds this node's headers.
     pub(crate) fn finish(
         self,
         table: &RoutingTable,
@@ -87,11 +88,11 @@ impl ResponseFinalizer {
         }
         self.record(Outcome::of_status(status));
 
-        let switches = status == StatusCode::SWITCHING_PROTOCOLS;
-        if !switches {
-            self.context.waiting.begin_response();
-            if let Some((place, values)) = self.edits
-                && let Some(edits) = &table.routes[place].response_edits
+        let is_upgrade = status == StatusCode::SWITCHING_PROTOCOLS;
+        if !is_upgrade {
+            self.context.timeouts.begin_response();
+            if let Some((route_index, values)) = self.edits
+                && let Some(edits) = &table.routes[route_index].response_edits
             {
                 edits.apply(values, response.headers_mut());
             }
@@ -101,25 +102,25 @@ impl ResponseFinalizer {
             }
 
             if let Some(preference) = self.encoding_preference {
-                let has_room = self.context.waiting.memory.has_room();
-                response = compressed(
-                    response,
-                    if has_room {
-                        preference
-                    } else {
-                        preference.declined()
-                    },
-                );
+                // An encoder needs large buffers, so a client near its memory limit gets none.
+                let preference = if self.context.timeouts.memory.has_room() {
+                    preference
+                } else {
+                    preference.declined()
+                };
+                response = compressed(response, preference);
             }
         }
 
         self.core.count(status);
+
         if self.version == Version::HTTP_2 {
             // HTTP/2 signals closing at the connection level.
             response.headers_mut().remove(header::CONNECTION);
         } else if (self.context.group.is_leaving() || self.core.admission.is_nearly_full())
-            && !switches
+            && !is_upgrade
         {
+            // The close moves the client to the next owner, or frees a permit at a full node.
             response
                 .headers_mut()
                 .insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -129,13 +130,9 @@ impl ResponseFinalizer {
             response
                 .headers_mut()
                 .insert(headers::NODE, self.core.name_header.clone());
-            let token = self
-                .context
-                .group
-                .authority
-                .as_ref()
-                .map(|authority| authority.token().to_string());
-            if let Some(token) = token.and_then(|token| HeaderValue::try_from(token).ok()) {
+            if let Some(lease) = &self.context.group.lease
+                && let Ok(token) = HeaderValue::try_from(lease.token().to_string())
+            {
                 response.headers_mut().insert(headers::TOKEN, token);
             }
         }

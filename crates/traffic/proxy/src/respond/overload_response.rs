@@ -12,7 +12,7 @@ use tokio::time::timeout;
 /// Time limit for the whole exchange, regardless of the client's behaviour.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Has no body, so that it is also valid for `HEAD`.
-const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
+const RESPONSE: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
      retry-after: 1\r\n\
      connection: close\r\n\
      content-length: 0\r\n\
@@ -30,15 +30,15 @@ pub(crate) async fn send_overload_response(stream: TcpStream, group: Arc<Group>)
 }
 
 async fn answer(io: &mut ClientIo) -> io::Result<()> {
-    let mut heard = [0; 512];
+    let mut discarded = [0; 512];
     // Wait for the request, because a response that precedes it is invalid.
-    if io.read(&mut heard).await? == 0 {
+    if io.read(&mut discarded).await? == 0 {
         return Ok(());
     }
-    io.write_all(FULL).await?;
+    io.write_all(RESPONSE).await?;
     io.shutdown().await?;
     // Drain the input. Closing with unread data resets the connection, and the client may lose the
     // response.
-    while io.read(&mut heard).await? > 0 {}
+    while io.read(&mut discarded).await? > 0 {}
     Ok(())
 }

@@ -19,11 +19,11 @@ const NOT_IN_HOST: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b']');
 
 /// Returns the `Location`; `None` if it is empty.
-pub(crate) fn location(template: &Template, facts: &MatchInput<'_>) -> Option<HeaderValue> {
+pub(crate) fn location(template: &Template, input: &MatchInput<'_>) -> Option<HeaderValue> {
     let names_host =
         matches!(template.parts().first(), Some(Part::Text(text)) if text.starts_with("//"));
     let mut target = template.render(|variable, before| {
-        let value = facts.value(variable);
+        let value = input.value(variable);
         let encoded = match (variable, template.parts()) {
             // The operator lets the request name the whole target.
             (Variable::Parameter(_) | Variable::Header(_), [_]) => value,
@@ -31,6 +31,8 @@ pub(crate) fn location(template: &Template, facts: &MatchInput<'_>) -> Option<He
         };
         before.extend(utf8_percent_encode(&encoded, MISREAD));
     });
+
+    // Browsers take `//a` for the host `a`, which only the template may choose.
     if target.starts_with("//") && !names_host {
         target = format!("/{}", target.trim_start_matches('/'));
     }
@@ -61,6 +63,7 @@ fn encode(variable: &Variable, value: String, before: &str) -> String {
         return value;
     }
 
+    // The value may fill a label or the port, but must not extend a complete host name.
     let open_host = before
         .split_once("//")
         .filter(|(scheme, host)| !scheme.contains('/') && !host.contains('/'));

@@ -118,19 +118,17 @@ fn without_spare_bits(hash: &str) -> Arc<str> {
     const LAST_OF_SALT: usize = 28;
     const DIGITS: &str = "./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 
-    let digit = hash
-        .get(LAST_OF_SALT..=LAST_OF_SALT)
-        .and_then(|digit| DIGITS.find(digit))
-        .map(|value| value & 0x30);
-    digit.map_or(hash.into(), |at| {
-        [
-            &hash[..LAST_OF_SALT],
-            &DIGITS[at..=at],
-            &hash[LAST_OF_SALT + 1..],
-        ]
-        .concat()
-        .into()
-    })
+    let Some(digit) = hash.get(LAST_OF_SALT..=LAST_OF_SALT) else {
+        return hash.into();
+    };
+    let Some(value) = DIGITS.find(digit) else {
+        return hash.into();
+    };
+
+    let cleared = value & 0x30;
+    let before = &hash[..LAST_OF_SALT];
+    let after = &hash[LAST_OF_SALT + 1..];
+    [before, &DIGITS[cleared..=cleared], after].concat().into()
 }
 
 #[cfg(test)]
@@ -139,12 +137,28 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn credentials_split_at_their_first_colon(text in "(a|b|:|é){0,5}", damage in "[ -~]{0,1}") {
-            let auth = BasicAuth::new(&BasicAuthSpec { realm: None, users: [("a".to_owned(), String::new())].into() });
+        fn credentials_split_at_their_first_colon(
+            text in "(a|b|:|é){0,5}",
+            damage in "[ -~]{0,1}",
+        ) {
+            let auth = BasicAuth::new(&BasicAuthSpec {
+                realm: None,
+                users: [("a".to_owned(), String::new())].into(),
+            });
             let line = format!("Basic {}{damage}", STANDARD.encode(&text));
-            let login = auth.login(&HeaderMap::from_iter([(header::AUTHORIZATION, line.try_into().unwrap())]));
-            let wanted = text.split_once(':').filter(|_| damage.trim().is_empty());
-            assert_eq!(login.map(|it| (it.is_known_user, it.password)), wanted.map(|(user, rest)| (user == "a", rest.into())));
+            let login = auth.login(&HeaderMap::from_iter([(
+                header::AUTHORIZATION,
+                line.try_into().unwrap(),
+            )]));
+            let wanted = if damage.trim().is_empty() {
+                text.split_once(':')
+            } else {
+                None
+            };
+            assert_eq!(
+                login.map(|it| (it.is_known_user, it.password)),
+                wanted.map(|(user, rest)| (user == "a", rest.into()))
+            );
         }
     }
 }

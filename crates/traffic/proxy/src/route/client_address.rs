@@ -35,12 +35,10 @@ impl Origin {
         } else {
             connection
         };
-        let mut values = headers.get_all(FORWARDED_PROTO).iter();
-        let protos = (values.next().filter(|_| is_trusted), values.next());
-        let scheme = match (protos.0.map(HeaderValue::as_bytes), protos.1) {
-            (Some(b"https"), None) => Scheme::Https,
-            (Some(b"http"), None) => Scheme::Http,
-            _ => scheme,
+        let scheme = if is_trusted {
+            forwarded_scheme(headers).unwrap_or(scheme)
+        } else {
+            scheme
         };
 
         Self {
@@ -49,6 +47,21 @@ impl Origin {
             is_trusted,
             scheme,
         }
+    }
+}
+
+/// Returns the scheme in `X-Forwarded-Proto`, if the header is single and valid.
+fn forwarded_scheme(headers: &HeaderMap) -> Option<Scheme> {
+    let mut values = headers.get_all(FORWARDED_PROTO).iter();
+    let first = values.next().map(HeaderValue::as_bytes)?;
+    if values.next().is_some() {
+        return None;
+    }
+
+    match first {
+        b"https" => Some(Scheme::Https),
+        b"http" => Some(Scheme::Http),
+        _ => None,
     }
 }
 
@@ -247,20 +260,41 @@ mod tests {
 
         /// The chosen client was named by a trusted proxy: all entries to its right are trusted.
         #[test]
-        fn fuzz_forwarded_for(line in twinsite_fuzz::mutated(
-            ["203.0.113.9, 198.51.100.1:80, 10.0.0.2", "[2001:db8:2::7]:443,10.0.0.3", "unknown, 10.0.0.2, 10.0.0.3"]
-                .map(|line| line.as_bytes().to_vec()).into()
-        )) {
-            let Ok(value) = HeaderValue::from_bytes(&line) else { return Ok(()) };
+        fn fuzz_forwarded_for(
+            line in twinsite_fuzz::mutated(
+                [
+                    "203.0.113.9, 198.51.100.1:80, 10.0.0.2",
+                    "[2001:db8:2::7]:443,10.0.0.3",
+                    "unknown, 10.0.0.2, 10.0.0.3",
+                ]
+                .map(|line| line.as_bytes().to_vec())
+                .into(),
+            ),
+        ) {
+            let Ok(value) = HeaderValue::from_bytes(&line) else {
+                return Ok(());
+            };
             let headers = HeaderMap::from_iter([(FORWARDED_FOR, value)]);
-            let trusted: Vec<Cidr> = TRUSTED.iter().map(|prefix| prefix.parse().unwrap()).collect();
-            let is_trusted = |address: IpAddr| trusted.iter().any(|prefix| prefix.contains(address));
+            let trusted: Vec<Cidr> = TRUSTED
+                .iter()
+                .map(|prefix| prefix.parse().unwrap())
+                .collect();
+            let is_trusted =
+                |address: IpAddr| trusted.iter().any(|prefix| prefix.contains(address));
             let balancer = "10.0.0.1".parse().unwrap();
             let found = client(balancer, &headers, &trusted);
             let mut named = line.rsplit(|byte| *byte == b',').map(address);
-            let after: Vec<_> = named.by_ref().take_while(|named| *named != Some(found)).collect();
+            let after: Vec<_> = named
+                .by_ref()
+                .take_while(|named| *named != Some(found))
+                .collect();
             if found != balancer {
-                prop_assert!(after.iter().all(|named| named.is_some_and(is_trusted)), "{} {:?}", found, after);
+                prop_assert!(
+                    after.iter().all(|named| named.is_some_and(is_trusted)),
+                    "{} {:?}",
+                    found,
+                    after
+                );
             }
         }
     }

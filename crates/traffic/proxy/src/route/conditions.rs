@@ -20,16 +20,16 @@ impl MatchInput<'_> {
             return self.meets(alias, wanted);
         }
 
-        let rewritten = |facts: &MatchInput<'_>| {
-            let length = facts
+        let rewritten = |input: &MatchInput<'_>| {
+            let length = input
                 .uri
                 .path_and_query()
                 .map_or(0, |target| target.as_str().len());
             // A rewrite is several times faster than a regular expression.
-            self.memo
-                .may_search(length / 4)
-                .then(|| rewrite::apply(&wanted.after_rewrite, facts))
-                .flatten()
+            if !self.memo.may_search(length / 4) {
+                return None;
+            }
+            rewrite::apply(&wanted.after_rewrite, input)
         };
         let Some(uri) = rewritten(self) else {
             return false;
@@ -72,6 +72,8 @@ impl MatchInput<'_> {
                 .is_none_or(|file| rewrite::first_file(&file.root, &file.try_files, self).is_some())
     }
 
+    /// Whether each header condition holds for some line. Searches count towards the request's
+    /// budget, and fail beyond it.
     fn has_headers(&self, wanted: &MatchSpec) -> bool {
         let has_text = |(name, pattern): (&String, &Pattern)| match pattern.searched_text() {
             Some(text) => {
@@ -86,18 +88,26 @@ impl MatchInput<'_> {
         };
 
         let fits = |(name, regex): (&String, &RegexPattern)| {
-            // Short lines are free, so that many of them must count together.
             let folded = self.folded_header(name);
-            let mut searched = 0;
-            let lines = self.header_lines(name).zip(folded.iter());
-            let mut lines = lines
-                .filter(|(_, folded)| self.memo.may_scan(folded.len()) && regex.may_match(folded));
-            lines.any(|(line, _)| {
-                self.memo
-                    .may_search(line.len() + std::mem::replace(&mut searched, FREE_BYTES))
+            let mut surcharge = 0;
+            for (line, folded) in self.header_lines(name).zip(folded.iter()) {
+                let may_match = self.memo.may_scan(folded.len()) && regex.may_match(folded);
+                if !may_match {
+                    continue;
+                }
+
+                if self.memo.may_search(line.len() + surcharge)
                     && regex.compiled().is_match(&String::from_utf8_lossy(line))
-            })
+                {
+                    return true;
+                }
+
+                // Only the first search has free bytes, or many short lines would cost nothing.
+                surcharge = FREE_BYTES;
+            }
+            false
         };
+
         wanted.headers.iter().all(has_text) && wanted.header_regex.iter().all(fits)
     }
 

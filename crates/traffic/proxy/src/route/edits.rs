@@ -55,7 +55,7 @@ impl Edits {
 
     /// Evaluates the templates in advance, because the request may be gone when the edits are
     /// applied.
-    pub(crate) fn values(&self, facts: &MatchInput<'_>) -> Values {
+    pub(crate) fn values(&self, input: &MatchInput<'_>) -> Values {
         let values = self
             .set
             .iter()
@@ -64,16 +64,16 @@ impl Edits {
             .filter_map(|(_, value)| match value {
                 Value::Fixed(_) => None,
                 Value::Of(template) if self.names_upstream => {
-                    Some(Text::new(template, |it| facts.value(it)))
+                    Some(Text::new(template, |it| input.value(it)))
                 }
-                Value::Of(template) => Some(Text::Whole(facts.text(template))),
+                Value::Of(template) => Some(Text::Whole(input.text(template))),
             });
 
         // A `$` from the request must not name a group.
         let replacements = self
             .replace
             .iter()
-            .map(|(_, _, with)| Text::new(with, |it| facts.value(it).replace('$', "$$")));
+            .map(|(_, _, with)| Text::new(with, |it| input.value(it).replace('$', "$$")));
         Values(values.chain(replacements).collect())
     }
 
@@ -131,11 +131,11 @@ fn replace_within(headers: &mut HeaderMap, name: &HeaderName, regex: &RegexPatte
         let text = String::from_utf8_lossy(value.as_bytes());
         let replaced = replace_matches(&text, regex, with, usize::MAX);
         let is_unchanged = replaced.as_deref() == Some(&text);
-        if let Some(value) = if is_unchanged {
-            Some(value)
-        } else {
-            replaced.and_then(|text| text.try_into().ok())
-        } {
+        if is_unchanged {
+            headers.append(name, value);
+        } else if let Some(replaced) = replaced
+            && let Ok(value) = HeaderValue::try_from(replaced)
+        {
             headers.append(name, value);
         }
     }
@@ -207,7 +207,7 @@ impl Text {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::route::match_input::tests::with_facts;
+    use crate::route::match_input::tests::with_input;
 
     #[test]
     fn defaults_and_replacements_come_last() {
@@ -224,8 +224,8 @@ mod tests {
         ]);
 
         let edits = Edits::new(&spec);
-        with_facts("GET /?a=-$0&b=%0d%0a HTTP/1.1\r\nhost: x\r\n", |facts| {
-            edits.apply(edits.values(facts), &mut headers);
+        with_input("GET /?a=-$0&b=%0d%0a HTTP/1.1\r\nhost: x\r\n", |input| {
+            edits.apply(edits.values(input), &mut headers);
         });
         assert_eq!(
             headers,
@@ -241,7 +241,12 @@ mod tests {
     fn headers_are_removed_then_set_then_added() {
         let spec: HeaderEdits = serde_json::from_value(serde_json::json!({
             "remove": ["server", "x-gone"],
-            "set": { "cache-control": "public", "x-host": "{host}", "x-empty": "{header.X-None}", "x-bad": "{query.bad}" },
+            "set": {
+                "cache-control": "public",
+                "x-host": "{host}",
+                "x-empty": "{header.X-None}",
+                "x-bad": "{query.bad}",
+            },
             "add": { "x-more": "{method}", "x-gone": "again" },
         }))
         .unwrap();
@@ -264,10 +269,10 @@ mod tests {
         }
 
         let edits = Edits::new(&spec);
-        with_facts(
+        with_input(
             "GET /x?bad=a%0d%0ab HTTP/1.1\r\nhost: meet.example.org:81\r\n",
-            |facts| {
-                edits.apply(edits.values(facts), &mut headers);
+            |input| {
+                edits.apply(edits.values(input), &mut headers);
             },
         );
 

@@ -24,7 +24,7 @@ use crate::observe::outcomes::{OutcomeKey, OutcomeScope};
 use crate::respond::blocking_task::{BlockingTask, BlockingWork};
 use crate::respond::body::{RequestAccounting, ResponseBody, ResponseGuards};
 use crate::respond::compress::EncodingPreference;
-use crate::respond::direct_response::{self, RequestError, WHO_PATH};
+use crate::respond::direct_response::{self, IDENTITY_PATH, RequestError};
 use crate::respond::finish::{ResponseFinalizer, error_response};
 use crate::runtime::context::{Context, Core};
 use crate::tunnel::upgrade::UpgradeKind;
@@ -59,9 +59,14 @@ pub(crate) fn answer(
     context: &Rc<Context>,
     request: Request<ClientBody>,
 ) -> impl Future<Output = Result<Response<ResponseBody>, LeaseExpired>> + use<> {
-    let begun = context.group.holds().then(|| begin(core, context, request));
+    let begun = if context.group.holds() {
+        Ok(begin(core, context, request))
+    } else {
+        Err(LeaseExpired)
+    };
+
     async move {
-        match begun.ok_or(LeaseExpired)? {
+        match begun? {
             Dispatch::Response(response) => Ok(*response),
             Dispatch::Upstream(exchange) => {
                 let span = exchange.span();
@@ -72,17 +77,19 @@ pub(crate) fn answer(
     }
 }
 
+/// Counts a new request as running, and routes it.
 fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -> Dispatch {
     let began = Instant::now();
-    context.waiting.busy(began);
+    context.timeouts.busy(began);
     let table = core.table();
-    let attached = ResponseGuards {
-        _work: context.place.permit.share.begin(Work::Request),
-        counting: None,
+
+    let guards = ResponseGuards {
+        _work: context.guard.permit.share.begin(Work::Request),
+        accounting: None,
         request: Some(context.group.count(CounterKind::Request)),
         upstream: None,
         sid: None,
-        waiting: Arc::clone(&context.waiting),
+        timeouts: Arc::clone(&context.timeouts),
         stream: current_stream()
             .inspect(|stream| stream.set_limit(table.limits.keep_alive_timeout.0)),
     };
@@ -93,7 +100,7 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -
         RequestMemo::default(),
         table,
         began,
-        attached,
+        guards,
         finish,
     )
 }
@@ -105,7 +112,7 @@ pub(crate) fn dispatch(
     memo: RequestMemo,
     table: Arc<RoutingTable>,
     began: Instant,
-    mut attached: ResponseGuards,
+    mut guards: ResponseGuards,
     mut finish: ResponseFinalizer,
 ) -> Dispatch {
     let ResponseFinalizer {
@@ -117,12 +124,13 @@ pub(crate) fn dispatch(
         ..
     } = &mut finish;
 
-    let routed = if request.uri().path() == WHO_PATH {
+    // The identity page and ACME challenges come first, so that no route can hide them.
+    let routed = if request.uri().path() == IDENTITY_PATH {
         let held = context
             .group
-            .authority
+            .lease
             .as_ref()
-            .map(|authority| (authority.ip(), authority.token()));
+            .map(|lease| (lease.ip(), lease.token()));
         Ok(RoutingResult::Response(direct_response::identity_page(
             &core.options,
             held,
@@ -136,7 +144,7 @@ pub(crate) fn dispatch(
             context,
             table: &table,
             began,
-            attached: &mut attached,
+            guards: &mut guards,
             edits,
             encoding_preference,
             outcome_key,
@@ -152,7 +160,7 @@ pub(crate) fn dispatch(
                 route,
                 request,
                 began,
-                attached,
+                guards,
                 finish,
                 has_failed,
             }));
@@ -162,14 +170,14 @@ pub(crate) fn dispatch(
                 work,
                 table,
                 began,
-                attached,
+                guards,
                 finish,
             }));
         }
         Ok(RoutingResult::Response(response)) => {
-            response.map(|bytes| ResponseBody::own(bytes, attached))
+            response.map(|bytes| ResponseBody::own(bytes, guards))
         }
-        Err(problem) => error_response(&problem, attached),
+        Err(problem) => error_response(&problem, guards),
     };
     Dispatch::Response(Box::new(finish.finish(&table, response)))
 }
@@ -188,8 +196,8 @@ enum RoutingResult {
 
 impl RoutingResult {
     /// An error that a page of the route at this index may replace.
-    fn error(place: usize, response: Response<Bytes>) -> Self {
-        Self::Blocking(BlockingWork::ErrorPage(place, Box::new(response)))
+    fn error(route_index: usize, response: Response<Bytes>) -> Self {
+        Self::Blocking(BlockingWork::ErrorPage(route_index, Box::new(response)))
     }
 }
 
@@ -199,7 +207,7 @@ struct Router<'a> {
     context: &'a Context,
     table: &'a RoutingTable,
     began: Instant,
-    attached: &'a mut ResponseGuards,
+    guards: &'a mut ResponseGuards,
     /// The fields of the [`ResponseFinalizer`] that depend on the route.
     edits: &'a mut Option<(usize, Values)>,
     encoding_preference: &'a mut Option<EncodingPreference>,
@@ -213,45 +221,51 @@ struct Prepared<'a> {
     rewritten: Option<http::Uri>,
     edits: Option<(&'a Edits, Values)>,
     choice: Option<Box<UpstreamChoice>>,
-    /// The limit of the body.
-    max: u64,
+    body_bytes_max: u64,
 }
 
 impl Router<'_> {
+    /// Checks a request, finds its route, and decides who responds to it.
+    ///
+    /// It never waits. If it needs a file lookup or a password check, it returns that work, and
+    /// runs again with the result in `memo`.
     fn route(
         mut self,
         mut request: Request<ClientBody>,
         memo: RequestMemo,
     ) -> Result<RoutingResult, RequestError> {
+        // A failed check is reported further down, because its log entry needs the origin.
         let checked = request_checks::check(&mut request, self.table.limits.head_bytes_max);
         let connection = self.context.client.ip();
         let trusted = &self.table.limits.trusted_proxies;
         let Context { port, scheme, .. } = *self.context;
         let origin = Origin::of(connection, port, scheme, request.headers(), trusted);
+
+        // A trusted proxy's connection counts for the client of its current request. With HTTP/2 it
+        // carries several clients at once.
         if origin.is_trusted && request.version() != Version::HTTP_2 {
             let client = ClientKey::of(origin.client);
-            self.context.place.permit.share.assign(client);
+            self.context.guard.permit.share.assign(client);
             self.context
-                .waiting
+                .timeouts
                 .memory
                 .assign(&self.core.admission, client, &self.table.limits);
         }
 
-        if !self
-            .core
-            .admission
-            .confirm(&self.context.place.permit.share)
-        {
+        // At a full node, a newcomer's first request needs another connection to give way.
+        let permit = &self.context.guard.permit.share;
+        if !self.core.admission.confirm(permit) {
             return Err(self.log_unrouted(&request, origin, RequestError::NodeFull));
         }
 
+        // Each round of routing gets the whole search budget.
         memo.searched_bytes.set(0);
         let host = checked.map_err(|problem| self.log_unrouted(&request, origin, problem))?;
         let method = request.method();
         let uri = request.uri();
         let headers = request.headers();
         let spellings = PathSpellings::default();
-        let mut facts = MatchInput {
+        let mut input = MatchInput {
             host: &host,
             method,
             uri,
@@ -262,62 +276,70 @@ impl Router<'_> {
             memo: &memo,
             spellings,
         };
-        let place = self.table.route(&facts);
+        let route_index = self.table.route(&input);
 
-        // Most paths have no dot, however it is written.
-        if uri.path().bytes().any(|byte| matches!(byte, b'.' | b'%'))
-            && has_segment(uri.path(), &[".", ".."])
-            && !place.is_some_and(|place| self.table.passes_dots(place, &facts))
+        // An upstream that resolves `.` or `..` could serve a path of another route. The cheap test
+        // comes first, because most paths have no dot, however it is written.
+        let may_have_dot = uri.path().bytes().any(|byte| matches!(byte, b'.' | b'%'));
+        let has_dot_segment = may_have_dot && has_segment(uri.path(), &[".", ".."]);
+        if has_dot_segment
+            && !route_index.is_some_and(|route_index| self.table.passes_dots(route_index, &input))
         {
             return Err(self.log_unrouted(&request, origin, RequestError::DotSegment));
         }
 
-        let rewrites = place
-            .map(|place| &self.table.routes[place].rewrites)
-            .filter(|all| !all.is_empty());
-        let rewritten = rewrites.and_then(|rewrites| rewrite::apply(rewrites, &facts));
+        let rewritten =
+            match route_index.map(|route_index| &self.table.routes[route_index].rewrites) {
+                Some(rewrites) if !rewrites.is_empty() => rewrite::apply(rewrites, &input),
+                _ => None,
+            };
+
+        // The match is unreliable if it skipped a search, guessed at a file, or a rewrite failed.
         if memo.is_too_costly() {
             return Err(self.log_unrouted(&request, origin, RequestError::TooCostly));
         }
         if memo.files.has_guessed() {
             memo.is_unanswerable.set(false);
-            return Ok(RoutingResult::Blocking(BlockingWork::Lookup(Box::new((
-                request, memo,
-            )))));
+            let work = BlockingWork::Lookup(Box::new((request, memo)));
+            return Ok(RoutingResult::Blocking(work));
         }
-
         if memo.is_unanswerable.get() {
             return Err(self.log_unrouted(&request, origin, RequestError::Unanswerable));
         }
 
-        let place =
-            place.ok_or_else(|| self.log_unrouted(&request, origin, RequestError::NoRoute))?;
+        let Some(route_index) = route_index else {
+            return Err(self.log_unrouted(&request, origin, RequestError::NoRoute));
+        };
         if let Some(uri) = &rewritten {
-            (facts.uri, facts.spellings) = (uri, PathSpellings::default());
+            input.uri = uri;
+            input.spellings = PathSpellings::default();
         }
 
-        let route = &self.table.routes[place];
-        self.prepare_response(place, &facts, request.version());
+        let route = &self.table.routes[route_index];
+        self.prepare_response(route_index, &input, request.version());
+
         if let Some(auth) = &route.basic_auth {
-            let Some(login) = auth.login(headers).filter(|_| !memo.has_wrong_password) else {
-                return Ok(RoutingResult::error(place, auth.challenge()));
+            if memo.has_wrong_password {
+                return Ok(RoutingResult::error(route_index, auth.challenge()));
+            }
+            let Some(login) = auth.login(headers) else {
+                return Ok(RoutingResult::error(route_index, auth.challenge()));
             };
             if !self.core.passwords.is_accepted(&login) {
                 let client = ClientKey::of(origin.client);
-                return Ok(RoutingResult::Blocking(BlockingWork::Password(Box::new((
-                    request, memo, client, login,
-                )))));
+                let work = BlockingWork::Password(Box::new((request, memo, client, login)));
+                return Ok(RoutingResult::Blocking(work));
             }
         }
 
-        if let Some(answer) = &route.own_answer {
+        if let Some(answer) = &route.direct_response {
             let response =
-                direct_response::from_route(answer, &facts).ok_or(RequestError::Unanswerable)?;
+                direct_response::from_route(answer, &input).ok_or(RequestError::Unanswerable)?;
             let needs_page = !route.error_pages.is_empty()
                 && response.status().as_u16() >= 400
                 && response.body().is_empty();
             return Ok(if needs_page {
-                RoutingResult::error(place, response)
+                RoutingResult::error(route_index, response)
             } else {
                 RoutingResult::Response(response)
             });
@@ -325,41 +347,46 @@ impl Router<'_> {
 
         self.set_timeouts(route);
         if let Some(files) = &route.files {
-            return Ok(RoutingResult::Blocking(BlockingWork::Serve(
-                place,
-                Box::new(files.request(&facts, &self.core.options, &self.context.waiting.memory)),
-            )));
+            let file = files.request(&input, &self.core.options, &self.context.timeouts.memory);
+            let work = BlockingWork::Serve(route_index, Box::new(file));
+            return Ok(RoutingResult::Blocking(work));
         }
 
-        let max = route
+        // A limit of zero means none. A body of unknown length is checked while it is forwarded.
+        let body_bytes_max = route
             .body_bytes_max
             .unwrap_or(self.table.limits.body_bytes_max);
-        if max > 0 && request.body().size_hint().lower() > max {
-            self.attached.log_error(&RequestError::TooLarge);
-            return Ok(RoutingResult::error(place, RequestError::TooLarge.answer()));
+        if body_bytes_max > 0 && request.body().size_hint().lower() > body_bytes_max {
+            self.guards.log_error(&RequestError::TooLarge);
+            return Ok(RoutingResult::error(
+                route_index,
+                RequestError::TooLarge.answer(),
+            ));
         }
 
+        // Edits with `{upstream}` must wait until an upstream is chosen.
         let edits = route
             .request_edits
             .as_ref()
             .filter(|edits| !edits.names_upstream);
-        let edits = edits.map(|edits| (edits, edits.values(&facts)));
-        let choice = UpstreamChoice::of(route, &facts);
+        let edits = edits.map(|edits| (edits, edits.values(&input)));
+        let choice = UpstreamChoice::of(route, &input);
         let prepared = Prepared {
             host,
             origin,
             rewritten,
             edits,
             choice,
-            max,
+            body_bytes_max,
         };
 
         Ok(RoutingResult::Upstream(
-            place,
+            route_index,
             self.upstream_request(request, route, prepared),
         ))
     }
 
+    /// Converts a routed request into the form that each attempt sends.
     #[inline]
     fn upstream_request(
         &mut self,
@@ -373,7 +400,7 @@ impl Router<'_> {
             rewritten,
             edits,
             choice,
-            max,
+            body_bytes_max,
         } = prepared;
 
         let uri = request.uri();
@@ -396,10 +423,10 @@ impl Router<'_> {
             upgrade,
         };
 
-        let body =
-            (!body.is_end_stream()).then(|| RequestBody::new(body, max, route.body_idle_timeout));
-        if let Some(counting) = &mut self.attached.counting {
-            counting.upload = body.as_ref().map(RequestBody::upload);
+        let body = (!body.is_end_stream())
+            .then(|| RequestBody::new(body, body_bytes_max, route.body_idle_timeout));
+        if let Some(accounting) = &mut self.guards.accounting {
+            accounting.upload = body.as_ref().map(RequestBody::upload);
         }
 
         let target = rewritten
@@ -448,7 +475,8 @@ impl Router<'_> {
                 cluster,
                 None,
             );
-            (record.status, record.error) = (problem.status().as_u16(), Some(problem.to_string()));
+            record.status = problem.status().as_u16();
+            record.error = Some(problem.to_string());
 
             if request.method() != Method::HEAD {
                 record.bytes_out = problem.answer().body().len() as u64;
@@ -460,8 +488,8 @@ impl Router<'_> {
 
     /// Prepares the counters, the access log entry, the header edits and the compression of the
     /// route at this index.
-    fn prepare_response(&mut self, place: usize, facts: &MatchInput<'_>, version: Version) {
-        let route = &self.table.routes[place];
+    fn prepare_response(&mut self, route_index: usize, input: &MatchInput<'_>, version: Version) {
+        let route = &self.table.routes[route_index];
         let MatchInput {
             host,
             method,
@@ -469,10 +497,10 @@ impl Router<'_> {
             headers,
             origin,
             ..
-        } = *facts;
+        } = *input;
 
-        self.attached.counting = Some(RequestAccounting {
-            tally: Arc::clone(&route.tally),
+        self.guards.accounting = Some(RequestAccounting {
+            stats: Arc::clone(&route.stats),
             core: self.core.number,
             began: self.began,
             status: 0,
@@ -493,7 +521,11 @@ impl Router<'_> {
             }),
         });
 
-        let is_meant_to_fail = matches!(&route.own_answer, Some(DirectResponse::Respond(respond)) if respond.status >= 500);
+        // An error that the operator has configured must raise no alarm.
+        let is_meant_to_fail = match &route.direct_response {
+            Some(DirectResponse::Respond(respond)) => respond.status >= 500,
+            _ => false,
+        };
         let scope = OutcomeScope::Requests {
             route: route.id,
             upstream: None,
@@ -502,18 +534,19 @@ impl Router<'_> {
             scope,
             client: origin.client,
         });
+
         *self.edits = route
             .response_edits
             .as_ref()
-            .map(|edits| (place, edits.values(facts)));
+            .map(|edits| (route_index, edits.values(input)));
         *self.encoding_preference = (!route.compress.is_empty())
             .then(|| EncodingPreference::of(method, headers, &route.compress));
     }
 
     /// Sets the timeouts for a client that stops reading.
     fn set_timeouts(&self, route: &Route) {
-        self.context.waiting.set_stall(route.body_idle_timeout);
-        if let Some(stream) = &self.attached.stream {
+        self.context.timeouts.set_stall(route.body_idle_timeout);
+        if let Some(stream) = &self.guards.stream {
             stream.set_limit(route.body_idle_timeout);
         }
     }

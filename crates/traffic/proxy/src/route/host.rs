@@ -53,7 +53,7 @@ impl Host {
     /// header. Returns `None` if the host is missing, invalid or ambiguous.
     fn as_sent<B>(request: &Request<B>) -> Option<Self> {
         let mut headers = request.headers().get_all(header::HOST).iter();
-        let named = headers.next();
+        let host_header = headers.next();
         let second = headers.next();
         if second.is_some() {
             return None;
@@ -61,10 +61,11 @@ impl Host {
         if request.version() == Version::HTTP_2
             && let Some(authority) = request.uri().authority()
         {
-            return Self::of_pseudo_header(authority, named);
+            return Self::of_pseudo_header(authority, host_header);
         }
 
-        if named.is_none() && request.version() != Version::HTTP_10 {
+        // Only HTTP/1.0 may omit the header.
+        if host_header.is_none() && request.version() != Version::HTTP_10 {
             return None;
         }
         if let Some(authority) = request.uri().authority() {
@@ -72,25 +73,25 @@ impl Host {
                 None => authority.clone(),
                 // The part after the user info must be a valid host. In `[user@2001:db8::1]` it is
                 // not.
-                Some((_who, host)) => Authority::try_from(host).ok()?,
+                Some((_user_info, host)) => Authority::try_from(host).ok()?,
             };
             return Some(Self::new(Some(authority), false));
         }
 
-        let Some(named) = named.filter(|named| !named.is_empty()) else {
-            return Some(Self::new(None, named.is_some()));
+        let Some(host_header) = host_header.filter(|host_header| !host_header.is_empty()) else {
+            return Some(Self::new(None, host_header.is_some()));
         };
 
-        let authority = Authority::try_from(named.as_bytes()).ok()?;
+        let authority = Authority::try_from(host_header.as_bytes()).ok()?;
         // User info is not allowed here, and other parsers might read it differently.
         (!authority.as_str().contains('@')).then_some(Self::new(Some(authority), true))
     }
 
     /// Takes the host from HTTP/2's `:authority`, which a `Host` header must not contradict (RFC
     /// 9113 section 8.3.1).
-    fn of_pseudo_header(authority: &Authority, named: Option<&HeaderValue>) -> Option<Self> {
-        let agree = named.is_none_or(|named| {
-            named
+    fn of_pseudo_header(authority: &Authority, host_header: Option<&HeaderValue>) -> Option<Self> {
+        let agree = host_header.is_none_or(|host_header| {
+            host_header
                 .as_bytes()
                 .eq_ignore_ascii_case(authority.as_str().as_bytes())
         });
@@ -199,23 +200,47 @@ mod tests {
         /// For any input, the route and the upstream see the same host, and it cannot be parsed as
         /// a different one.
         #[test]
-        fn fuzz_host(bytes in twinsite_fuzz::mutated(
-            ["meet.example.org:8080", "[2001:db8::1]:80", "who:secret@a", "http://a:81/x?y", ""].map(Vec::from).into()
-        )) {
+        fn fuzz_host(
+            bytes in twinsite_fuzz::mutated(
+                [
+                    "meet.example.org:8080",
+                    "[2001:db8::1]:80",
+                    "who:secret@a",
+                    "http://a:81/x?y",
+                    "",
+                ]
+                .map(Vec::from)
+                .into(),
+            ),
+        ) {
             let line = HeaderValue::from_bytes(&bytes).ok();
             let target = http::Uri::try_from(&bytes[..]).unwrap_or_default();
-            for (line, target) in [(line, http::Uri::from_static("/")), (Some(HeaderValue::from_static("b")), target)] {
+            for (line, target) in [
+                (line, http::Uri::from_static("/")),
+                (Some(HeaderValue::from_static("b")), target),
+            ] {
                 let mut request = Request::new(());
-                request.headers_mut().extend(line.map(|line| (header::HOST, line)));
+                request
+                    .headers_mut()
+                    .extend(line.map(|line| (header::HOST, line)));
                 *request.uri_mut() = target;
-                let Some(host) = Host::of(&request) else { continue };
+                let Some(host) = Host::of(&request) else {
+                    continue;
+                };
                 if let Some(unsaid) = host.header_override() {
                     request.headers_mut().insert(header::HOST, unsaid);
                 }
                 *request.uri_mut() = http::Uri::from_static("/");
                 let again = Host::of(&request).unwrap();
-                proptest::prop_assert_eq!((again.name(), again.with_port()), (host.name(), host.with_port()));
-                proptest::prop_assert!(!host.with_port().contains(['@', '/', ' ']), "{}", host.with_port());
+                proptest::prop_assert_eq!(
+                    (again.name(), again.with_port()),
+                    (host.name(), host.with_port())
+                );
+                proptest::prop_assert!(
+                    !host.with_port().contains(['@', '/', ' ']),
+                    "{}",
+                    host.with_port()
+                );
             }
         }
     }

@@ -70,7 +70,12 @@ impl RequestMemo {
     /// Returns whether a regular expression may replace its matches in a path. That work can grow
     /// with the square of the length.
     pub(crate) fn may_replace(&self, path: &str) -> bool {
-        path.len() <= REPLACED_BYTES_MAX || self.may_search(2 * SEARCHED_BYTES_MAX)
+        if path.len() <= REPLACED_BYTES_MAX {
+            return true;
+        }
+
+        // Exhaust the budget, so that the request is rejected as too costly.
+        self.may_search(2 * SEARCHED_BYTES_MAX)
     }
 
     /// Whether a search was omitted, so that no route's result can be trusted.
@@ -138,10 +143,13 @@ impl MatchInput<'_> {
         let host = name
             .eq_ignore_ascii_case("host")
             .then(|| self.host.with_port().as_bytes());
-        self.headers
-            .get_all(name)
-            .into_iter()
-            .filter(move |_| host.is_none())
+        let sent = match host {
+            Some(_) => None,
+            None => Some(self.headers.get_all(name)),
+        };
+
+        sent.into_iter()
+            .flatten()
             .map(HeaderValue::as_bytes)
             .chain(host)
     }
@@ -149,12 +157,14 @@ impl MatchInput<'_> {
     /// Returns the lines of a header in lower case. They are converted once for all routes.
     pub(crate) fn folded_header(&self, name: &str) -> Arc<[String]> {
         let mut known = self.memo.folded_headers.borrow_mut();
-        known.get(name).cloned().unwrap_or_else(|| {
-            let lines = self
-                .header_lines(name)
-                .map(|line| String::from_utf8_lossy(line).to_ascii_lowercase());
-            Arc::clone(known.entry(name.to_owned()).or_insert(lines.collect()))
-        })
+        if let Some(lines) = known.get(name) {
+            return Arc::clone(lines);
+        }
+
+        let lines = self
+            .header_lines(name)
+            .map(|line| String::from_utf8_lossy(line).to_ascii_lowercase());
+        Arc::clone(known.entry(name.to_owned()).or_insert(lines.collect()))
     }
 
     /// Returns the decoded values of a query parameter.
@@ -202,7 +212,7 @@ impl MatchInput<'_> {
                 *text += self
                     .uri
                     .path_and_query()
-                    .map_or("/", |whole| whole.as_str())
+                    .map_or("/", |whole| whole.as_str());
             }
             Variable::Path => *text += self.uri.path(),
             Variable::Query => *text += self.uri.query().unwrap_or_default(),
@@ -223,6 +233,7 @@ impl MatchInput<'_> {
                         .map(String::as_str),
                 );
             }
+
             // Header edits insert it once an upstream is chosen.
             Variable::Upstream => {}
             Variable::Method => *text += self.method.as_str(),
@@ -236,6 +247,7 @@ impl MatchInput<'_> {
                     .id
                     .get_or_init(|| format!("{:032x}", fastrand::u128(..)));
             }
+
             Variable::Header(name) => {
                 *text += self
                     .headers
@@ -244,7 +256,7 @@ impl MatchInput<'_> {
                     .unwrap_or_default();
             }
             Variable::Parameter(name) => {
-                text.extend(self.parameter(name).first().map(String::as_str))
+                text.extend(self.parameter(name).first().map(String::as_str));
             }
         }
     }
@@ -264,7 +276,7 @@ pub(crate) mod tests {
     use twinsite_model::spec::MatchSpec;
 
     /// Parses a request from its wire form and passes its properties to `look`.
-    pub(crate) fn with_facts(text: &str, look: impl FnOnce(&MatchInput<'_>)) {
+    pub(crate) fn with_input(text: &str, look: impl FnOnce(&MatchInput<'_>)) {
         let mut lines = text.lines();
         let mut first = lines.next().unwrap().split(' ');
         let mut request = Request::builder()
@@ -301,8 +313,8 @@ pub(crate) mod tests {
     fn variables_take_their_values_from_the_request() {
         let request =
             "POST /a/b?roomId=x%20y&z=1 HTTP/1.1\r\nhost: meet.example.org:81\r\nx-one: 1\r\n";
-        with_facts(request, |facts| {
-            let text = |written: &str| facts.text(&written.parse().unwrap());
+        with_input(request, |input| {
+            let text = |written: &str| input.text(&written.parse().unwrap());
             assert_eq!(
                 text("{scheme}://{host}{uri}"),
                 "https://meet.example.org/a/b?roomId=x%20y&z=1"
@@ -332,7 +344,7 @@ pub(crate) mod tests {
              host: x\r\n\
              connection: keep-alive, Upgrade\r\n\
              upgrade: WebSocket\r\n";
-        with_facts(request, |facts| {
+        with_input(request, |input| {
             for (json, suits) in [
                 (serde_json::json!({}), true),
                 (serde_json::json!({ "methods": ["GET", "HEAD"] }), true),
@@ -340,7 +352,9 @@ pub(crate) mod tests {
                 (serde_json::json!({ "scheme": "https" }), true),
                 (serde_json::json!({ "scheme": "http" }), false),
                 (
-                    serde_json::json!({ "headers": { "Connection": "*upgrade*", "Upgrade": "websocket" } }),
+                    serde_json::json!({
+                        "headers": { "Connection": "*upgrade*", "Upgrade": "websocket" }
+                    }),
                     true,
                 ),
                 (serde_json::json!({ "headers": { "X-None": "*" } }), false),
@@ -348,7 +362,7 @@ pub(crate) mod tests {
                 (serde_json::json!({ "query": { "a": "3" } }), false),
                 (serde_json::json!({ "query": { "b": "*" } }), false),
             ] {
-                assert_eq!(facts.matches(&wanted(json.clone())), suits, "{json}");
+                assert_eq!(input.matches(&wanted(json.clone())), suits, "{json}");
             }
         });
     }

@@ -23,14 +23,18 @@ pub(crate) fn has_segment(path: &str, segments: &[&str]) -> bool {
 
 /// Returns the other targets that a request may stand for on a route with these rewrites. Most
 /// requests have none. Returns `None` if one of them is too long for a target.
-pub(crate) fn other_targets(facts: &MatchInput<'_>, rewrites: &[RewriteSpec]) -> Option<Vec<Uri>> {
+pub(crate) fn other_targets(input: &MatchInput<'_>, rewrites: &[RewriteSpec]) -> Option<Vec<Uri>> {
     let prefix = rewrites
         .first()
         .and_then(|rewrite| rewrite.strip_prefix.as_deref());
-    let mut paths = spellings(facts.uri.path(), facts.normal_path());
-    let mut hostless = Vec::from_iter(without_host(facts.uri.path()).map(str::to_owned));
-    if let Some(prefix) = prefix.filter(|_| facts.uri.path().contains('\\')) {
-        let clean = clean_path(facts.uri.path());
+    let mut paths = spellings(input.uri.path(), input.normal_path());
+
+    // A URL parser may find a host at the start of the path, also after the prefix is stripped.
+    let mut hostless = Vec::from_iter(without_host(input.uri.path()).map(str::to_owned));
+    if let Some(prefix) = prefix
+        && input.uri.path().contains('\\')
+    {
+        let clean = clean_path(input.uri.path());
         let rest = strip_prefix(&clean, prefix);
         let rest = format!("/{}", rest.strip_prefix('/').unwrap_or(rest));
         hostless.extend(
@@ -45,14 +49,14 @@ pub(crate) fn other_targets(facts: &MatchInput<'_>, rewrites: &[RewriteSpec]) ->
     }
 
     if let Some(prefix) = prefix {
-        let all = paths.iter().map(String::as_str).chain([facts.uri.path()]);
+        let all = paths.iter().map(String::as_str).chain([input.uri.path()]);
         let split: Vec<_> = all.filter_map(|path| split_after(prefix, path)).collect();
         paths.extend(split);
     }
 
     paths
         .into_iter()
-        .map(|path| with_path(facts.uri, path))
+        .map(|path| with_path(input.uri, path))
         .collect()
 }
 

@@ -20,10 +20,9 @@ pub(crate) fn check<B>(
     }
 
     check_coding(request.headers())?;
-    if let Some(query) = request
-        .uri()
-        .path_and_query()
-        .filter(|target| target.as_str().starts_with('?'))
+
+    if let Some(query) = request.uri().path_and_query()
+        && query.as_str().starts_with('?')
     {
         // Only an absolute target may omit its path (RFC 9112 section 3.2.1, RFC 9113 section
         // 8.3.1).

@@ -72,26 +72,27 @@ pub(crate) fn of_route(spec: &RouteSpec) -> Vec<RewriteSpec> {
 
 /// Applies rewrites in order. If the result is no valid target, the request is marked as
 /// unanswerable.
-pub(crate) fn apply(rewrites: &[RewriteSpec], facts: &MatchInput<'_>) -> Option<Uri> {
-    let rewritten = rewrites.iter().try_fold(facts.uri.clone(), |uri, rewrite| {
-        step(rewrite, &facts.with_uri(&uri))
+pub(crate) fn apply(rewrites: &[RewriteSpec], input: &MatchInput<'_>) -> Option<Uri> {
+    let rewritten = rewrites.iter().try_fold(input.uri.clone(), |uri, rewrite| {
+        step(rewrite, &input.with_uri(&uri))
     });
     if rewritten.is_none() {
-        facts.memo.is_unanswerable.set(true);
+        input.memo.is_unanswerable.set(true);
     }
     rewritten
 }
 
-fn step(rewrite: &RewriteSpec, facts: &MatchInput<'_>) -> Option<Uri> {
-    let path = facts.uri.path();
-    let mut query = facts.uri.query().map(str::to_owned);
+/// Applies one rewrite. Returns `None` if it is too costly, or its result is no valid target.
+fn step(rewrite: &RewriteSpec, input: &MatchInput<'_>) -> Option<Uri> {
+    let path = input.uri.path();
+    let mut query = input.uri.query().map(str::to_owned);
 
     let limit = rewrite.limit.map_or(usize::MAX, usize::from);
     let path = match rewrite.action()? {
-        RewriteAction::To(to) => return Target::render(to, facts).into_uri(),
+        RewriteAction::To(to) => return Target::render(to, input).into_uri(),
         RewriteAction::TryFiles(root, paths) => {
-            return first_file(root, paths, facts)
-                .map_or_else(|| Some(facts.uri.clone()), Target::into_uri);
+            return first_file(root, paths, input)
+                .map_or_else(|| Some(input.uri.clone()), Target::into_uri);
         }
         RewriteAction::StripPrefix(prefix) => strip_prefix(&clean_path(path), prefix).to_owned(),
         RewriteAction::StripSuffix(suffix) => strip_suffix(&clean_path(path), suffix).to_owned(),
@@ -109,7 +110,7 @@ fn step(rewrite: &RewriteSpec, facts: &MatchInput<'_>) -> Option<Uri> {
         RewriteAction::ReplaceRegex(regex, _) if !regex.may_match(&path.to_ascii_lowercase()) => {
             path.to_owned()
         }
-        RewriteAction::ReplaceRegex(..) if !facts.memo.may_replace(path) => return None,
+        RewriteAction::ReplaceRegex(..) if !input.memo.may_replace(path) => return None,
         RewriteAction::ReplaceRegex(regex, with) => replace_matches(path, regex, with, limit)?,
     };
     Target { path, query }.into_uri()
@@ -120,16 +121,19 @@ fn step(rewrite: &RewriteSpec, facts: &MatchInput<'_>) -> Option<Uri> {
 pub(crate) fn first_file(
     root: &Path,
     paths: &[Template],
-    facts: &MatchInput<'_>,
+    input: &MatchInput<'_>,
 ) -> Option<Target> {
     paths.iter().find_map(|template| {
         let is_directory =
             matches!(template.parts().last(), Some(Part::Text(text)) if text.ends_with('/'));
-        let Target { path, query } =
-            Some(Target::render(template, facts)).filter(|it| !has_segment(&it.path, &[".."]))?;
+        let Target { path, query } = Target::render(template, input);
+        if has_segment(&path, &[".."]) {
+            return None;
+        }
+
         let path = normalize_path(&path);
         let path = path.trim_end_matches('/');
-        let exists = facts.memo.files.exists(root, path, is_directory);
+        let exists = input.memo.files.exists(root, path, is_directory);
         exists.then(|| Target {
             path: encode_path(path) + if is_directory { "/" } else { "" },
             query,
@@ -140,7 +144,7 @@ pub(crate) fn first_file(
 impl Target {
     /// Renders a template. Without a path it keeps the request's path, and without `?` the
     /// request's query.
-    fn render(template: &Template, facts: &MatchInput<'_>) -> Self {
+    fn render(template: &Template, input: &MatchInput<'_>) -> Self {
         let mut path = String::new();
         let mut own_query = None::<String>;
         for part in template.parts() {
@@ -152,10 +156,10 @@ impl Target {
                     own_query = after.map(str::to_owned);
                 }
                 (Part::Variable(variable), Some(query)) => {
-                    *query += &in_query(variable, &facts.value(variable));
+                    *query += &in_query(variable, &input.value(variable));
                 }
                 (Part::Variable(variable), None) => {
-                    path += &in_path(variable, &facts.value(variable))
+                    path += &in_path(variable, &input.value(variable));
                 }
             }
         }
@@ -171,13 +175,13 @@ impl Target {
                     Some(pairs.join("&"))
                 }
             }
-            None => brought.or(facts.uri.query()).map(str::to_owned),
+            None => brought.or(input.uri.query()).map(str::to_owned),
         };
 
         let keeps_path =
             matches!(template.parts().first(), Some(Part::Text(text)) if text.starts_with('?'));
         Self {
-            path: if keeps_path { facts.uri.path() } else { path }.to_owned(),
+            path: if keeps_path { input.uri.path() } else { path }.to_owned(),
             query,
         }
     }
@@ -238,7 +242,10 @@ fn folded_bytes(path: &str) -> impl Iterator<Item = (usize, u8)> {
     std::iter::from_fn(move || {
         let start = at;
         let rest = path.as_bytes().get(at..)?;
-        let is_escape = matches!(rest, [b'%', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit());
+        let is_escape = match rest {
+            [b'%', high, low, ..] => high.is_ascii_hexdigit() && low.is_ascii_hexdigit(),
+            _ => false,
+        };
         at += if is_escape { 3 } else { 1 };
         Some((
             start,
@@ -270,13 +277,19 @@ pub(crate) fn strip_prefix<'p>(path: &'p str, prefix: &str) -> &'p str {
 fn strip_suffix<'p>(path: &'p str, suffix: &str) -> &'p str {
     let bytes: Vec<_> = folded_bytes(path).collect();
     let wanted: Vec<_> = folded_bytes(suffix).collect();
-    let end = bytes
-        .len()
-        .checked_sub(wanted.len())
-        .map(|from| &bytes[from..]);
-    let end = end.filter(|end| end.iter().zip(&wanted).all(|(one, other)| one.1 == other.1));
-    end.and_then(|end| path.get(..end.first()?.0))
-        .unwrap_or(path)
+    let Some(from) = bytes.len().checked_sub(wanted.len()) else {
+        return path;
+    };
+
+    let end = &bytes[from..];
+    let has_suffix = end
+        .iter()
+        .zip(&wanted)
+        .all(|((_, byte), (_, wanted))| byte == wanted);
+    if has_suffix && let Some((offset, _)) = end.first() {
+        return path.get(..*offset).unwrap_or(path);
+    }
+    path
 }
 
 fn replace_text(text: &str, find: &str, with: &str, limit: usize) -> Option<String> {
@@ -309,13 +322,13 @@ pub(crate) fn replace_matches(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::route::match_input::tests::with_facts;
+    use crate::route::match_input::tests::with_input;
 
     fn rewritten(rewrite: &str, target: &str) -> Option<String> {
         let rewrite: RewriteSpec = toml::from_str(rewrite).unwrap();
         let mut result = None;
-        with_facts(&format!("GET {target} HTTP/1.1\r\nhost: x\r\n"), |facts| {
-            result = apply(&[rewrite], facts).map(|uri| uri.to_string());
+        with_input(&format!("GET {target} HTTP/1.1\r\nhost: x\r\n"), |input| {
+            result = apply(&[rewrite], input).map(|uri| uri.to_string());
         });
         result
     }
@@ -388,14 +401,31 @@ mod tests {
             ["/api/a%2f..%2F%2e/b.php?a=%0d%0a../x", "//API/é%ff%?a=%23&a"].map(Vec::from).into()
         )) {
             let target = String::from_utf8_lossy(&bytes);
-            if !target.starts_with('/') || Uri::try_from(&*target).is_err() || target.contains([' ', '\r', '\n']) {
+            if !target.starts_with('/')
+                || Uri::try_from(&*target).is_err()
+                || target.contains([' ', '\r', '\n'])
+            {
                 return Ok(());
             }
-            for rewrite in ["to = '/p/{query.a}{uri}?a={path}'", "strip_prefix = '/api'", "strip_suffix = '.php'", "regex = 'a|%'\nreplace = '.'"] {
-                let Some(new) = rewritten(rewrite, &target) else { continue };
-                proptest::prop_assert!(new.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#'), "{new}");
+            for rewrite in [
+                "to = '/p/{query.a}{uri}?a={path}'",
+                "strip_prefix = '/api'",
+                "strip_suffix = '.php'",
+                "regex = 'a|%'\nreplace = '.'",
+            ] {
+                let Some(new) = rewritten(rewrite, &target) else {
+                    continue;
+                };
+                proptest::prop_assert!(
+                    new.bytes()
+                        .all(|byte| byte.is_ascii_graphic() && byte != b'#'),
+                    "{new}"
+                );
                 let path = normalize_path(split_query(&new).0);
-                proptest::prop_assert!(!rewrite.starts_with("to") || path.starts_with("/p/"), "{new}");
+                proptest::prop_assert!(
+                    !rewrite.starts_with("to") || path.starts_with("/p/"),
+                    "{new}"
+                );
             }
         }
     }

@@ -18,20 +18,21 @@ pub(crate) struct UpstreamChoice {
 
 impl UpstreamChoice {
     /// Returns `None` for a route that uses neither `hash_key` nor `{upstream}`.
-    pub(crate) fn of(route: &Route, facts: &MatchInput<'_>) -> Option<Box<Self>> {
+    pub(crate) fn of(route: &Route, input: &MatchInput<'_>) -> Option<Box<Self>> {
         let [request, response] = [&route.request_edits, &route.response_edits]
             .map(|edits| edits.as_ref().filter(|edits| edits.names_upstream));
-        (route.hash_key.is_some() || request.is_some() || response.is_some()).then(|| {
-            let hash_key = route
+        if route.hash_key.is_none() && request.is_none() && response.is_none() {
+            return None;
+        }
+
+        Some(Box::new(Self {
+            hash_key: route
                 .hash_key
                 .as_ref()
-                .and_then(|key| facts.header_value(key));
-            Box::new(Self {
-                hash_key,
-                values: request.map(|edits| edits.values(facts)),
-                unedited: None,
-            })
-        })
+                .and_then(|key| input.header_value(key)),
+            values: request.map(|edits| edits.values(input)),
+            unedited: None,
+        }))
     }
 
     /// Applies the request's header edits for an attempt at this upstream, if they had to wait for

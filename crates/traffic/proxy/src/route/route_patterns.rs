@@ -104,12 +104,24 @@ mod tests {
 
         /// For any pattern and host, matching agrees with a simple reference implementation.
         #[test]
-        fn fuzz_host_patterns(bytes in twinsite_fuzz::mutated(
-            ["*.example.org/a.Example.org", "Meet.example.org/meet.example.org", "*/x", "*é/aÉ"].map(Vec::from).into()
-        )) {
+        fn fuzz_host_patterns(
+            bytes in twinsite_fuzz::mutated(
+                [
+                    "*.example.org/a.Example.org",
+                    "Meet.example.org/meet.example.org",
+                    "*/x",
+                    "*é/aÉ",
+                ]
+                .map(Vec::from)
+                .into(),
+            ),
+        ) {
             let text = String::from_utf8_lossy(&bytes);
-            let Some((pattern, host)) = text.split_once('/') else { return Ok(()) };
-            let (written, requested) = (pattern.to_ascii_lowercase(), host.to_ascii_lowercase());
+            let Some((pattern, host)) = text.split_once('/') else {
+                return Ok(());
+            };
+            let written = pattern.to_ascii_lowercase();
+            let requested = host.to_ascii_lowercase();
             let expected = match written.strip_prefix('*') {
                 Some("") => true,
                 Some(below) => requested.ends_with(below) && requested != below,

@@ -54,7 +54,7 @@ pub(crate) struct RoutingTable {
     pub(crate) limits: ProxySpec,
     pub(crate) health: HealthSpec,
     /// The shortest body idle timeout of any route.
-    pub(crate) silence_min: Duration,
+    pub(crate) body_idle_timeout_min: Duration,
     /// The site preference of each floating IP. Requests at a node's own addresses use that of the
     /// first floating IP.
     site_orders: Arc<BTreeMap<FloatingIpName, Vec<SiteName>>>,
@@ -88,7 +88,7 @@ pub(crate) struct Upstream {
     /// The sets that contain it.
     sets: Vec<usize>,
     pub(crate) load: Arc<UpstreamLoad>,
-    pub(crate) tally: Arc<RequestStats>,
+    pub(crate) stats: Arc<RequestStats>,
 }
 
 /// This node's counters and state for an upstream. They outlive tables.
@@ -194,7 +194,7 @@ pub(crate) struct Route {
     pub(crate) name: RouteName,
     /// Hash of the name.
     pub(crate) id: u64,
-    pub(crate) tally: Arc<RequestStats>,
+    pub(crate) stats: Arc<RequestStats>,
     hosts: Vec<HostPattern>,
     path: PathPattern,
     /// Whether the route responds with an error or asks for a password. It then matches every
@@ -217,7 +217,7 @@ pub(crate) struct Route {
     /// Limits the warnings about unusable pages.
     pub(crate) page_log: LogThrottle,
     /// The direct response, if the route has one.
-    pub(crate) own_answer: Option<DirectResponse>,
+    pub(crate) direct_response: Option<DirectResponse>,
     /// Header edits for requests and for responses.
     pub(crate) request_edits: Option<Edits>,
     pub(crate) response_edits: Option<Edits>,
@@ -261,7 +261,7 @@ impl RoutingTable {
             unhealthy: SharedMap::new(),
             limits: ProxySpec::default(),
             health: HealthSpec::default(),
-            silence_min: ProxySpec::default().keep_alive_timeout.0,
+            body_idle_timeout_min: ProxySpec::default().keep_alive_timeout.0,
             site_orders: Arc::default(),
             default_order: Vec::new(),
             tls_ports: Arc::default(),
@@ -286,15 +286,20 @@ impl RoutingTable {
     }
 
     /// Returns the index of the first route that matches a request.
-    pub(crate) fn route(&self, facts: &MatchInput<'_>) -> Option<usize> {
-        let host = facts.host.name();
-        let path = facts.uri.path();
-        let place = self
+    pub(crate) fn route(&self, input: &MatchInput<'_>) -> Option<usize> {
+        let host = input.host.name();
+        let path = input.uri.path();
+        let mut route_index = self
             .routes
             .iter()
-            .position(|route| route.is_for(host, path, facts, facts))?;
-        // A password for one route opens no earlier route.
-        std::iter::successors(Some(place), |place| self.closed_before(*place, facts)).last()
+            .position(|route| route.is_for(host, path, input, input))?;
+
+        // Another reading of the path may belong to an earlier closed route. The search repeats,
+        // because a password for one route opens no earlier route.
+        while let Some(closed) = self.closed_before(route_index, input) {
+            route_index = closed;
+        }
+        Some(route_index)
     }
 
     /// The sites in the order in which their upstreams are preferred.
@@ -383,7 +388,7 @@ impl RoutingTable {
 }
 
 impl Route {
-    fn new(spec: &RouteSpec, selection: Selection, tally: Arc<RequestStats>) -> Self {
+    fn new(spec: &RouteSpec, selection: Selection, stats: Arc<RequestStats>) -> Self {
         let path = PathPattern::new(&spec.path, spec.normalize_path);
         let is_closed = spec.basic_auth.is_some()
             || spec
@@ -395,13 +400,13 @@ impl Route {
         Self {
             name: spec.name.clone(),
             id: rendezvous::score(spec.name.as_str(), &[]),
-            tally,
+            stats,
             hosts: spec
                 .hosts
                 .iter()
                 .map(|host| HostPattern::new(host))
                 .collect(),
-            decoded_path: path.decoded().filter(|_| is_closed),
+            decoded_path: if is_closed { path.decoded() } else { None },
             path,
             is_closed,
             closes_paths: is_closed
@@ -420,7 +425,7 @@ impl Route {
             hash_key: spec.hash_key.clone(),
             failure_rule: FailureRule::of(spec),
             body_bytes_max: spec.body_bytes_max,
-            own_answer: DirectResponse::new(spec),
+            direct_response: DirectResponse::new(spec),
             request_edits: edits(&spec.request_headers),
             response_edits: edits(&spec.response_headers),
             compress: spec.compress.clone(),
@@ -448,7 +453,7 @@ impl Route {
         &self,
         host: &str,
         path: &str,
-        facts: &MatchInput<'_>,
+        input: &MatchInput<'_>,
         alias: &MatchInput<'_>,
     ) -> bool {
         let folded = |glob: &_| alias.path_matches(glob);
@@ -461,7 +466,7 @@ impl Route {
             && self
                 .matches
                 .as_ref()
-                .is_none_or(|wanted| facts.matches_as(alias, wanted))
+                .is_none_or(|wanted| input.matches_as(alias, wanted))
     }
 }
 

@@ -68,8 +68,8 @@ impl Core {
                 upstream = %upstream.name,
                 "upstream ejected temporarily: its requests fail on this node"
             );
-            metrics::counter!("twinsite_upstream_ejections_total", "upstream" => upstream.name.to_string())
-                .increment(1);
+            let name = upstream.name.to_string();
+            metrics::counter!("twinsite_upstream_ejections_total", "upstream" => name).increment(1);
         }
         self.suspect(upstream);
     }
@@ -89,8 +89,8 @@ pub(crate) struct Context {
     pub(crate) local_ip: IpAddr,
     pub(crate) scheme: Scheme,
     pub(crate) group: Arc<Group>,
-    pub(crate) waiting: Arc<ClientTimeouts>,
-    pub(crate) place: Rc<ConnectionGuard>,
+    pub(crate) timeouts: Arc<ClientTimeouts>,
+    pub(crate) guard: Rc<ConnectionGuard>,
 }
 
 /// The guards that a client socket holds while it is open, also as a tunnel. Dropped only after the

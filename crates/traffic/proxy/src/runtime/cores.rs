@@ -13,12 +13,12 @@ use tokio::sync::mpsc;
 
 /// A core may exceed the least busy core by an eighth plus this many connections before new ones
 /// are moved. Moving one has a small kernel cost.
-const UNEVEN: u32 = 2;
+const EXTRA_CONNECTIONS_MAX: u32 = 2;
 
 /// A handle for passing connections to a core.
 pub(crate) struct CoreHandle {
     pub(crate) number: usize,
-    given: mpsc::UnboundedSender<AcceptedConnection>,
+    handed_over: mpsc::UnboundedSender<AcceptedConnection>,
     /// Number of connections on the core.
     pub(crate) taken: Arc<AtomicU32>,
     /// The core's runtime, once it runs.
@@ -31,9 +31,9 @@ impl CoreHandle {
     }
 
     /// Passes a connection to the core.
-    pub(crate) fn give(&self, given: AcceptedConnection) {
+    pub(crate) fn give(&self, handed_over: AcceptedConnection) {
         // A core ends only with the process.
-        let _ended = self.given.send(given);
+        let _ended = self.handed_over.send(handed_over);
     }
 }
 
@@ -45,11 +45,11 @@ impl Cores {
     /// Creates `count` handles and the receiver for each core.
     pub(crate) fn new(count: usize) -> (Self, Vec<mpsc::UnboundedReceiver<AcceptedConnection>>) {
         let core = |number| {
-            let (given, receiver) = mpsc::unbounded_channel();
+            let (handed_over, receiver) = mpsc::unbounded_channel();
             (
                 CoreHandle {
                     number,
-                    given,
+                    handed_over,
                     taken: Arc::default(),
                     runtime: OnceLock::new(),
                 },
@@ -78,8 +78,8 @@ impl Cores {
     pub(crate) fn for_new_connection(&self, core: usize) -> Option<&CoreHandle> {
         let here = self.0.get(core)?;
         let least = self.least_busy()?;
-        let enough = least.load() + least.load() / 8 + UNEVEN;
-        Some(if here.load() > enough { least } else { here })
+        let load_max = least.load() + least.load() / 8 + EXTRA_CONNECTIONS_MAX;
+        Some(if here.load() > load_max { least } else { here })
     }
 }
 

@@ -10,7 +10,7 @@ use std::os::fd::AsRawFd;
 const RESERVED_MAX: u32 = 1_024;
 /// Descriptors per active connection or tunnel: its own, and one to an upstream. Pooled idle
 /// connections are ignored, because they are few and admission also checks for a free descriptor.
-const OF_CONNECTION: u32 = 2;
+const PER_CONNECTION: u32 = 2;
 /// A table of this size takes half a megabyte.
 const TABLE_MAX: u32 = 65_536;
 
@@ -85,20 +85,20 @@ impl Descriptors {
 
     /// Returns the number of client connections that the limit supports.
     pub const fn connections_max(self) -> u32 {
-        self.for_clients() / OF_CONNECTION
+        self.for_clients() / PER_CONNECTION
     }
 
     /// Returns the number of connections that fit beside these HTTP/2 requests, which take one
     /// descriptor each.
     pub(crate) const fn connections_beside(self, streams: u32) -> u32 {
-        self.for_clients().saturating_sub(streams) / OF_CONNECTION
+        self.for_clients().saturating_sub(streams) / PER_CONNECTION
     }
 
     /// Returns the number of HTTP/2 requests that fit beside these connections. A few always fit,
     /// in the reserve.
     pub(crate) fn streams_beside(self, connections: u32) -> u32 {
         self.for_clients()
-            .saturating_sub(connections.saturating_mul(OF_CONNECTION))
+            .saturating_sub(connections.saturating_mul(PER_CONNECTION))
             .max(self.leaving_max())
     }
 
@@ -112,7 +112,7 @@ impl Descriptors {
     pub fn shortage(self, connections_max: u32) -> Option<String> {
         let enough_for = self.connections_max();
         let needed = connections_max
-            .saturating_mul(OF_CONNECTION)
+            .saturating_mul(PER_CONNECTION)
             .saturating_add(RESERVED_MAX);
         (enough_for < connections_max).then(|| {
             format!(

@@ -55,14 +55,13 @@ pub(crate) struct ConnectionState {
 
 impl ConnectionState {
     fn work(&self) -> Work {
-        let is = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
-        match (
-            is(&self.is_tunnel),
-            is(&self.has_request) || is(&self.is_stalled),
-        ) {
-            (true, _) => Work::Tunnel,
-            (false, true) => Work::Request,
-            (false, false) => Work::None,
+        let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
+        if is_set(&self.is_tunnel) {
+            Work::Tunnel
+        } else if is_set(&self.has_request) || is_set(&self.is_stalled) {
+            Work::Request
+        } else {
+            Work::None
         }
     }
 }
@@ -92,6 +91,8 @@ impl MemoryLedger {
         let mut clients = self.clients.lock();
         let client = clients.entry(owner.client).or_default();
         let key = Arc::as_ptr(&owner.state).addr();
+
+        // A closing connection no longer counts, so that no further one closes for its bytes.
         client.bytes -= client.connections.remove(&key).map_or(0, |(old, _)| old);
         if bytes > 0 && !owner.state.must_close.load(Ordering::Relaxed) {
             client
@@ -101,14 +102,13 @@ impl MemoryLedger {
         }
 
         while client.bytes > owner.limit && client.close_one().is_some() {}
+
         let is_slowed = client.bytes >= owner.limit / 4;
-        match (
-            std::mem::replace(&mut client.is_slowed, is_slowed),
-            is_slowed,
-        ) {
-            (false, true) => drop(self.slowed.fetch_add(1, Ordering::Relaxed)),
-            (true, false) => drop(self.slowed.fetch_sub(1, Ordering::Relaxed)),
-            _ => {}
+        let was_slowed = std::mem::replace(&mut client.is_slowed, is_slowed);
+        if is_slowed && !was_slowed {
+            self.slowed.fetch_add(1, Ordering::Relaxed);
+        } else if was_slowed && !is_slowed {
+            self.slowed.fetch_sub(1, Ordering::Relaxed);
         }
 
         if client.bytes == 0 {
@@ -230,7 +230,9 @@ impl MemoryAccount {
         let mut balance = self.balance();
         change(&mut balance);
         let new = (balance.bytes + balance.charges_peak * ENTRY_BYTES) / STEP_BYTES * STEP_BYTES;
-        if let Some(owner) = balance.owner.as_mut().filter(|owner| owner.bytes != new) {
+        if let Some(owner) = &mut balance.owner
+            && owner.bytes != new
+        {
             owner.bytes = new;
             owner.admission.memory.set(owner, new);
         }

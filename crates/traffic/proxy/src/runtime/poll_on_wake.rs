@@ -17,7 +17,7 @@ pub(crate) struct PollOnWake<F> {
 
 /// A waker that sets a flag and then wakes the task.
 struct WakeFlag {
-    rang: AtomicBool,
+    is_woken: AtomicBool,
     task: Waker,
 }
 
@@ -27,7 +27,7 @@ impl Wake for WakeFlag {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.rang.store(true, Ordering::Release);
+        self.is_woken.store(true, Ordering::Release);
         self.task.wake_by_ref();
     }
 }
@@ -50,21 +50,21 @@ impl<F: Future + Unpin> Future for PollOnWake<F> {
             .take_if(|(wake_flag, _)| !wake_flag.task.will_wake(cx.waker()));
         drop(known); // it belongs to another task
         if let Some((wake_flag, _)) = &this.wake_flag
-            && !wake_flag.rang.load(Ordering::Relaxed)
+            && !wake_flag.is_woken.load(Ordering::Relaxed)
         {
             return Poll::Pending;
         }
 
         let (wake_flag, waker) = this.wake_flag.get_or_insert_with(|| {
             let wake_flag = Arc::new(WakeFlag {
-                rang: AtomicBool::new(false),
+                is_woken: AtomicBool::new(false),
                 task: cx.waker().clone(),
             });
             (Arc::clone(&wake_flag), wake_flag.into())
         });
 
         // Clear the flag before polling, so that no later wake-up is missed.
-        wake_flag.rang.swap(false, Ordering::Acquire);
+        wake_flag.is_woken.swap(false, Ordering::Acquire);
         Pin::new(&mut this.future).poll(&mut Context::from_waker(waker))
     }
 }

@@ -26,20 +26,20 @@ pub(crate) struct LazyTimer {
 
 impl LazyTimer {
     /// Ready once the deadline has passed.
-    pub(crate) fn poll_until(&mut self, cx: &mut Context<'_>, over: Instant) -> Poll<()> {
+    pub(crate) fn poll_until(&mut self, cx: &mut Context<'_>, deadline: Instant) -> Poll<()> {
         let timer = self
             .timer
-            .get_or_insert_with(|| Box::pin(sleep_until(over)));
-        if timer.deadline() > over {
-            timer.as_mut().reset(over);
+            .get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+        if timer.deadline() > deadline {
+            timer.as_mut().reset(deadline);
         }
 
         loop {
             ready!(timer.as_mut().poll(cx));
-            if timer.deadline() >= over {
+            if timer.deadline() >= deadline {
                 return Poll::Ready(());
             }
-            timer.as_mut().reset(over);
+            timer.as_mut().reset(deadline);
         }
     }
 }
@@ -96,11 +96,11 @@ mod tests {
             (ms(20), true),
             (ms(40), true),
         ] {
-            let over = Instant::now() + waits;
-            let waiting = poll_fn(|cx| timer.poll_until(cx, over));
+            let deadline = Instant::now() + waits;
+            let waiting = poll_fn(|cx| timer.poll_until(cx, deadline));
             let waited = tokio::time::timeout(ms(1_000).min(waits * 50), waiting).await;
             assert_eq!(waited.is_ok(), is_over);
-            assert_eq!(Instant::now() >= over, is_over);
+            assert_eq!(Instant::now() >= deadline, is_over);
         }
     }
 }

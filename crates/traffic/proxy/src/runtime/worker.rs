@@ -40,7 +40,7 @@ use twinsite_model::spec::Scheme;
 
 /// Interval between sweeps of idle upstream connections. It is also the length of a sample of
 /// outcomes.
-const SWEEP_EVERY: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a listener pauses when the process is out of descriptors.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
 
@@ -57,14 +57,14 @@ pub(crate) struct WorkerConfig {
     pub(crate) passwords: Arc<PasswordChecker>,
     pub(crate) listeners: Vec<(Scheme, std::net::TcpListener)>,
     pub(crate) own: Arc<Group>,
-    pub(crate) given: mpsc::UnboundedReceiver<AcceptedConnection>,
+    pub(crate) handed_over: mpsc::UnboundedReceiver<AcceptedConnection>,
     pub(crate) cores: Cores,
     pub(crate) admission: Arc<Admission>,
     /// Index of the core.
     pub(crate) number: usize,
     pub(crate) access_log: Option<AccessLog>,
     /// Cancelled to stop accepting at the node's own addresses.
-    pub(crate) no_more: CancellationToken,
+    pub(crate) accept_stop: CancellationToken,
     /// Held until this core's listeners are closed.
     pub(crate) open: TaskTrackerToken,
     /// Cancelled to stop the worker.
@@ -73,7 +73,7 @@ pub(crate) struct WorkerConfig {
 
 /// Nice value of a worker relative to the rest of the node. Each step gives the other threads about
 /// a quarter more CPU time (`sched(7)`).
-const NICER: i32 = 5;
+const NICE_INCREMENT: i32 = 5;
 
 /// Lowers this thread's priority, so that lease renewal does not wait for client traffic when CPU
 /// is short. Without the lease, no client is served.
@@ -83,21 +83,22 @@ fn lower_priority() {
     let core = Some(gettid());
     // If this is not permitted, the worker keeps its normal priority.
     getpriority_process(core)
-        .and_then(|nice| setpriority_process(core, nice + NICER))
+        .and_then(|nice| setpriority_process(core, nice + NICE_INCREMENT))
         .ok();
 }
 
 /// Runs a core until it is stopped.
-pub(crate) fn run(start: WorkerConfig) -> io::Result<()> {
+pub(crate) fn run(config: WorkerConfig) -> io::Result<()> {
     lower_priority();
     // With a `LocalSet`, waking one task would wake the whole set, which costs a system call.
     let runtime = Builder::new_current_thread()
         .enable_all()
         .build_local(LocalOptions::default())?;
-    runtime.block_on(work(start))
+    runtime.block_on(work(config))
 }
 
-async fn work(start: WorkerConfig) -> io::Result<()> {
+/// Builds the core's state, starts its listeners, and then does its periodic work.
+async fn work(config: WorkerConfig) -> io::Result<()> {
     let WorkerConfig {
         options,
         rooms,
@@ -110,15 +111,15 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
         passwords,
         listeners,
         own,
-        given,
+        handed_over,
         cores,
         admission,
         number,
         access_log,
-        no_more,
+        accept_stop,
         open,
         stop,
-    } = start;
+    } = config;
 
     let name_header = HeaderValue::from_str(options.name.as_str())
         // names are letters, digits and dashes
@@ -155,7 +156,7 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
     });
 
     for (scheme, listener) in listeners {
-        let fixture = CoreListener {
+        let listener = CoreListener {
             listener: TcpListener::from_std(listener)?,
             scheme,
             core: Rc::clone(&core),
@@ -163,10 +164,10 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
             cores: cores.clone(),
             _open: open.clone(),
         };
-        let no_more = no_more.clone();
+        let accept_stop = accept_stop.clone();
         tokio::task::spawn_local(async move {
-            no_more.run_until_cancelled(fixture.listen()).await;
-            fixture.close();
+            accept_stop.run_until_cancelled(listener.listen()).await;
+            listener.close();
         });
     }
 
@@ -174,8 +175,9 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
     cores.set_runtime(number);
 
     // In a task of its own, because waking this future would cost a system call.
-    tokio::task::spawn_local(serve_given(Rc::clone(&core), given));
-    let mut sweeps = tokio::time::interval(SWEEP_EVERY);
+    tokio::task::spawn_local(serve_handed_over(Rc::clone(&core), handed_over));
+
+    let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
@@ -188,7 +190,10 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
 }
 
 /// Serves the connections that other listeners pass to this core.
-async fn serve_given(core: Rc<Core>, mut given: mpsc::UnboundedReceiver<AcceptedConnection>) {
+async fn serve_handed_over(
+    core: Rc<Core>,
+    mut handed_over: mpsc::UnboundedReceiver<AcceptedConnection>,
+) {
     while let Some(AcceptedConnection {
         stream,
         ends,
@@ -197,9 +202,9 @@ async fn serve_given(core: Rc<Core>, mut given: mpsc::UnboundedReceiver<Accepted
         counted,
         permit,
         open,
-    }) = given.recv().await
+    }) = handed_over.recv().await
     {
-        let place = ConnectionGuard {
+        let guard = ConnectionGuard {
             _counted: counted,
             permit,
             _open: open,
@@ -213,7 +218,7 @@ async fn serve_given(core: Rc<Core>, mut given: mpsc::UnboundedReceiver<Accepted
                     ends,
                     role,
                     group,
-                    place,
+                    guard,
                 )));
             }
             Err(error) => tracing::warn!(%error, "cannot hand the connection over to a worker"),
@@ -245,6 +250,7 @@ impl CoreListener {
         }
     }
 
+    /// Serves a new connection here or on a less busy core. Without a permit, it is closed.
     fn admit(&self, stream: tokio::net::TcpStream) {
         let Some(ends) = Endpoints::of(&stream) else {
             return;
@@ -252,7 +258,7 @@ impl CoreListener {
 
         let table = self.core.table();
         let role = table.port_role(self.scheme, ends.server.port());
-        let is_clear = role == PortRole::Http;
+        let is_plain_http = role == PortRole::Http;
         let Some(core) = self.cores.for_new_connection(self.core.number) else {
             return;
         };
@@ -261,7 +267,7 @@ impl CoreListener {
             &stream,
             ends.client.ip(),
             &table.limits,
-            is_clear,
+            is_plain_http,
         ) else {
             return;
         };
@@ -269,7 +275,7 @@ impl CoreListener {
         let group = Arc::clone(&self.own);
         let counted = group.count(CounterKind::Connection);
         if core.number == self.core.number {
-            let place = ConnectionGuard {
+            let guard = ConnectionGuard {
                 _counted: counted,
                 permit,
                 _open: None,
@@ -280,7 +286,7 @@ impl CoreListener {
                 ends,
                 role,
                 group,
-                place,
+                guard,
             ));
             return;
         }

@@ -14,7 +14,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context as Waker, Poll, ready};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
@@ -26,7 +26,7 @@ const STEPS_MAX: usize = 8;
 /// How long to wait for the end of a frame before a tunnel is closed in the middle of it.
 const FRAME_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a client may take to answer a close.
-const GOODBYE: Duration = Duration::from_millis(50);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The two connections of a tunnel and the data in transit between them.
 pub(super) struct Relay {
@@ -79,13 +79,15 @@ impl Relay {
     }
 
     /// Copies as much as possible. Ready when both directions are done.
-    pub(super) fn poll(&mut self, cx: &mut Waker<'_>) -> Poll<io::Result<()>> {
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut sent = false;
         let mut received = false;
-        self.upwards_first = !self.upwards_first;
         let limit = self.unsent.account().read_limit();
-        (self.to_upstream.read_limit, self.to_client.read_limit) = (limit, limit);
+        self.to_upstream.read_limit = limit;
+        self.to_client.read_limit = limit;
 
+        // The directions take turns to go first, so that neither starves the other.
+        self.upwards_first = !self.upwards_first;
         let (up, down) = if self.upwards_first {
             let up = self.poll_up(cx, &mut sent);
             (up, self.poll_down(cx, &mut received))
@@ -102,7 +104,9 @@ impl Relay {
         if received {
             self.load.loss.received(self.active);
         }
-        if let Some(in_room) = self.in_room.take_if(|_| self.to_upstream.read_ended) {
+        if self.to_upstream.read_ended
+            && let Some(in_room) = self.in_room.take()
+        {
             in_room.client_left.store(true, Ordering::Relaxed);
         }
 
@@ -113,12 +117,12 @@ impl Relay {
         }
     }
 
-    fn poll_up(&mut self, cx: &mut Waker<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
+    fn poll_up(&mut self, cx: &mut Context<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
         self.to_upstream
             .poll(cx, &mut self.client, &mut self.upstream, moved, |_| true)
     }
 
-    fn poll_down(&mut self, cx: &mut Waker<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
+    fn poll_down(&mut self, cx: &mut Context<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
         let boundary = &mut self.boundary;
         let holding_back = self.holding_back;
         self.to_client
@@ -156,7 +160,7 @@ impl Relay {
             return;
         }
 
-        let goodbye = async {
+        let closing = async {
             self.client.write_all(&close).await?;
             self.client.flush().await?;
             self.client.shutdown().await?;
@@ -164,7 +168,7 @@ impl Relay {
             while self.client.read(&mut sink).await? > 0 {}
             io::Result::Ok(())
         };
-        let _unanswered = timeout(GOODBYE, goodbye).await;
+        let _unanswered = timeout(CLOSE_TIMEOUT, closing).await;
     }
 }
 
@@ -222,7 +226,7 @@ impl Direction {
     /// whether to continue.
     fn poll(
         &mut self,
-        cx: &mut Waker<'_>,
+        cx: &mut Context<'_>,
         reader: &mut (impl AsyncRead + Unpin),
         writer: &mut (impl AsyncWrite + Unpin),
         moved: &mut bool,
@@ -234,7 +238,8 @@ impl Direction {
             }
             if !self.is_empty() {
                 let count = ready!(write(cx, writer, &self.rest))?;
-                (*moved, self.unflushed) = (true, true);
+                *moved = true;
+                self.unflushed = true;
 
                 // An empty rest would keep its buffer.
                 let is_all = count == self.rest.len();
@@ -269,6 +274,7 @@ impl Direction {
             }
         }
 
+        // The turn is over, but more data may be ready.
         cx.waker().wake_by_ref();
         Poll::Pending
     }
@@ -276,13 +282,14 @@ impl Direction {
     /// Writes the bytes just read and buffers the remainder. Returns whether to continue.
     fn pass_on(
         &mut self,
-        cx: &mut Waker<'_>,
+        cx: &mut Context<'_>,
         mut read: &[u8],
         writer: &mut (impl AsyncWrite + Unpin),
         moved: &mut bool,
         wrote: &mut impl FnMut(&[u8]) -> bool,
     ) -> Poll<io::Result<bool>> {
-        (self.read_ended, self.last_read) = (read.is_empty(), read.len());
+        self.read_ended = read.is_empty();
+        self.last_read = read.len();
         self.total += read.len() as u64;
         *moved |= !read.is_empty();
         let mut goes_on = true;
@@ -302,7 +309,7 @@ impl Direction {
 
 /// Writes at least one byte.
 fn write(
-    cx: &mut Waker<'_>,
+    cx: &mut Context<'_>,
     writer: &mut (impl AsyncWrite + Unpin),
     bytes: &[u8],
 ) -> Poll<io::Result<usize>> {
@@ -324,7 +331,7 @@ mod tests {
     impl AsyncRead for EndlessStream {
         fn poll_read(
             self: Pin<&mut Self>,
-            _: &mut Waker<'_>,
+            _: &mut Context<'_>,
             buf: &mut ReadBuf<'_>,
         ) -> Poll<io::Result<()>> {
             let room = buf.remaining();
@@ -337,17 +344,17 @@ mod tests {
     impl AsyncWrite for EndlessStream {
         fn poll_write(
             self: Pin<&mut Self>,
-            _: &mut Waker<'_>,
+            _: &mut Context<'_>,
             buf: &[u8],
         ) -> Poll<io::Result<usize>> {
             Poll::Ready(Ok(buf.len()))
         }
 
-        fn poll_flush(self: Pin<&mut Self>, _: &mut Waker<'_>) -> Poll<io::Result<()>> {
+        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
             Poll::Ready(Ok(()))
         }
 
-        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Waker<'_>) -> Poll<io::Result<()>> {
+        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
             Poll::Ready(Ok(()))
         }
     }
@@ -368,7 +375,7 @@ mod tests {
         let mut moved = false;
         let mut written = 0;
         let turn = direction.poll(
-            &mut Waker::from_waker(&waker),
+            &mut Context::from_waker(&waker),
             &mut EndlessStream,
             &mut EndlessStream,
             &mut moved,

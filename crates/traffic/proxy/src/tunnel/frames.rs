@@ -96,7 +96,13 @@ mod tests {
     proptest! {
         #[test]
         fn boundaries_are_exactly_where_frames_end(
-            frames in prop::collection::vec((prop_oneof![0_usize..200, Just(126), Just(65_535), Just(65_536)], any::<bool>()), 1..6),
+            frames in prop::collection::vec(
+                (
+                    prop_oneof![0_usize..200, Just(126), Just(65_535), Just(65_536)],
+                    any::<bool>(),
+                ),
+                1..6,
+            ),
             cut in 1_usize..5_000,
         ) {
             let mut ends = std::collections::BTreeSet::from([0]);
@@ -136,7 +142,8 @@ mod tests {
                 .map(|(length, masked)| frame(length, masked).into_iter().take(300).collect())
                 .into()
         )) {
-            let (mut whole, mut pieces) = (FrameBoundary::default(), FrameBoundary::default());
+            let mut whole = FrameBoundary::default();
+            let mut pieces = FrameBoundary::default();
             whole.take(&bytes);
             bytes.chunks(1).for_each(|byte| pieces.take(byte));
             proptest::prop_assert_eq!(whole.is_between_frames(), pieces.is_between_frames());

@@ -72,12 +72,12 @@ pub(crate) async fn serve(
         connected = connect(&core, context, &table, route) => connected,
     };
     route
-        .tally
+        .stats
         .count(core.number, sample(connected.is_ok(), began));
 
     let mut accounting = Accounting {
         core,
-        route: Arc::clone(&route.tally),
+        route: Arc::clone(&route.stats),
         began,
         record,
     };
@@ -128,15 +128,11 @@ async fn connect(
     table: &RoutingTable,
     route: &TcpRoute,
 ) -> Result<(UpstreamName, Tunnel, Stream), TcpError> {
-    if !core.admission.confirm(&context.place.permit.share) {
+    if !core.admission.confirm(&context.guard.permit.share) {
         return Err(TcpError::NodeFull);
     }
 
-    let ip = context
-        .group
-        .authority
-        .as_ref()
-        .map(|authority| authority.ip());
+    let ip = context.group.floating_ip();
 
     let mut tried = Vec::new();
     let mut error = TcpError::NoUpstream;
@@ -153,7 +149,7 @@ async fn connect(
         let began = Instant::now();
         let result = attempt(core, context, route, upstream).await;
         upstream
-            .tally
+            .stats
             .count(core.number, sample(result.is_ok(), began));
         match result {
             Ok((tunnel, stream)) => return Ok((upstream.name.clone(), tunnel, stream)),
@@ -165,6 +161,7 @@ async fn connect(
     Err(error)
 }
 
+/// Waits for a slot at one upstream, connects to it, and counts the outcome.
 async fn attempt(
     core: &Core,
     context: &Context,
@@ -175,12 +172,10 @@ async fn attempt(
     // It counts from now on, so that `least_conn` spreads a rush.
     let mut tunnel = Tunnel::new(context, upstream, route.spec.idle_timeout.0);
     if let Some((_, slots)) = &upstream.slots {
-        let slot = timeout(limit, Arc::clone(slots).acquire_owned()).await;
-        tunnel.opened.slot = Some(
-            slot.ok()
-                .and_then(Result::ok)
-                .ok_or(TcpError::UpstreamFull)?,
-        );
+        let Ok(Ok(slot)) = timeout(limit, Arc::clone(slots).acquire_owned()).await else {
+            return Err(TcpError::UpstreamFull);
+        };
+        tunnel.opened.slot = Some(slot);
     }
 
     let ends = ClientEndpoints {
@@ -192,11 +187,11 @@ async fn attempt(
         .connector
         .connect_for(Some(ends), &upstream.target, Purpose::Upgrade, limit)
         .await;
+
     let scope = OutcomeScope::Requests {
         route: route.id,
         upstream: Some(upstream.id),
     };
-
     let outcome = if connected.is_ok() {
         Outcome::Served
     } else {
@@ -242,10 +237,14 @@ impl Accounting {
     fn finish(self, [bytes_in, bytes_out]: [u64; 2], error: Option<String>) {
         self.route
             .count_bytes(self.core.number, bytes_in, bytes_out);
-        if let Some((log, mut record)) = self.core.access_log.as_ref().zip(self.record) {
+        if let Some(log) = &self.core.access_log
+            && let Some(mut record) = self.record
+        {
             record.duration_us =
                 u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
-            (record.bytes_in, record.bytes_out, record.error) = (bytes_in, bytes_out, error);
+            record.bytes_in = bytes_in;
+            record.bytes_out = bytes_out;
+            record.error = error;
             log.write(&record);
         }
     }

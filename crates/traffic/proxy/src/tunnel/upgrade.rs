@@ -17,13 +17,13 @@ pub(crate) enum UpgradeKind {
 impl UpgradeKind {
     /// Returns the kind of a request's upgrade; `None` if it has none, or one that is ignored.
     pub(crate) fn of<B>(request: &Request<B>, allowed: &[String]) -> Option<Self> {
+        if request.version() != Version::HTTP_11 {
+            return None;
+        }
+
         let headers = request.headers();
         let mut lines = headers.get_all(header::UPGRADE).iter();
-        let protocol = lines
-            .next()
-            .filter(|_| request.version() == Version::HTTP_11)?
-            .to_str()
-            .ok()?;
+        let protocol = lines.next()?.to_str().ok()?;
         if wants_websocket(headers) {
             return (request.method() == Method::GET).then_some(Self::WebSocket);
         }

@@ -31,7 +31,8 @@ async fn pair() -> Pair {
 async fn node(upstreams: &Pair, sticky: Option<Sticky>) -> TestProxy {
     TestProxy::with(upstreams, |spec| {
         for route in &mut spec.routes {
-            (route.balance, route.sticky) = (Balance::RoundRobin, sticky);
+            route.balance = Balance::RoundRobin;
+            route.sticky = sticky;
         }
     })
     .await

@@ -57,7 +57,7 @@ async fn first_picks_the_first_healthy_upstream() {
 #[tokio::test]
 async fn round_robin_cycles_through_healthy_upstreams() {
     let mut bench = TestProxy::with(&three().await, |spec| {
-        spec.routes[1].balance = Balance::RoundRobin
+        spec.routes[1].balance = Balance::RoundRobin;
     })
     .await;
     // one connection stays on one core, which has its own counter
@@ -106,7 +106,7 @@ async fn opened(bench: &TestProxy) -> (Client, UpstreamName) {
 #[tokio::test]
 async fn least_conn_picks_the_least_loaded_upstream() {
     let bench = TestProxy::with(&three().await, |spec| {
-        spec.routes[1].balance = Balance::LeastConn
+        spec.routes[1].balance = Balance::LeastConn;
     })
     .await;
     let mut tunnels = BTreeMap::new();
@@ -151,7 +151,7 @@ async fn ip_hash_uses_the_client_behind_a_trusted_proxy() {
     let upstreams = three().await;
     let trusted = ["127.0.0.0/24".parse().unwrap()];
     let bench = TestProxy::with(&upstreams, |spec| {
-        spec.proxy.trusted_proxies = trusted.to_vec()
+        spec.proxy.trusted_proxies = trusted.to_vec();
     })
     .await;
     let texts: Vec<_> = upstreams

@@ -177,7 +177,7 @@ async fn configuration_changes_leave_unrelated_websockets_alone() {
     // Now remove an upstream that has clients. Only those clients are disconnected.
     bench.change(|spec, _| {
         spec.upstreams
-            .retain(|upstream| upstream.name != name("two"))
+            .retain(|upstream| upstream.name != name("two"));
     });
     let mut ended = Vec::new();
     let of_two = async {

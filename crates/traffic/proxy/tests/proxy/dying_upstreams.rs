@@ -29,7 +29,7 @@ pub(crate) async fn proxy_for(response: impl Into<Bytes>) -> TestProxy {
         }
     });
     TestProxy::with(&[("one", upstream.await)], |spec| {
-        spec.routes[1].compress = vec![Compression::Gzip]
+        spec.routes[1].compress = vec![Compression::Gzip];
     })
     .await
 }

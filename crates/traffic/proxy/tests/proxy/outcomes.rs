@@ -44,7 +44,8 @@ async fn a_hung_upstream_is_ejected_when_the_latency_limit_passes() {
         )
         .await;
         proxy.change(|spec, _| {
-            (spec.health.eject_after, spec.health.eject_for.0) = (2, SOON);
+            spec.health.eject_after = 2;
+            spec.health.eject_for.0 = SOON;
             spec.upstreams[0].protocol = protocol;
         });
 

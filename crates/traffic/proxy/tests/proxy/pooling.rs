@@ -40,7 +40,7 @@ async fn connections_of_a_burst_stay_open_until_the_limit_is_enforced() {
         }
     });
     let proxy = TestProxy::with(&[("one", upstream.await)], |spec| {
-        spec.proxy.idle_per_upstream_max = 1
+        spec.proxy.idle_per_upstream_max = 1;
     })
     .await;
 

@@ -91,7 +91,7 @@ async fn a_quiet_event_stream_ends_only_with_its_upstream_or_the_timeout_of_its_
     let usual = TestProxy::new(&[("one", upstream)]).await;
     let mut losing = TestProxy::new(&[("one", upstream)]).await;
     let strict = TestProxy::with(&[("one", upstream)], |spec| {
-        spec.routes[1].body_idle_timeout.0 = QUIET / 60
+        spec.routes[1].body_idle_timeout.0 = QUIET / 60;
     })
     .await;
 

@@ -36,10 +36,19 @@ async fn proxy_with(upstreams: &[(&str, SocketAddr)], routes: &[Value]) -> TestP
     let mut proxy = TestProxy::new(&[upstreams, &[("web", upstream("web").await)]].concat()).await;
     let port = proxy.floating.port();
     proxy.change(|spec, _| {
-        spec.upstreams[..upstreams.len()].iter_mut().for_each(|it| it.protocol = UpstreamProtocol::Tcp);
+        spec.upstreams[..upstreams.len()]
+            .iter_mut()
+            .for_each(|it| it.protocol = UpstreamProtocol::Tcp);
         for (number, route) in routes.iter().enumerate() {
-            let mut all = json!({ "name": format!("tcp{number}"), "port": port, "balance": "first", "connect_timeout": "1m" });
-            all.as_object_mut().unwrap().extend(route.as_object().unwrap().clone());
+            let mut all = json!({
+                "name": format!("tcp{number}"),
+                "port": port,
+                "balance": "first",
+                "connect_timeout": "1m",
+            });
+            all.as_object_mut()
+                .unwrap()
+                .extend(route.as_object().unwrap().clone());
             spec.tcp_routes.push(serde_json::from_value(all).unwrap());
         }
     });

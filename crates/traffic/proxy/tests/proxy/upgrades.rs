@@ -29,7 +29,7 @@ async fn allowing(protocols: &[&str]) -> TestProxy {
         .map(|protocol| (*protocol).to_owned())
         .collect();
     TestProxy::with(&[("one", one.await)], |spec| {
-        spec.routes[1].upgrades = protocols
+        spec.routes[1].upgrades = protocols;
     })
     .await
 }

@@ -101,7 +101,8 @@ proptest! {
 
     #[test]
     fn work_is_interrupted_only_for_a_request_and_after_all_idle_connections(steps in steps()) {
-        let (share, mut open) = (Arc::<FairShare>::default(), Vec::<Connection>::new());
+        let share = Arc::<FairShare>::default();
+        let mut open = Vec::<Connection>::new();
         for step in steps {
             let at = |age: usize| open.len().checked_sub(age + 1);
             match step {
@@ -109,19 +110,33 @@ proptest! {
                     let permit = apply(&share, ClientKey::of([10, 0, 0, client].into()), MAX);
                     open.extend(permit.map(|permit| Connection { work: None, permit }));
                 }
-                Step::Begin(age, work) if let Some(at) = at(age).filter(|at| open[*at].work.is_none()) => {
+                Step::Begin(age, work)
+                    if let Some(at) = at(age).filter(|at| open[*at].work.is_none()) =>
+                {
                     let Connection { work: own, permit } = &mut open[at];
                     let guard = permit.begin(work);
-                    *own = (!permit.is_provisional() || permit.confirm(4).is_some()).then_some((work, guard));
+                    *own = (!permit.is_provisional() || permit.confirm(4).is_some())
+                        .then_some((work, guard));
                 }
                 Step::End(age) if let Some(at) = at(age) => open[at].work = None,
                 Step::Close(age) if let Some(at) = at(age) => drop(open.remove(at)),
                 _ => {}
             }
-            let interrupted = open.extract_if(.., |it| is_revoked(&it.permit)).filter(|it| it.work.is_some()).count();
-            let is_idle = |it: &Connection| it.work.is_none() && it.permit.tracked.is_some() && !it.permit.is_provisional();
-            prop_assert!(interrupted == 0 || (matches!(step, Step::Begin(..)) && !open.iter().any(is_idle)), "{step:?}");
-            prop_assert_eq!(share.open() as usize, open.iter().filter(|it| !it.permit.is_provisional()).count());
+            let interrupted = open
+                .extract_if(.., |it| is_revoked(&it.permit))
+                .filter(|it| it.work.is_some())
+                .count();
+            let is_idle = |it: &Connection| {
+                it.work.is_none() && it.permit.tracked.is_some() && !it.permit.is_provisional()
+            };
+            prop_assert!(
+                interrupted == 0 || (matches!(step, Step::Begin(..)) && !open.iter().any(is_idle)),
+                "{step:?}"
+            );
+            prop_assert_eq!(
+                share.open() as usize,
+                open.iter().filter(|it| !it.permit.is_provisional()).count()
+            );
             prop_assert!(share.open() <= MAX && open.len() <= MAX as usize + 4);
         }
     }

@@ -104,12 +104,15 @@ impl StreamBuffers {
         let sent = traffic.heads.get();
         let head_bytes = DECODING_FACTOR * self.head_bytes_max;
         let mut bytes = count * largest + usize::from(sent.is_unfinished) * head_bytes;
+
         let uploads = &mut *self.uploads.borrow_mut();
         if !uploads.is_empty() {
             let unread = compact(uploads);
             // Buffers have spare room, and frames that have just arrived keep the buffers of these
             // reads.
-            bytes += if unread > 0 { 2 * unread + read } else { 0 };
+            if unread > 0 {
+                bytes += 2 * unread + read;
+            }
             bytes += sent.trailers.min(uploads.len()) * head_bytes;
         }
         self.queued.borrow_mut().set(bytes);

@@ -26,11 +26,11 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 /// Cost of a frame that causes work but carries no data, and of a cheap one.
-const COSTLY: u32 = 16;
-const CHEAP: u32 = 1;
+const HIGH_COST: u32 = 16;
+const LOW_COST: u32 = 1;
 /// Allows a burst of 1,000 costly frames, then 100 per second.
-const CREDIT_MAX: u32 = 1_000 * COSTLY;
-const CREDIT_PER_SECOND: u32 = 100 * COSTLY;
+const CREDIT_MAX: u32 = 1_000 * HIGH_COST;
+const CREDIT_PER_SECOND: u32 = 100 * HIGH_COST;
 /// Number of response bytes that earn one cheap frame, because a reading client sends window
 /// updates.
 const BYTES_PER_CREDIT: usize = 1_024;
@@ -112,9 +112,9 @@ impl FrameBudget {
 
     fn pay(&mut self, cost: u32) -> Result<(), TooManyFrames> {
         if self.credit < cost {
-            let gone = self.refilled.elapsed();
-            if gone >= Duration::from_millis(10) {
-                let earned = gone.as_millis().min(10_000) as u32 * CREDIT_PER_SECOND / 1_000;
+            let elapsed = self.refilled.elapsed();
+            if elapsed >= Duration::from_millis(10) {
+                let earned = elapsed.as_millis().min(10_000) as u32 * CREDIT_PER_SECOND / 1_000;
                 self.credit = (self.credit + earned).min(CREDIT_MAX);
                 self.refilled = Instant::now();
             }
@@ -127,7 +127,7 @@ impl FrameBudget {
         // Some clients acknowledge every write twice, however short it is: for the stream and for
         // the connection.
         let earned = (bytes / BYTES_PER_CREDIT).max(2 * usize::from(bytes > 0));
-        self.credit = (self.credit + earned as u32 * CHEAP).min(CREDIT_MAX);
+        self.credit = (self.credit + earned as u32 * LOW_COST).min(CREDIT_MAX);
     }
 }
 
@@ -137,10 +137,10 @@ const fn cost(kind: u8, flags: u8, length: u32) -> u32 {
         // stream.
         DATA if length > 0 || flags & END_STREAM != 0 => 0,
         HEADERS if flags & END_HEADERS != 0 => 0,
-        CONTINUATION if length >= 1_024 => CHEAP,
-        WINDOW_UPDATE => CHEAP,
+        CONTINUATION if length >= 1_024 => LOW_COST,
+        WINDOW_UPDATE => LOW_COST,
         // RST_STREAM, SETTINGS, PING, PRIORITY, fragmented heads and unknown frames.
-        _ => COSTLY,
+        _ => HIGH_COST,
     }
 }
 
@@ -158,7 +158,7 @@ pub(super) struct TrafficReport {
 /// A connection with flood protection.
 pub(crate) struct FloodGuard<T> {
     inner: T,
-    follower: FrameBudget,
+    budget: FrameBudget,
     resets: ResetScanner,
     report: Rc<TrafficReport>,
 }
@@ -167,7 +167,7 @@ impl<T> FloodGuard<T> {
     pub(super) fn new(inner: T, report: Rc<TrafficReport>) -> Self {
         Self {
             inner,
-            follower: FrameBudget::new(),
+            budget: FrameBudget::new(),
             resets: ResetScanner::default(),
             report,
         }
@@ -184,7 +184,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for FloodGuard<T> {
         let this = &mut *self;
         ready!(Pin::new(&mut this.inner).poll_read(cx, buf))?;
         this.report.has_read.set(true);
-        if let Err(error) = this.follower.take(&buf.filled()[before..]) {
+        if let Err(error) = this.budget.take(&buf.filled()[before..]) {
             metrics::counter!("twinsite_proxy_floods_total").increment(1);
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, error)));
         }
@@ -192,7 +192,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for FloodGuard<T> {
         this.report
             .read_bytes
             .set(this.report.read_bytes.get() + buf.filled().len() - before);
-        this.report.heads.set(this.follower.heads);
+        this.report.heads.set(this.budget.heads);
         Poll::Ready(Ok(()))
     }
 }
@@ -204,7 +204,7 @@ impl<T: AsyncWrite + Unpin> FloodGuard<T> {
         written: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(bytes)) = &written {
-            self.follower.wrote(*bytes);
+            self.budget.wrote(*bytes);
             let mut left = *bytes;
             for buf in bufs {
                 let part = &buf[..left.min(buf.len())];
@@ -267,14 +267,14 @@ mod tests {
     }
 
     fn begun() -> FrameBudget {
-        let mut follower = FrameBudget::new();
-        follower.take(&[b'P'; PREFACE_BYTES as usize]).unwrap();
-        follower
+        let mut budget = FrameBudget::new();
+        budget.take(&[b'P'; PREFACE_BYTES as usize]).unwrap();
+        budget
     }
 
     #[test]
     fn requests_cost_nothing() {
-        let mut follower = begun();
+        let mut budget = begun();
         let request = [
             frame(HEADERS, END_HEADERS, 40),
             frame(DATA, 0, 100),
@@ -282,9 +282,9 @@ mod tests {
         ]
         .concat();
         for _ in 0..100_000 {
-            follower.take(&request).unwrap();
+            budget.take(&request).unwrap();
         }
-        assert_eq!(follower.credit, CREDIT_MAX);
+        assert_eq!(budget.credit, CREDIT_MAX);
     }
 
     #[tokio::test(start_paused = true)]
@@ -297,15 +297,15 @@ mod tests {
             frame(CONTINUATION, 0, 0),
             frame(0xfa, 0, 3),
         ] {
-            let mut follower = begun();
+            let mut budget = begun();
             let sent = (0..2_000)
-                .take_while(|_| follower.take(&frame).is_ok())
+                .take_while(|_| budget.take(&frame).is_ok())
                 .count();
             assert_eq!(sent, 1_000);
-            follower.payload_left = 0; // skip the payload of the rejected frame
+            budget.payload_left = 0; // skip the payload of the rejected frame
             tokio::time::advance(Duration::from_secs(1)).await;
             let sent = (0..2_000)
-                .take_while(|_| follower.take(&frame).is_ok())
+                .take_while(|_| budget.take(&frame).is_ok())
                 .count();
             assert_eq!(sent, 100);
         }
@@ -313,10 +313,10 @@ mod tests {
 
     #[test]
     fn a_long_response_earns_its_window_updates() {
-        let mut follower = begun();
+        let mut budget = begun();
         for _ in 0..100_000 {
-            follower.wrote(4_096);
-            follower
+            budget.wrote(4_096);
+            budget
                 .take(&[frame(WINDOW_UPDATE, 0, 4), frame(WINDOW_UPDATE, 0, 4)].concat())
                 .unwrap();
         }
@@ -324,16 +324,32 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_make_no_difference(kinds in prop::collection::vec((0_u8..11, any::<u8>(), 0_u32..40), 0..60), cut in 1_usize..30) {
-            let bytes: Vec<u8> = kinds.iter().flat_map(|(kind, flags, length)| frame(*kind, *flags, *length)).collect();
-            let (mut whole, mut pieces) = (begun(), begun());
+        fn pieces_make_no_difference(
+            kinds in prop::collection::vec((0_u8..11, any::<u8>(), 0_u32..40), 0..60),
+            cut in 1_usize..30,
+        ) {
+            let bytes: Vec<u8> = kinds
+                .iter()
+                .flat_map(|(kind, flags, length)| frame(*kind, *flags, *length))
+                .collect();
+            let mut whole = begun();
+            let mut pieces = begun();
             whole.take(&bytes).unwrap();
             for piece in bytes.chunks(cut) {
                 pieces.take(piece).unwrap();
             }
-            let costs: u32 = kinds.iter().map(|(kind, flags, length)| cost(*kind, *flags, *length)).sum();
-            prop_assert_eq!((whole.credit, whole.head_read, whole.payload_left), (CREDIT_MAX - costs, 0, 0));
-            prop_assert_eq!((pieces.credit, pieces.head_read, pieces.payload_left), (CREDIT_MAX - costs, 0, 0));
+            let costs: u32 = kinds
+                .iter()
+                .map(|(kind, flags, length)| cost(*kind, *flags, *length))
+                .sum();
+            prop_assert_eq!(
+                (whole.credit, whole.head_read, whole.payload_left),
+                (CREDIT_MAX - costs, 0, 0)
+            );
+            prop_assert_eq!(
+                (pieces.credit, pieces.head_read, pieces.payload_left),
+                (CREDIT_MAX - costs, 0, 0)
+            );
         }
     }
 
@@ -344,20 +360,38 @@ mod tests {
         #[test]
         fn fuzz_http2_frames(
             bytes in twinsite_fuzz::mutated(vec![
-                [frame(SETTINGS, 0, 12), frame(HEADERS, END_HEADERS, 40), frame(DATA, END_STREAM, 100)].concat(),
-                [frame(PING, 0, 8), frame(RST_STREAM, 0, 4), frame(CONTINUATION, 0, 0), frame(0xfa, 0, 3)].concat(),
+                [
+                    frame(SETTINGS, 0, 12),
+                    frame(HEADERS, END_HEADERS, 40),
+                    frame(DATA, END_STREAM, 100),
+                ]
+                .concat(),
+                [
+                    frame(PING, 0, 8),
+                    frame(RST_STREAM, 0, 4),
+                    frame(CONTINUATION, 0, 0),
+                    frame(0xfa, 0, 3),
+                ]
+                .concat(),
             ]),
             cut in 1_usize..30,
         ) {
-            let (mut whole, mut pieces) = (begun(), begun());
+            let mut whole = begun();
+            let mut pieces = begun();
             // Prevent any refill, however long the test takes.
             let later = Instant::now() + Duration::from_secs(3_600);
             (whole.refilled, pieces.refilled) = (later, later);
             let taken = whole.take(&bytes).is_ok();
-            prop_assert_eq!(bytes.chunks(cut).all(|piece| pieces.take(piece).is_ok()), taken);
+            prop_assert_eq!(
+                bytes.chunks(cut).all(|piece| pieces.take(piece).is_ok()),
+                taken
+            );
             prop_assert_eq!(whole.credit, pieces.credit);
             if taken {
-                prop_assert_eq!((whole.head_read, whole.payload_left), (pieces.head_read, pieces.payload_left));
+                prop_assert_eq!(
+                    (whole.head_read, whole.payload_left),
+                    (pieces.head_read, pieces.payload_left)
+                );
             }
         }
     }

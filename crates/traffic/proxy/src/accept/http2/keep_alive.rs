@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep};
 
 /// Interval of the checks, and the time that a client has to answer a ping.
-const CHECK_EVERY: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of silent intervals before a ping.
 const SILENT_CHECKS_MAX: u32 = 3;
 
@@ -27,7 +27,7 @@ pub(super) struct KeepAlive {
 impl KeepAlive {
     pub(super) fn new() -> Self {
         Self {
-            timer: Box::pin(sleep(CHECK_EVERY)),
+            timer: Box::pin(sleep(CHECK_INTERVAL)),
             silent_checks: 0,
         }
     }
@@ -40,7 +40,7 @@ impl KeepAlive {
     ) -> Poll<KeepAliveAction> {
         loop {
             ready!(self.timer.as_mut().poll(cx));
-            self.timer.as_mut().reset(Instant::now() + CHECK_EVERY);
+            self.timer.as_mut().reset(Instant::now() + CHECK_INTERVAL);
             self.silent_checks = if has_read.take() {
                 0
             } else {

@@ -73,13 +73,9 @@ impl RequestStream {
         // poll.
         let mut reader = Context::from_waker(&self.reader);
         while let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(&mut reader) {
-            match self
-                .copied
-                .back_mut()
-                .filter(|piece| piece.len() < PIECE_BYTES)
-            {
-                Some(piece) => piece.extend_from_slice(&data),
-                None => self.copied.push_back(data.to_vec()),
+            match self.copied.back_mut() {
+                Some(piece) if piece.len() < PIECE_BYTES => piece.extend_from_slice(&data),
+                _ => self.copied.push_back(data.to_vec()),
             }
         }
 

@@ -27,7 +27,8 @@ impl ResetScanner {
                 return found;
             };
 
-            (self.frame[self.filled], bytes) = (*byte, rest);
+            self.frame[self.filled] = *byte;
+            bytes = rest;
             self.filled += 1;
             if self.filled == RESET_BYTES {
                 found += u32::from(self.frame[HEAD_BYTES..] == PROTOCOL_ERROR);
@@ -49,14 +50,23 @@ mod tests {
         #![proptest_config(twinsite_fuzz::config())]
 
         #[test]
-        fn fuzz_resets_are_found_in_any_pieces(codes in proptest::collection::vec(0_u8..3, 0..9), piece in 1_usize..40) {
+        fn fuzz_resets_are_found_in_any_pieces(
+            codes in proptest::collection::vec(0_u8..3, 0..9),
+            piece in 1_usize..40,
+        ) {
             let reset = |code| [0, 0, 4, RST_STREAM, 0, 0, 0, 0, 1, 0, 0, 0, code];
             // Each reset is followed by a DATA frame whose payload looks like one.
             let data = [&[0, 0, 13, 0, 0, 0, 0, 0, 1][..], &reset(1)].concat();
-            let bytes: Vec<u8> = codes.iter().flat_map(|code| [&reset(*code)[..], &data].concat()).collect();
+            let bytes: Vec<u8> = codes
+                .iter()
+                .flat_map(|code| [&reset(*code)[..], &data].concat())
+                .collect();
             let mut scanner = ResetScanner::default();
             let found: u32 = bytes.chunks(piece).map(|piece| scanner.scan(piece)).sum();
-            proptest::prop_assert_eq!(found, codes.iter().map(|code| u32::from(*code == 1)).sum::<u32>());
+            proptest::prop_assert_eq!(
+                found,
+                codes.iter().map(|code| u32::from(*code == 1)).sum::<u32>()
+            );
         }
     }
 }

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 
 /// Time between the refusal of an upload and the reset of its stream. Some clients discard a
 /// response that comes with a reset.
-const LINGER: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A request body up to this size is sent before any response can arrive.
 const SMALL_BODY_BYTES: u64 = 16 * 1024;
 
@@ -40,7 +40,7 @@ pub(super) fn respond(
     async move {
         let state = current_stream()?;
         let is_head = request.method() == Method::HEAD;
-        let _head = buffers.request(&request);
+        let _head_charge = buffers.request(&request);
         let is_upload = !request.body().is_end_stream()
             && request
                 .body()
@@ -57,6 +57,8 @@ pub(super) fn respond(
                     // the final response reports a broken stream
                     drop(reply.send_informational(interim));
                 }
+
+                // A reset from the client cancels the request.
                 match polled {
                     Poll::Ready(answered) => Poll::Ready(answered.ok()),
                     Poll::Pending => reply.poll_reset(cx).map(|_| None),
@@ -79,17 +81,13 @@ pub(super) fn respond(
         if let Some(body) = &mut body
             && send_body(body, &mut stream, &buffers).await.is_err()
         {
+            // The stall timeout bounds the wait for a client that does not read the rest.
             state.start();
             Box::pin(reset_after_data(&mut stream)).await;
         } else if is_upload && is_refused {
             drop(body);
-            drop(
-                Box::pin(tokio::time::timeout(
-                    LINGER,
-                    poll_fn(|cx| stream.poll_reset(cx)),
-                ))
-                .await,
-            );
+            let reset = poll_fn(|cx| stream.poll_reset(cx));
+            drop(Box::pin(tokio::time::timeout(LINGER_TIMEOUT, reset)).await);
         }
         Some(())
     }
@@ -144,8 +142,10 @@ fn remove_connection_headers(headers: &mut HeaderMap) {
 /// Returns the current time as a `Date` value. It is formatted once a second.
 fn date() -> HeaderValue {
     thread_local! {
-        static CACHED: RefCell<(u64, HeaderValue)> = const { RefCell::new((u64::MAX, HeaderValue::from_static(""))) };
+        static CACHED: RefCell<(u64, HeaderValue)> =
+            const { RefCell::new((u64::MAX, HeaderValue::from_static(""))) };
     }
+
     let now = SystemTime::now();
     let second = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     CACHED.with_borrow_mut(|cached| {
@@ -173,18 +173,18 @@ fn send_body(
     stream: &mut SendStream<Bytes>,
     buffers: &StreamBuffers,
 ) -> impl Future<Output = Result<(), StreamBroken>> {
-    let mut waiting: Option<Bytes> = None;
+    let mut unsent: Option<Bytes> = None;
     poll_fn(move |cx| {
         loop {
             if stream.poll_reset(cx).is_ready() {
                 return Poll::Ready(Err(StreamBroken));
             }
 
-            while waiting.as_ref().is_some_and(|data| !data.is_empty()) && stream.capacity() == 0 {
+            while unsent.as_ref().is_some_and(|data| !data.is_empty()) && stream.capacity() == 0 {
                 ready!(stream.poll_capacity(cx)).ok_or(StreamBroken)??;
             }
 
-            if let Some(data) = waiting.take() {
+            if let Some(data) = unsent.take() {
                 let ends = body.is_end_stream();
                 stream.send_data(data, ends)?;
                 if ends {
@@ -201,7 +201,7 @@ fn send_body(
                     // A claim without data, or a larger one, would take the connection's window
                     // from other streams.
                     stream.reserve_capacity(usize::from(!data.is_empty()));
-                    waiting = Some(buffers.response_data(data));
+                    unsent = Some(buffers.response_data(data));
                 }
                 Err(frame) => {
                     let trailers = frame.into_trailers().unwrap_or_default();

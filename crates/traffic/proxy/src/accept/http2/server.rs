@@ -64,7 +64,7 @@ impl Http2Server {
             .handshake(FloodGuard::new(io, Rc::clone(&traffic)));
 
         let state = ServerState::Handshake(Box::new(handshake));
-        let buffers = StreamBuffers::new(&context.waiting.memory, head_bytes_max);
+        let buffers = StreamBuffers::new(&context.timeouts.memory, head_bytes_max);
         Self {
             core,
             context,
@@ -81,6 +81,7 @@ impl Http2Server {
         self.must_leave = true;
     }
 
+    /// Completes the handshake, sends due pings, and starts a task for each new request.
     fn poll_streams(&mut self, cx: &mut task::Context<'_>) -> Poll<Result<(), h2::Error>> {
         let (connection, pings) = loop {
             match &mut self.state {
@@ -92,6 +93,7 @@ impl Http2Server {
                 }
             }
         };
+
         if std::mem::take(&mut self.must_leave) {
             connection.graceful_shutdown();
         }
@@ -145,9 +147,16 @@ impl Future for Http2Server {
     fn poll(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<()> {
         let polled = self.poll_streams(cx);
         self.buffers
-            .settle(&self.traffic, self.context.waiting.is_stalled());
-        let is_malformed = matches!(&polled, Poll::Ready(Err(error)) if error.is_library()
-            && matches!(error.reason(), Some(Reason::PROTOCOL_ERROR | Reason::COMPRESSION_ERROR)));
+            .settle(&self.traffic, self.context.timeouts.is_stalled());
+
+        // A malformed request ends either its stream or the whole connection.
+        let is_malformed = match &polled {
+            Poll::Ready(Err(error)) if error.is_library() => matches!(
+                error.reason(),
+                Some(Reason::PROTOCOL_ERROR | Reason::COMPRESSION_ERROR)
+            ),
+            _ => false,
+        };
         for _ in 0..self.traffic.rejections.take() + u32::from(is_malformed) {
             rejections::record_http2(&self.core, &self.context);
         }

@@ -76,14 +76,15 @@ pub(super) fn with_stall_timeout<F: Future>(future: F) -> impl Future<Output = (
         if polled.is_ready() {
             return Poll::Ready(());
         }
-        let Some(over) = stream_timeout.deadline() else {
+
+        let Some(deadline) = stream_timeout.deadline() else {
             timer = None;
             return Poll::Pending;
         };
 
-        let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(over)));
-        if timer.deadline() != over {
-            timer.as_mut().reset(over);
+        let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+        if timer.deadline() != deadline {
+            timer.as_mut().reset(deadline);
         }
         timer.as_mut().poll(cx)
     })
@@ -97,7 +98,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_client_with_unread_data_times_out() {
         let limit = Duration::from_millis(50);
-        let given = |is_requested: bool| {
+        let handed_over = |is_requested: bool| {
             let mut first = true;
             with_stall_timeout(poll_fn(move |_| {
                 let stream = current_stream().unwrap();
@@ -113,12 +114,12 @@ mod tests {
         };
 
         let begun = Instant::now();
-        timeout(Duration::from_secs(60), given(false))
+        timeout(Duration::from_secs(60), handed_over(false))
             .await
             .unwrap();
         assert!(begun.elapsed() >= limit);
         assert!(
-            timeout(4 * limit, given(true)).await.is_err(),
+            timeout(4 * limit, handed_over(true)).await.is_err(),
             "its upstream is slow"
         );
         assert!(current_stream().is_none());

@@ -72,15 +72,17 @@ impl LoadedCertificate {
 
         let (hosts, [begins, expires]) =
             names_and_times(own).map_err(|problem| content(chain_path, problem))?;
+
         let pem = twinsite_connector::read_lenient_pem(key_path).map_err(|source| {
             CertificateError::Read {
                 path: key_path.to_owned(),
                 source,
             }
         })?;
-
         let key = PrivateKeyDer::from_pem_slice(&pem)
             .map_err(|error| content(key_path, key_problem(&pem, &error)))?;
+
+        // If the key fits a later certificate of the chain, only the order is wrong.
         let has_key = |one: &CertificateDer<'static>| {
             CertifiedKey::from_der(vec![one.clone()], key.clone_key(), provider).is_ok()
         };

@@ -8,7 +8,7 @@ use twinsite_model::spec::CertificateSpec;
 
 /// A certificate that expires within this time should already have been renewed. Let's Encrypt
 /// certificates are renewed 30 days before they expire.
-const ENDS_SOON: Duration = Duration::from_hours(14 * 24);
+const REMAINING_VALIDITY_MIN: Duration = Duration::from_hours(14 * 24);
 
 /// A problem with a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +66,7 @@ fn of_times(name: &str, begins: i64, expires: i64, now: i64) -> Option<Certifica
     }
     let left = expires - now;
     let days = left / 86_400;
-    let is_soon = left < i64::try_from(ENDS_SOON.as_secs()).unwrap_or(i64::MAX);
+    let is_soon = left < i64::try_from(REMAINING_VALIDITY_MIN.as_secs()).unwrap_or(i64::MAX);
     is_soon.then(|| {
         CertificateFinding::EndsSoon(format!(
             "certificate `{name}` expires in {days} days: check why it was not renewed"
@@ -99,8 +99,9 @@ mod tests {
     #[test]
     fn expiry_is_reported_in_advance() {
         assert_eq!(of_times("meet", 0, 100 * 86_400, 0), None);
+        let finding = of_times("meet", 0, 3 * 86_400, 0);
         assert!(
-            matches!(of_times("meet", 0, 3 * 86_400, 0), Some(CertificateFinding::EndsSoon(what)) if what.contains("3 days"))
+            matches!(finding, Some(CertificateFinding::EndsSoon(what)) if what.contains("3 days"))
         );
 
         for now in [4, 9] {

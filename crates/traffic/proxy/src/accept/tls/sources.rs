@@ -28,6 +28,7 @@ impl CertificateSources {
             return Self::default();
         };
 
+        // Certificates that the specification still wants take precedence over leftover ones.
         let wanted = spec.acme_certificates();
         let mut records: Vec<_> = state.acme.certificates.iter().collect();
         records.sort_by_key(|(hosts, _)| !wanted.contains(hosts));
@@ -36,8 +37,9 @@ impl CertificateSources {
                 .issued()
                 .map(|issued| AutomaticSource::Issued(HostNames::clone(hosts), issued.clone()))
         });
-
         let mut automatic: Vec<_> = issued.collect();
+
+        // Until each wanted certificate is issued, the newest former file of each name stays.
         let has_none = |hosts| {
             state
                 .acme
@@ -45,7 +47,6 @@ impl CertificateSources {
                 .get(hosts)
                 .is_none_or(|record| record.current.is_none())
         };
-
         if wanted.iter().any(has_none) {
             let earlier = state
                 .earlier_specs

@@ -18,8 +18,8 @@ const NAME_BYTES: usize = 16;
 /// Maximum size of an accepted ticket, in bytes. twinsite's tickets have a few hundred.
 const TICKET_BYTES_MAX: usize = 16 * 1024;
 /// Key derivation labels. They must change whenever the ticket format changes.
-const NAME_OF: &[u8] = b"twinsite ticket name 1";
-const KEY_OF: &[u8] = b"twinsite ticket key 1";
+const NAME_LABEL: &[u8] = b"twinsite ticket name 1";
+const KEY_LABEL: &[u8] = b"twinsite ticket key 1";
 
 /// How many bytes to derive.
 struct Length(usize);
@@ -49,9 +49,9 @@ struct Key {
 
 impl Key {
     fn new(secret: &TicketSecret) -> Option<Self> {
-        let key = UnboundKey::new(&AES_256_GCM, &derive::<32>(secret, KEY_OF)?).ok()?;
+        let key = UnboundKey::new(&AES_256_GCM, &derive::<32>(secret, KEY_LABEL)?).ok()?;
         Some(Self {
-            name: derive(secret, NAME_OF)?,
+            name: derive(secret, NAME_LABEL)?,
             key: LessSafeKey::new(key),
         })
     }
@@ -120,12 +120,12 @@ impl ProducesTickets for Tickets {
         let key = keys.keys.first()?;
         let mut nonce = [0; NONCE_LEN];
         self.random.fill(&mut nonce).ok()?;
-        let mut hidden = plain.to_vec();
+        let mut buffer = plain.to_vec();
         let nonce_once = Nonce::assume_unique_for_key(nonce);
         key.key
-            .seal_in_place_append_tag(nonce_once, Aad::from(key.name), &mut hidden)
+            .seal_in_place_append_tag(nonce_once, Aad::from(key.name), &mut buffer)
             .ok()?;
-        Some([&key.name[..], &nonce, &hidden].concat())
+        Some([&key.name[..], &nonce, &buffer].concat())
     }
 
     fn decrypt(&self, ticket: &[u8]) -> Option<Vec<u8>> {
@@ -134,18 +134,18 @@ impl ProducesTickets for Tickets {
         }
 
         let (name, rest) = ticket.split_at_checked(NAME_BYTES)?;
-        let (nonce, hidden) = rest.split_at_checked(NONCE_LEN)?;
+        let (nonce, buffer) = rest.split_at_checked(NONCE_LEN)?;
         let keys = self.keys.load();
         let key = keys.keys.iter().find(|key| key.name == name)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        let mut hidden = hidden.to_vec();
+        let mut buffer = buffer.to_vec();
         let plain = key
             .key
-            .open_in_place(nonce, Aad::from(key.name), &mut hidden)
+            .open_in_place(nonce, Aad::from(key.name), &mut buffer)
             .ok()?
             .len();
-        hidden.truncate(plain);
-        Some(hidden)
+        buffer.truncate(plain);
+        Some(buffer)
     }
 }
 
@@ -197,7 +197,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_modified_ticket_is_rejected(plain in prop::collection::vec(any::<u8>(), 0..200), at in any::<prop::sample::Index>(), bit in 0_u8..8) {
+        fn a_modified_ticket_is_rejected(
+            plain in prop::collection::vec(any::<u8>(), 0..200),
+            at in any::<prop::sample::Index>(),
+            bit in 0_u8..8,
+        ) {
             let tickets = tickets(&[1, 2]);
             let mut ticket = tickets.encrypt(&plain).unwrap();
             prop_assert_eq!(tickets.decrypt(&ticket), Some(plain));

@@ -19,7 +19,7 @@ use twinsite_model::spec::CertificateSpec;
 use twinsite_model::{CertificateName, WallTime};
 
 /// Interval between checks of the files.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Handle of the thread that watches the certificate files.
 pub(super) struct CertificateWatcher {
@@ -38,11 +38,11 @@ impl CertificateWatcher {
         // Prometheus sees no increase in a series that has just appeared
         loads(FAILED).increment(0);
         let (sender, inbox) = channel();
-        let work = CertificateLoader::new(resolver, provider, key_directory);
-        let state = Arc::clone(&work.state);
+        let loader = CertificateLoader::new(resolver, provider, key_directory);
+        let state = Arc::clone(&loader.state);
         std::thread::Builder::new()
             .name("certificates".to_owned())
-            .spawn(move || work.run(&inbox))?;
+            .spawn(move || loader.run(&inbox))?;
         Ok(Self {
             wanted: Mutex::default(),
             sender,
@@ -68,7 +68,7 @@ impl CertificateWatcher {
 /// File metadata that changes when a file is replaced or modified.
 type FileStamp = Option<(u64, u64, i64, i64, u64)>;
 
-fn mark(path: &Path) -> FileStamp {
+fn file_stamp(path: &Path) -> FileStamp {
     let found = std::fs::metadata(path).ok()?;
     Some((
         found.dev(),
@@ -132,7 +132,7 @@ impl CertificateLoader {
 
     fn run(mut self, inbox: &Receiver<CertificateSources>) {
         loop {
-            match inbox.recv_timeout(LOOK_EVERY) {
+            match inbox.recv_timeout(POLL_INTERVAL) {
                 Ok(sources) => self.follow(sources),
                 Err(RecvTimeoutError::Timeout) => self.poll_files(),
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -153,8 +153,9 @@ impl CertificateLoader {
             // a series cannot be removed, and this value raises no alert
             expiry_gauge(&name).set(f64::NAN);
         }
-
         self.problems.retain(|name, _| named(specs, name).is_some());
+
+        // A new automatic source starts as failed, so that `load_automatic` loads it.
         let mut known = std::mem::take(&mut self.automatic);
         for source in sources.automatic {
             let kept = known
@@ -183,11 +184,11 @@ impl CertificateLoader {
     /// arrived.
     fn load_automatic(&mut self) -> bool {
         let mut changed = false;
-        for (source, result) in self
-            .automatic
-            .iter_mut()
-            .filter(|(_, result)| result.is_err())
-        {
+        for (source, result) in &mut self.automatic {
+            if result.is_ok() {
+                continue;
+            }
+
             *result = match source {
                 AutomaticSource::FormerFile(spec) => {
                     LoadedCertificate::read(spec, &self.provider).map_err(|error| error.to_string())
@@ -238,20 +239,21 @@ impl CertificateLoader {
     fn reload_changed(&mut self) -> bool {
         let mut changed = false;
         for spec in self.specs.clone() {
-            let marks = [mark(&spec.chain), mark(&spec.key)];
+            let stamps = [file_stamp(&spec.chain), file_stamp(&spec.key)];
             // Retry unusable files, because they may have been read while being written.
-            if self.seen.get(&spec.name) == Some(&marks) && !self.problems.contains_key(&spec.name)
+            if self.seen.get(&spec.name) == Some(&stamps) && !self.problems.contains_key(&spec.name)
             {
                 continue;
             }
-            self.seen.insert(spec.name.clone(), marks);
+            self.seen.insert(spec.name.clone(), stamps);
             let read = LoadedCertificate::read(&spec, &self.provider);
-            changed |= self.note(spec.name, read);
+            changed |= self.record_read(spec.name, read);
         }
         changed
     }
 
-    fn note(
+    /// Stores and logs the result of a read. Returns whether the state changed.
+    fn record_read(
         &mut self,
         name: CertificateName,
         read: Result<LoadedCertificate, CertificateError>,
@@ -271,12 +273,12 @@ impl CertificateLoader {
                     return false; // already logged
                 }
 
-                let former = self.loaded.contains_key(&name);
+                let has_former = self.loaded.contains_key(&name);
                 tracing::warn!(
                     certificate = %name,
                     %error,
                     "certificate cannot be used{}",
-                    if former { "; the previous one stays in use" } else { "" }
+                    if has_former { "; the previous one stays in use" } else { "" }
                 );
                 loads(FAILED).increment(1);
                 self.problems.insert(name, problem);

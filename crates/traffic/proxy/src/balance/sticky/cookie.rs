@@ -138,10 +138,19 @@ mod tests {
 
         /// Any request cookie leads to a response cookie that reads back with the new entry first.
         #[test]
-        fn fuzz_affinity_cookie(bytes in twinsite_fuzz::mutated(
-            ["a=b; c=00000000000000ff.000102030405060708090a0b0c0d0e0f", "c=..;c=+000000000000001"].map(Vec::from).into()
-        )) {
-            let Ok(line) = HeaderValue::from_bytes(&bytes) else { return Ok(()) };
+        fn fuzz_affinity_cookie(
+            bytes in twinsite_fuzz::mutated(
+                [
+                    "a=b; c=00000000000000ff.000102030405060708090a0b0c0d0e0f",
+                    "c=..;c=+000000000000001",
+                ]
+                .map(Vec::from)
+                .into(),
+            ),
+        ) {
+            let Ok(line) = HeaderValue::from_bytes(&bytes) else {
+                return Ok(());
+            };
             let new = Entry::Room(RoomKey([7; 16]));
             let returned = read(read(line).replacing(new, |_| false).unwrap());
             proptest::prop_assert_eq!(returned.entries().next(), Some(new));

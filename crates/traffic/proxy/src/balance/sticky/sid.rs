@@ -163,7 +163,10 @@ mod tests {
 
         /// The result does not depend on how the body is split.
         #[test]
-        fn fuzz_handshake_response(body in twinsite_fuzz::mutated(PACKETS.map(Vec::from).into()), part in 1_usize..40) {
+        fn fuzz_handshake_response(
+            body in twinsite_fuzz::mutated(PACKETS.map(Vec::from).into()),
+            part in 1_usize..40,
+        ) {
             proptest::prop_assert_eq!(recorded(&body, part), recorded(&body, usize::MAX));
         }
     }

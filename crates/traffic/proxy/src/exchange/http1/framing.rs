@@ -72,6 +72,7 @@ impl Framing {
                 Self::Ended => return Ok(BodyItem::End),
                 Self::Length(0) => *self = Self::Ended,
                 Self::Chunk(0) => *self = Self::ChunkEnd,
+                // All other states need input.
                 _ if read.is_empty() => return Ok(BodyItem::More),
                 Self::Close => return Ok(BodyItem::Data(std::mem::take(read))),
                 Self::Length(left) => {
@@ -360,15 +361,24 @@ mod tests {
         /// A body decodes to the same data however it is split.
         #[test]
         fn pieces_make_no_difference(
-            chunks in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 1..300), 0..6),
+            chunks in
+                proptest::collection::vec(proptest::collection::vec(any::<u8>(), 1..300), 0..6),
             at_a_time in 1_usize..400,
         ) {
             let mut sent = Vec::new();
             for chunk in &chunks {
-                sent.extend(format!("{:x}\r\n", chunk.len()).bytes().chain(chunk.iter().copied()).chain(*b"\r\n"));
+                sent.extend(
+                    format!("{:x}\r\n", chunk.len())
+                        .bytes()
+                        .chain(chunk.iter().copied())
+                        .chain(*b"\r\n"),
+                );
             }
             sent.extend(b"0\r\n\r\nrest");
-            prop_assert_eq!(body(Framing::Size, &sent, at_a_time), Ok((chunks.concat(), 0, b"rest".to_vec())));
+            prop_assert_eq!(
+                body(Framing::Size, &sent, at_a_time),
+                Ok((chunks.concat(), 0, b"rest".to_vec()))
+            );
         }
     }
 }

@@ -142,7 +142,10 @@ mod tests {
         #![proptest_config(twinsite_fuzz::config())]
 
         #[test]
-        fn fuzz_answers(sent in twinsite_fuzz::mutated(ANSWERS.map(|answer| answer.as_bytes().to_vec()).into())) {
+        fn fuzz_answers(
+            sent in
+                twinsite_fuzz::mutated(ANSWERS.map(|answer| answer.as_bytes().to_vec()).into()),
+        ) {
             check_response(&sent);
         }
     }

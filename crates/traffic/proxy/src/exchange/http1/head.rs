@@ -87,9 +87,10 @@ fn parse<'a>(
             HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| ProtocolViolation::Head)?;
         let value = HeaderValue::from_maybe_shared(read.slice_ref(line.value))
             .map_err(|_| ProtocolViolation::Head)?;
-        if framing_headers.is_for_clients(&name, &value)
-            || status == StatusCode::SWITCHING_PROTOCOLS
-        {
+
+        // An upgrade keeps its hop-by-hop headers, because they name the new protocol.
+        let is_end_to_end = framing_headers.record(&name, &value);
+        if is_end_to_end || status == StatusCode::SWITCHING_PROTOCOLS {
             headers.append(name, value);
         }
     }
@@ -107,10 +108,12 @@ fn parse<'a>(
 
     let keeps_alive = framing != Framing::Close && framing_headers.keeps_alive(version);
     let mut response = Response::new(());
-    (*response.status_mut(), *response.headers_mut()) = (status, headers);
-    if let Some(reason) = parsed
-        .reason
-        .filter(|reason| Some(*reason) != status.canonical_reason())
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
+
+    // hyper writes the canonical reason itself, so only another one is stored.
+    if let Some(reason) = parsed.reason
+        && Some(reason) != status.canonical_reason()
         && let Ok(reason) = ReasonPhrase::try_from(reason.as_bytes())
     {
         response.extensions_mut().insert(reason);
@@ -144,7 +147,7 @@ struct FramingHeaders {
 impl FramingHeaders {
     /// Records framing and connection information from a header. Returns whether to forward the
     /// header.
-    fn is_for_clients(&mut self, name: &HeaderName, value: &HeaderValue) -> bool {
+    fn record(&mut self, name: &HeaderName, value: &HeaderValue) -> bool {
         match name.as_str() {
             "content-length" => {
                 let length = content_length(value.as_bytes());
@@ -182,8 +185,8 @@ impl FramingHeaders {
         version: Version,
         asked_for_head: bool,
     ) -> Result<Framing, ProtocolViolation> {
-        let has_none = [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&status);
-        if has_none || asked_for_head || status.is_informational() {
+        let has_no_body = [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&status);
+        if has_no_body || asked_for_head || status.is_informational() {
             return Ok(Framing::Ended);
         }
 

@@ -17,11 +17,11 @@ use twinsite_connector::Stream;
 
 /// Body parts up to this size are copied into the head buffer, because one write buffer is cheaper
 /// than two.
-const SMALL: usize = 2 * 1024;
+const COPIED_BYTES_MAX: usize = 2 * 1024;
 /// Size of a usual head. A new buffer would otherwise grow to it in seven steps.
-const HEAD_USUAL: usize = 1_000;
+const HEAD_BYTES_USUAL: usize = 1_000;
 /// A head buffer that has grown beyond this size is freed.
-const KEPT_MAX: usize = 16 * 1024;
+const KEPT_BYTES_MAX: usize = 16 * 1024;
 
 /// A request without its body.
 pub(crate) struct RequestHead<'a> {
@@ -67,7 +67,7 @@ impl RequestWriter {
     pub(super) fn begin(&mut self, request: &RequestHead<'_>, body: Option<RequestBody>) {
         let mut head = std::mem::take(&mut self.head);
         head.clear();
-        head.reserve(HEAD_USUAL);
+        head.reserve(HEAD_BYTES_USUAL);
         for part in [
             request.method.as_str(),
             " ",
@@ -94,6 +94,7 @@ impl RequestWriter {
             Some(Some(length)) => write!(head, "content-length: {length}\r\n\r\n"),
             Some(None) => head.write_all(b"transfer-encoding: chunked\r\n\r\n"),
         };
+
         let upload = body.as_ref().map(RequestBody::upload);
         *self = Self {
             head,
@@ -118,10 +119,10 @@ impl RequestWriter {
 
     /// Whether sending has finished or failed.
     pub(super) const fn is_over(&self) -> bool {
-        self.is_broken || (self.body.is_none() && !self.has_more() && !self.unflushed)
+        self.is_broken || (self.body.is_none() && !self.has_unwritten() && !self.unflushed)
     }
 
-    const fn has_more(&self) -> bool {
+    const fn has_unwritten(&self) -> bool {
         self.written < self.head.len() || !self.data.is_empty() || !self.tail.is_empty()
     }
 
@@ -142,25 +143,25 @@ impl RequestWriter {
     ) -> Poll<Result<(), SendError>> {
         loop {
             // The first body part is written together with the head.
-            if !self.has_more()
-                || (!self.has_begun && self.data.is_empty() && self.taken.is_empty())
-            {
-                self.take_of_body(cx).map_err(|error| {
-                    self.is_broken = true;
-                    SendError::Body(error)
-                })?;
+            let has_only_head = !self.has_begun && self.data.is_empty() && self.taken.is_empty();
+            let wants_data = !self.has_unwritten() || has_only_head;
+            if wants_data && let Err(error) = self.take_body_part(cx) {
+                self.is_broken = true;
+                return Poll::Ready(Err(SendError::Body(error)));
             }
 
             if self.is_broken {
                 return Poll::Ready(Ok(()));
             }
-            if !self.has_more() {
+
+            if !self.has_unwritten() {
                 let flushed = if self.unflushed {
                     ready!(Pin::new(&mut *stream).poll_flush(cx))
                 } else {
                     Ok(())
                 };
-                (self.unflushed, self.is_broken) = (false, flushed.is_err());
+                self.unflushed = false;
+                self.is_broken = flushed.is_err();
                 return if self.body.is_some() {
                     Poll::Pending
                 } else {
@@ -168,6 +169,8 @@ impl RequestWriter {
                 };
             }
 
+            // A failure after the first byte is no error, because the upstream may still have
+            // responded.
             match ready!(self.write(cx, stream)) {
                 Ok(count) => self.wrote(count),
                 Err(_) if !self.has_begun => return Poll::Ready(Err(SendError::Unsent)),
@@ -180,7 +183,7 @@ impl RequestWriter {
     }
 
     /// Takes the next body part from the client, if one has arrived.
-    fn take_of_body(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
+    fn take_body_part(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
         let Some(body) = &mut self.body else {
             return Ok(());
         };
@@ -215,7 +218,7 @@ impl RequestWriter {
             _ => b"",
         };
 
-        if data.len() <= SMALL {
+        if data.len() <= COPIED_BYTES_MAX {
             self.head.extend_from_slice(&data);
             self.head.extend_from_slice(std::mem::take(&mut self.tail));
             self.taken = if self.has_begun { Bytes::new() } else { data };
@@ -223,6 +226,7 @@ impl RequestWriter {
             self.data = data;
         }
 
+        // Until the first write, the body stays here, so that `take_back` can return it.
         if is_last && self.has_begun {
             self.body = None;
         }
@@ -244,7 +248,9 @@ impl RequestWriter {
     }
 
     fn wrote(&mut self, count: usize) {
-        (self.has_begun, self.unflushed, self.taken) = (true, true, Bytes::new());
+        self.has_begun = true;
+        self.unflushed = true;
+        self.taken = Bytes::new();
         if self.body.as_ref().is_some_and(Body::is_end_stream) {
             self.body = None;
         }
@@ -254,8 +260,10 @@ impl RequestWriter {
         let of_data = (count - of_head).min(self.data.len());
         drop(self.data.split_to(of_data));
         self.tail = &self.tail[count - of_head - of_data..];
-        if !self.has_more() && self.head.capacity() > KEPT_MAX {
-            (self.head, self.written) = (Vec::new(), 0);
+
+        if !self.has_unwritten() && self.head.capacity() > KEPT_BYTES_MAX {
+            self.head = Vec::new();
+            self.written = 0;
         }
     }
 }

@@ -18,7 +18,7 @@ const SEARCH_LENGTH: usize = 4;
 /// Number of clients with tunnels in a sample. The judgement only asks whether there are others.
 const TUNNEL_CLIENTS_MAX: usize = 8;
 /// Multiplier of Fibonacci hashing.
-const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
+const HASH_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 type Slot = Option<(OutcomeKey, OutcomeCounts)>;
 type TunnelCounts = Rc<RefCell<BTreeMap<IpAddr, u32>>>;
@@ -119,7 +119,7 @@ fn first_slot(OutcomeKey { scope, client }: OutcomeKey) -> usize {
         IpAddr::V4(address) => u64::from(address.to_bits()),
         IpAddr::V6(address) => (address.to_bits() >> 64) as u64 ^ address.to_bits() as u64,
     };
-    let hash = |value: u64| value.wrapping_mul(GOLDEN) >> 48;
+    let hash = |value: u64| value.wrapping_mul(HASH_MULTIPLIER) >> 48;
     (hash(scope) + hash(client) % SLOTS_OF_SCOPE) as usize
 }
 

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
 /// Number of seconds that are judged.
-const WINDOW: usize = 15;
+const WINDOW_SECONDS: usize = 15;
 /// Number of the newest seconds that show a recovery.
-const RECENT: usize = 5;
+const RECENT_SECONDS: usize = 5;
 /// A fault needs failures in this many different seconds.
 const FAILED_SECONDS_MIN: u32 = 5;
 /// Shortest time from the first to the last failure of a fault. A restart or a failover takes less.
@@ -68,10 +68,11 @@ impl OutcomeJudge {
 
     /// Adds the next second, and returns the oldest fault that lasts.
     pub(super) fn advance(&mut self, sample: OutcomeSample) -> Option<FailingScope> {
-        self.seconds.truncate(WINDOW - 1);
+        self.seconds.truncate(WINDOW_SECONDS - 1);
         self.seconds.push_front(sample);
         let silent = self.silent_scopes();
         let scopes = self.histories(&silent);
+
         let has_ended = |fault: &mut FailingScope| {
             scopes
                 .get(&fault.scope)
@@ -112,22 +113,23 @@ impl OutcomeJudge {
             if *balance < PROMPT_RESPONSES_MIN {
                 // The response to an unanswered request may still come, and is then no prompt one.
                 let unanswered = i64::from(counts[Outcome::Unanswered]);
-                *balance = if unanswered > 0 {
-                    (*balance).min(0) - unanswered
-                } else {
-                    *balance
-                } + i64::from(counts[Outcome::Served]);
+                if unanswered > 0 {
+                    *balance = (*balance).min(0) - unanswered;
+                }
+                *balance += i64::from(counts[Outcome::Served]);
             }
         }
 
         let mut scopes = totals(&self.seconds);
         scopes.retain(|scope, counts| {
-            counts[Outcome::Unanswered] / SILENCE_FACTOR >= counts.responses()
-                && self.prompt_responses.get(scope) >= Some(&PROMPT_RESPONSES_MIN)
+            let is_silent = counts[Outcome::Unanswered] / SILENCE_FACTOR >= counts.responses();
+            let was_prompt = self.prompt_responses.get(scope) >= Some(&PROMPT_RESPONSES_MIN);
+            is_silent && was_prompt
         });
         scopes.into_keys().collect()
     }
 
+    /// Sums the window by scope and client. Unanswered requests count only in `silent` scopes.
     fn histories(&self, silent: &BTreeSet<OutcomeScope>) -> BTreeMap<OutcomeScope, Clients> {
         let mut scopes = BTreeMap::<_, Clients>::new();
         for (age, sample) in self.seconds.iter().enumerate() {
@@ -142,7 +144,7 @@ impl OutcomeJudge {
                     .entry(identity(key.client))
                     .or_default();
                 history.window += counts;
-                if age < RECENT {
+                if age < RECENT_SECONDS {
                     history.recent += counts;
                 }
                 history.failed_seconds |= u32::from(counts.failures() > 0) << age;
@@ -236,8 +238,13 @@ fn is_failing(scope: OutcomeScope, clients: &Clients, served: &BTreeSet<IpAddr>)
     let seconds = failing
         .iter()
         .fold(0, |seconds, (_, history)| seconds | history.failed_seconds);
-    seconds.count_ones() >= FAILED_SECONDS_MIN
-        && seconds.ilog2() - seconds.trailing_zeros() >= SPAN_MIN
+    if seconds.count_ones() < FAILED_SECONDS_MIN {
+        return false;
+    }
+
+    let oldest_age = seconds.ilog2();
+    let newest_age = seconds.trailing_zeros();
+    oldest_age - newest_age >= SPAN_MIN
 }
 
 /// Whether a scope serves clients again, apart from one client or a small share.

@@ -65,10 +65,12 @@ impl OutcomeMonitor {
             }),
             OutcomeScope::Handshakes | OutcomeScope::Tunnels => true,
         });
+
         describe(judge.advance(sample)?, table, &routes)
     }
 }
 
+/// Returns the symptom and the remedy of a fault; `None` if its route or upstream is unknown.
 fn describe(
     fault: FailingScope,
     table: &RoutingTable,

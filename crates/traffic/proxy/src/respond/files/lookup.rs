@@ -13,6 +13,7 @@ use std::sync::LazyLock;
 const READ_BY_ALL: u32 = 0o004;
 /// The permission bit that lets all users enter a directory.
 const ENTERED_BY_ALL: u32 = 0o001;
+const YEAR_10000_UNIX_SECONDS: i64 = 253_402_300_800;
 
 /// A regular file or a directory, by its path without symbolic links.
 pub(super) struct Entry {
@@ -82,7 +83,7 @@ pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
         }
     }
 
-    let has_http_date = (0..253_402_300_800).contains(&metadata.mtime());
+    let has_http_date = (0..YEAR_10000_UNIX_SECONDS).contains(&metadata.mtime());
     Ok(Entry {
         path,
         is_directory: kind.is_dir(),
@@ -106,21 +107,24 @@ fn is_directory(root: &Path, path: &str) -> Option<bool> {
         }
     });
 
-    let metadata = metadata.inspect_err(|error| {
-        if !matches!(
-            error.kind(),
-            NotFound | NotADirectory | InvalidFilename | InvalidInput
-        ) && LOG.should_log()
-        {
-            tracing::warn!(
-                ?path,
-                %error,
-                "a route cannot test whether a file exists, and takes it for absent; put it \
-                 below the root, and let the node's user enter its directories"
-            );
-        }
-    });
-    metadata.ok().map(|metadata| metadata.is_dir())
+    let error = match metadata {
+        Ok(metadata) => return Some(metadata.is_dir()),
+        Err(error) => error,
+    };
+
+    let is_absent = matches!(
+        error.kind(),
+        NotFound | NotADirectory | InvalidFilename | InvalidInput
+    );
+    if !is_absent && LOG.should_log() {
+        tracing::warn!(
+            ?path,
+            %error,
+            "a route cannot test whether a file exists, and takes it for absent; put it \
+             below the root, and let the node's user enter its directories"
+        );
+    }
+    None
 }
 
 /// A root, and a decoded path below it.

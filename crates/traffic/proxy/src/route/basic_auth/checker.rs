@@ -18,7 +18,7 @@ const WAIT_MAX: Duration = Duration::from_mins(1);
 /// Minimum number of results of each kind that a node remembers. The maximum is twice as many.
 const RESULTS_KEPT: usize = 50_000;
 /// Time after its last wrong password for which a client's failures count.
-const FAILURES_LAST: Duration = Duration::from_mins(10);
+const FAILURE_LIFETIME: Duration = Duration::from_mins(10);
 /// The different wrong passwords that show guessing: of one client, or of all in the last minute.
 const GUESSES_MIN: u32 = 10;
 /// Time for which the alarm outlasts the last guess.
@@ -134,7 +134,8 @@ impl PasswordChecker {
                 .result
                 .subscribe();
 
-            if !std::mem::replace(&mut queue.is_running, true) {
+            if !queue.is_running {
+                queue.is_running = true;
                 let this = Arc::clone(self);
                 drop(tokio::task::spawn_blocking(move || {
                     while this.run_next().is_some() {}
@@ -150,20 +151,23 @@ impl PasswordChecker {
             result,
         };
         let result = tokio::time::timeout(WAIT_MAX, waiter.result.wait_for(Option::is_some)).await;
-        *result
-            .inspect_err(|_| checks("timeout").increment(1))
-            .ok()?
-            .ok()?
+        let Ok(received) = result else {
+            checks("timeout").increment(1);
+            return None;
+        };
+        *received.ok()?
     }
 
     /// Runs the most urgent check. It blocks. Returns `None` if no check waits.
     fn run_next(&self) -> Option<()> {
         let (key, client, login) = self.queue.lock().next()?;
-        let is_right = self.is_accepted(&login) || {
-            let is_right = login.verify();
+
+        // Another check may have accepted the same password while this one waited.
+        let mut is_right = self.is_accepted(&login);
+        if !is_right {
+            is_right = login.verify();
             checks(if is_right { "right" } else { "wrong" }).increment(1);
-            is_right
-        };
+        }
 
         let mut queue = self.queue.lock();
         if is_right {
@@ -192,6 +196,8 @@ impl PasswordChecker {
         let mut recent: Vec<_> = recent
             .map(|(client, (count, _))| (*count >= GUESSES_MIN, *client))
             .collect();
+
+        // Without a single guesser, many clients that fail together count as guessing.
         if recent.iter().any(|(is_guesser, _)| *is_guesser) {
             recent.retain(|(is_guesser, _)| *is_guesser);
         } else if recent.len() < GUESSES_MIN as usize {
@@ -221,7 +227,7 @@ impl Queue {
     /// ends.
     fn next(&mut self) -> Option<(Key, ClientKey, Arc<Login>)> {
         self.failures
-            .retain(|_, (_, at)| at.elapsed() < FAILURES_LAST);
+            .retain(|_, (_, at)| at.elapsed() < FAILURE_LIFETIME);
         let rank = |check: &Check| {
             (
                 self.failures

@@ -10,79 +10,87 @@ impl RoutingTable {
     /// whether and when they resolve those, so no reading may leave the route's paths, or enter
     /// closed ones.
     #[cold]
-    pub(crate) fn passes_dots(&self, place: usize, facts: &MatchInput<'_>) -> bool {
-        let own = &self.routes[place];
-        let leads_up = has_segment(facts.uri.path(), &[".."]);
+    pub(crate) fn passes_dots(&self, route_index: usize, input: &MatchInput<'_>) -> bool {
+        let own = &self.routes[route_index];
+        let leads_up = has_segment(input.uri.path(), &[".."]);
         let mut of_host = self
             .routes
             .iter()
             .enumerate()
-            .filter(|(_, route)| route.has_host(facts.host.name()));
-        own.files.is_none()
-            && own.own_answer.is_none()
-            && own.rewrites.is_empty()
+            .filter(|(_, route)| route.has_host(input.host.name()));
+
+        let forwards_unchanged =
+            own.files.is_none() && own.direct_response.is_none() && own.rewrites.is_empty();
+        forwards_unchanged
             && !of_host.any(|(index, route)| {
-                route.reads_path && (route.is_closed || (leads_up && index <= place))
+                let may_be_bypassed = route.is_closed || (leads_up && index <= route_index);
+                route.reads_path && may_be_bypassed
             })
     }
 
     /// Returns an earlier closed route that matches another reading of the request's path.
-    pub(super) fn closed_before(&self, place: usize, facts: &MatchInput<'_>) -> Option<usize> {
-        let earlier = &self.routes[..place];
-        let own = &self.routes[place];
+    pub(super) fn closed_before(
+        &self,
+        route_index: usize,
+        input: &MatchInput<'_>,
+    ) -> Option<usize> {
+        let earlier = &self.routes[..route_index];
+        let own = &self.routes[route_index];
         if !earlier.iter().any(|route| route.is_closed) {
             return None;
         }
-        let Some(targets) = other_targets(facts, &own.rewrites) else {
-            facts.memo.is_unanswerable.set(true);
+        let Some(targets) = other_targets(input, &own.rewrites) else {
+            input.memo.is_unanswerable.set(true);
             return None;
         };
 
-        let captures = facts.memo.captures.take();
+        // The tests below overwrite the groups of `path_regex`, which the matched route may need.
+        let captures = input.memo.captures.take();
         let closed = targets.iter().find_map(|target| {
-            let facts = facts.with_uri(target);
+            let input = input.with_uri(target);
             let takes =
-                |route: &Route| route.is_for(facts.host.name(), target.path(), &facts, &facts);
+                |route: &Route| route.is_for(input.host.name(), target.path(), &input, &input);
             earlier
                 .iter()
                 .position(|route| route.is_closed && takes(route))
-                .or_else(|| closed_alias(earlier, own, &facts))
+                .or_else(|| closed_alias(earlier, own, &input))
         });
-        let closed = closed.or_else(|| closed_alias(earlier, own, facts));
+        let closed = closed.or_else(|| closed_alias(earlier, own, input));
+
         if closed.is_none() {
-            facts.memo.captures.replace(captures);
+            input.memo.captures.replace(captures);
         }
         closed
     }
 }
 
 /// Returns an earlier closed route that matches another name of the page that `own` would serve.
-fn closed_alias(earlier: &[Route], own: &Route, facts: &MatchInput<'_>) -> Option<usize> {
+fn closed_alias(earlier: &[Route], own: &Route, input: &MatchInput<'_>) -> Option<usize> {
     // A route that responds itself serves no closed page. It may redirect `/board` to `/board/`.
-    if own.own_answer.is_some()
-        || !facts.uri.path().starts_with('/')
+    if own.direct_response.is_some()
+        || !input.uri.path().starts_with('/')
         || !earlier.iter().any(|route| route.closes_paths)
     {
         return None;
     }
 
     let aliases = Aliases::of(
-        facts.normal_path(),
+        input.normal_path(),
         own.files.as_ref().map(|files| &files.spec),
     );
     let target = |stem: &str, ending: &str| {
-        let target = with_path(facts.uri, encode_path(&[stem, ending].concat()));
+        let target = with_path(input.uri, encode_path(&[stem, ending].concat()));
         if target.is_none() {
-            facts.memo.is_unanswerable.set(true);
+            input.memo.is_unanswerable.set(true);
         }
         target
     };
 
     let takes = |route: &Route, alias: &MatchInput<'_>| {
-        route.is_for(facts.host.name(), alias.uri.path(), facts, alias)
+        route.is_for(input.host.name(), alias.uri.path(), input, alias)
     };
     let takes_path = |route: &Route, stem: &str, ending: &str| {
-        target(stem, ending).is_some_and(|uri| takes(route, &facts.with_uri(&uri)))
+        target(stem, ending).is_some_and(|uri| takes(route, &input.with_uri(&uri)))
     };
     let mut names = aliases
         .stems
@@ -90,7 +98,7 @@ fn closed_alias(earlier: &[Route], own: &Route, facts: &MatchInput<'_>) -> Optio
         .flat_map(|stem| aliases.endings.iter().map(move |ending| (*stem, &**ending)));
 
     names.find_map(|(stem, ending)| {
-        let is_own = facts.normal_path().strip_prefix(stem) == Some(ending);
+        let is_own = input.normal_path().strip_prefix(stem) == Some(ending);
         if is_own || !(stem.starts_with('/') || ending.starts_with('/')) {
             return None;
         }
@@ -108,7 +116,7 @@ fn closed_alias(earlier: &[Route], own: &Route, facts: &MatchInput<'_>) -> Optio
                 && !takes_path(route, stem, "/-")
         };
         let uri = target(stem, ending)?;
-        let alias = facts.with_uri(&uri);
+        let alias = input.with_uri(&uri);
 
         // The last test leaves the groups of `path_regex` for the route.
         earlier.iter().position(|route| {

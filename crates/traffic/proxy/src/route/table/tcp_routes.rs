@@ -18,13 +18,13 @@ pub(crate) struct TcpRoute {
     pub(crate) id: u64,
     server_names: Vec<HostPattern>,
     pub(crate) selection: Selection,
-    pub(crate) tally: Arc<RequestStats>,
+    pub(crate) stats: Arc<RequestStats>,
     /// Limits the warnings about clients that get no upstream.
     pub(crate) failure_log: LogThrottle,
 }
 
 impl TcpRoute {
-    pub(super) fn new(spec: &TcpRouteSpec, selection: Selection, tally: Arc<RequestStats>) -> Self {
+    pub(super) fn new(spec: &TcpRouteSpec, selection: Selection, stats: Arc<RequestStats>) -> Self {
         Self {
             spec: Arc::new(spec.clone()),
             id: rendezvous::score(spec.name.as_str(), &[]),
@@ -37,7 +37,7 @@ impl TcpRoute {
                 is_primary_only: spec.primary_only,
                 ..selection
             },
-            tally,
+            stats,
             failure_log: LogThrottle::new(),
         }
     }
@@ -52,14 +52,13 @@ impl TcpRoute {
 
         // An authority validates the names for which the nodes themselves need a certificate.
         let is_validation = self.spec.tls == Some(TlsMode::Terminate) && offers(ACME_TLS);
-        (self.server_names.is_empty() || hello.server_name.as_ref().is_some_and(has_name))
-            && (self.spec.alpn.is_empty()
-                || self
-                    .spec
-                    .alpn
-                    .iter()
-                    .any(|protocol| offers(protocol.as_bytes())))
-            && !is_validation
+
+        let matches_name =
+            self.server_names.is_empty() || hello.server_name.as_ref().is_some_and(has_name);
+        let alpn = &self.spec.alpn;
+        let matches_alpn =
+            alpn.is_empty() || alpn.iter().any(|protocol| offers(protocol.as_bytes()));
+        matches_name && matches_alpn && !is_validation
     }
 }
 

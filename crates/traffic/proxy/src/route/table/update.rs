@@ -84,6 +84,7 @@ impl RoutingTable {
         }
     }
 
+    /// Returns a copy with the verdicts of `state`, and the indices of the affected upstreams.
     fn with_verdicts(&self, state: &State) -> (Self, BTreeSet<usize>) {
         let mut table = self.clone();
         let mut affected = BTreeSet::new();
@@ -108,18 +109,18 @@ impl RoutingTable {
             }
         }
 
-        for (_, new) in self
-            .sets
-            .iter()
-            .zip(&table.sets)
-            .filter(|(old, new)| !Arc::ptr_eq(old, new) && old.is_all_bad() != new.is_all_bad())
-        {
-            affected.extend(new.members());
+        // When a set loses its last usable member or regains one, all members' alternatives change.
+        for (old, new) in self.sets.iter().zip(&table.sets) {
+            if !Arc::ptr_eq(old, new) && old.is_all_bad() != new.is_all_bad() {
+                affected.extend(new.members());
+            }
         }
 
         (table, affected)
     }
 
+    /// Builds the table for a new specification. Upstreams keep their load and slots by name,
+    /// because running requests still count in them.
     fn rebuilt(&self, state: &State, spec: &ClusterSpec, stats: &TableStats) -> Self {
         let upstream = |(index, of): (usize, &UpstreamSpec)| Upstream {
             index,
@@ -143,7 +144,7 @@ impl RoutingTable {
                 .upstream(&of.name)
                 .map(|known| Arc::clone(&known.load))
                 .unwrap_or_default(),
-            tally: stats.upstreams.of(of.name.as_str(), stats.cores),
+            stats: stats.upstreams.of(of.name.as_str(), stats.cores),
         };
 
         let mut upstreams: Vec<_> = spec.upstreams.iter().enumerate().map(upstream).collect();
@@ -157,9 +158,10 @@ impl RoutingTable {
             .map(|upstream| state.verdict(&upstream.name))
             .collect();
 
+        // Routes with the same list of upstreams share one set. An empty list means all HTTP
+        // upstreams.
         let mut sets = Vec::new();
         let mut set_numbers = BTreeMap::new();
-
         let mut selection = |names: &Vec<UpstreamName>, balance| {
             let set = *set_numbers.entry(names.clone()).or_insert_with(|| {
                 let members: Vec<usize> = if names.is_empty() {
@@ -187,14 +189,17 @@ impl RoutingTable {
             }
         };
 
-        let tally = |name: &RouteName| stats.routes.of(name.as_str(), stats.cores);
-        let route =
-            |of: &RouteSpec| Route::new(of, selection(&of.upstreams, of.balance), tally(&of.name));
+        let stats_of = |name: &RouteName| stats.routes.of(name.as_str(), stats.cores);
+        let route = |of: &RouteSpec| {
+            Route::new(of, selection(&of.upstreams, of.balance), stats_of(&of.name))
+        };
         let routes: Arc<[Route]> = spec.routes.iter().map(route).collect();
         let tcp_route = |of: &TcpRouteSpec| {
-            TcpRoute::new(of, selection(&of.upstreams, of.balance), tally(&of.name))
+            TcpRoute::new(of, selection(&of.upstreams, of.balance), stats_of(&of.name))
         };
         let tcp_routes = spec.tcp_routes.iter().map(tcp_route).collect();
+
+        // Drop the statistics of removed routes and upstreams.
         let route_names = spec
             .tcp_routes
             .iter()
@@ -209,7 +214,7 @@ impl RoutingTable {
             .collect();
         stats.upstreams.keep(|name| upstream_names.contains(name));
 
-        let silence_min = routes.iter().map(|route| route.body_idle_timeout).min();
+        let body_idle_timeout_min = routes.iter().map(|route| route.body_idle_timeout).min();
         let unhealthy = (0..upstreams.len()).filter(|index| verdicts[*index] == Verdict::Unhealthy);
 
         Self {
@@ -227,7 +232,7 @@ impl RoutingTable {
             sets,
             limits: spec.proxy.clone(),
             health: spec.health.clone(),
-            silence_min: silence_min.unwrap_or(spec.proxy.keep_alive_timeout.0),
+            body_idle_timeout_min: body_idle_timeout_min.unwrap_or(spec.proxy.keep_alive_timeout.0),
             tls_ports: Arc::new(
                 spec.floating_ips
                     .iter()
@@ -315,13 +320,18 @@ mod tests {
 
         #[test]
         fn an_updated_table_equals_a_new_one(
-            batches in prop::collection::vec(prop::collection::vec((0..6_usize, 0..5_u8), 1..6), 1..20),
+            batches in
+                prop::collection::vec(prop::collection::vec((0..6_usize, 0..5_u8), 1..6), 1..20),
         ) {
             let mut state = state(6, &[&[], &[4, 0, 2, 1], &[5]]);
             let mut table = build(&state);
             for batch in batches {
                 for (number, change) in batch {
-                    let drain = Drain { since: WallTime(0), by: String::new(), deadline: None };
+                    let drain = Drain {
+                        since: WallTime(0),
+                        by: String::new(),
+                        deadline: None,
+                    };
                     match change {
                         0 => set_verdict(&mut state, number, Verdict::Healthy),
                         1 | 2 => set_verdict(&mut state, number, Verdict::Unhealthy),
@@ -329,12 +339,23 @@ mod tests {
                         _ => drop(state.drains.remove(&name(number))),
                     }
                 }
-                let (update, new) = (table.updated(&state, &TableStats::default()), build(&state));
+                let update = table.updated(&state, &TableStats::default());
+                let new = build(&state);
                 prop_assert_eq!(&update.table.unhealthy, &new.unhealthy);
                 for route in new.routes.iter() {
-                    prop_assert!(update.table.tiers(&route.selection, None).eq(new.tiers(&route.selection, None)));
-                    for upstream in new.upstreams.iter().filter(|it| new.of_route(route, &it.name).is_some()) {
-                        let is_same = table.keeps_rooms(route, upstream) == new.keeps_rooms(route, upstream);
+                    prop_assert!(
+                        update
+                            .table
+                            .tiers(&route.selection, None)
+                            .eq(new.tiers(&route.selection, None))
+                    );
+                    for upstream in new
+                        .upstreams
+                        .iter()
+                        .filter(|it| new.of_route(route, &it.name).is_some())
+                    {
+                        let is_same =
+                            table.keeps_rooms(route, upstream) == new.keeps_rooms(route, upstream);
                         prop_assert!(is_same || update.affected.contains(&upstream.index));
                     }
                 }

@@ -358,8 +358,8 @@ async fn the_head_limit_applies_to_http2_upstreams() {
         (20_000, "larger than proxy.head_bytes_max"),
     ] {
         let bench = TestProxy::with(&[("one", one)], |spec| {
-            (spec.upstreams[0].protocol, spec.proxy.head_bytes_max) =
-                (UpstreamProtocol::H2c, limit);
+            spec.upstreams[0].protocol = UpstreamProtocol::H2c;
+            spec.proxy.head_bytes_max = limit;
         })
         .await;
         let answer = ask(bench.own, &get("/web/")).await;

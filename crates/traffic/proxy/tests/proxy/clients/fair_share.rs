@@ -48,7 +48,8 @@ async fn proxy(change: impl FnOnce(&mut ProxySpec)) -> TestProxy {
     });
 
     TestProxy::with(&[("one", upstream.await)], |spec| {
-        (spec.proxy.connections_max, spec.proxy.idle_per_upstream_max) = (MAX, 0);
+        spec.proxy.connections_max = MAX;
+        spec.proxy.idle_per_upstream_max = 0;
         change(&mut spec.proxy);
     })
     .await
@@ -123,9 +124,9 @@ async fn a_proxy_in_front_counts_by_its_clients() {
         let front = vec!["127.0.0.2/32".parse().unwrap()];
         let proxy = proxy(|it| {
             if has_header {
-                it.proxy_protocol_from = front
+                it.proxy_protocol_from = front;
             } else {
-                it.trusted_proxies = front
+                it.trusted_proxies = front;
             }
         })
         .await;

@@ -37,11 +37,12 @@ async fn proxy() -> TestProxy {
     TestProxy::with(
         &[("one", upstream.await), ("full", reserved_address())],
         |spec| {
-            (spec.proxy.connections_max, spec.proxy.body_bytes_max) = (1_000, 0);
+            spec.proxy.connections_max = 1_000;
+            spec.proxy.body_bytes_max = 0;
             spec.upstreams[1].connections_max = Some(0);
             for route in &mut spec.routes {
-                (route.upstreams, route.compress) =
-                    (vec!["one".parse().unwrap()], vec![Compression::Zstd]);
+                route.upstreams = vec!["one".parse().unwrap()];
+                route.compress = vec![Compression::Zstd];
             }
 
             for route in [
@@ -132,7 +133,8 @@ async fn unread_http2_uploads_are_limited() {
 #[tokio::test]
 async fn an_upload_that_had_to_wait_arrives_whole() {
     let proxy = TestProxy::with(&[("one", upstream("one").await)], |spec| {
-        (spec.proxy.body_bytes_max, spec.upstreams[0].connections_max) = (0, Some(1));
+        spec.proxy.body_bytes_max = 0;
+        spec.upstreams[0].connections_max = Some(1);
     })
     .await;
     let occupant = websocket(proxy.own, "/web/").await;
@@ -202,7 +204,7 @@ async fn unread_responses_and_tunnels_slow_their_client_down_and_stay_open() {
 #[tokio::test]
 async fn a_finished_upload_counts_only_with_the_buffer_that_remains() {
     let proxy = TestProxy::with(&[("one", upstream("one").await)], |spec| {
-        spec.proxy.connections_max = 1_000
+        spec.proxy.connections_max = 1_000;
     })
     .await;
     let upload = format!(

@@ -96,7 +96,8 @@ impl TestProxy {
             .collect();
         let count = specs.len();
         self.change(|spec, _| {
-            (spec.certificates, spec.floating_ips[0].tls_ports) = (specs, vec![port]);
+            spec.certificates = specs;
+            spec.floating_ips[0].tls_ports = vec![port];
         });
 
         let proxy = self.proxy.clone();

@@ -3,9 +3,9 @@
 use super::files::serving;
 use crate::fixture::{TestProxy, ask, get};
 
-const ROUTES: &str = "{ name = 'a', hosts = ['intern.example.org'], respond.status = 403 }, { name = 'b', \
-     match.headers.Host = 'staff.example.org', respond.status = 403 }, { name = 'c', path = \
-     '/mgmt/admin/*', normalize_path = true, respond.status = 403 }, { name = 'd', path = \
+const ROUTES: &str = "{ name = 'a', hosts = ['intern.example.org'], respond.status = 403 }, { \
+     name = 'b', match.headers.Host = 'staff.example.org', respond.status = 403 }, { name = 'c', \
+     path = '/mgmt/admin/*', normalize_path = true, respond.status = 403 }, { name = 'd', path = \
      '/app/private/*', respond.status = 403 }, { name = 'e', match.paths = ['/admin/*'], \
      respond.status = 403 }, { name = 'f', match.path_regex = '^/a/metrics$', respond.status = \
      403 }, { name = 'g', path = '/caf%c3%a9', respond.status = 403 }, { name = 'management', \

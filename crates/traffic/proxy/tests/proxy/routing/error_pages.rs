@@ -29,8 +29,8 @@ async fn a_route_replaces_its_errors() {
         std::fs::write(folder.path().join(name), name).unwrap();
     }
 
-    let routes = "{ name = 'a', path = '/text', error_pages = [{ on = ['404'] }, { status = 503, body = \
-         '{status} {reason}', headers.Retry-After = '10' }] }, { name = 'b', path = \
+    let routes = "{ name = 'a', path = '/text', error_pages = [{ on = ['404'] }, { status = \
+         503, body = '{status} {reason}', headers.Retry-After = '10' }] }, { name = 'b', path = \
          '/maintenance', respond.status = 503, PAGES }, { name = 'c', path = '/missing', \
          files.root = 'ROOT', PAGES }, { name = 'd', PAGES }";
 

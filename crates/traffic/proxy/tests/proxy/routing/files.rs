@@ -256,8 +256,8 @@ async fn an_application_gets_edits_compression_and_the_access_log() {
 
 #[tokio::test]
 async fn a_request_without_a_file_reaches_the_upstream_with_its_body() {
-    let routes = "{ name = 'files', match.file = { root = ROOT, try_files = ['{path}'] }, files.root = \
-         ROOT }, { name = 'rest' }";
+    let routes = "{ name = 'files', match.file = { root = ROOT, try_files = ['{path}'] }, \
+         files.root = ROOT }, { name = 'rest' }";
     let (proxy, _folder) = serving(routes).await;
     assert_eq!(
         status_and_body(&ask(proxy.own, &get("/app.js")).await),

@@ -8,8 +8,8 @@ use tokio::io::AsyncWriteExt;
 
 #[tokio::test]
 async fn only_a_normalised_route_ignores_case() {
-    let routes = "{ name = 'closed', path = '/metrics', normalize_path = true, respond.status = 404 }, { \
-         name = 'literal', path = '/status', respond.status = 404 }, { name = 'rest' }";
+    let routes = "{ name = 'closed', path = '/metrics', normalize_path = true, respond.status = \
+         404 }, { name = 'literal', path = '/status', respond.status = 404 }, { name = 'rest' }";
     let proxy = with_routes(&[("one", upstream("one").await)], routes).await;
     for path in ["/metrics", "/METRICS", "/%6Detrics", "//metrics"] {
         assert!(
@@ -223,7 +223,8 @@ async fn a_bad_status_or_a_slow_response_ejects() {
         )
         .await;
         proxy.change(|spec, _| {
-            (spec.health.eject_after, spec.health.eject_for.0) = (2, crate::fixture::SOON)
+            spec.health.eject_after = 2;
+            spec.health.eject_for.0 = crate::fixture::SOON;
         });
         for status in ["503", "503", third] {
             assert_eq!(&ask(proxy.own, &get("/")).await[9..12], status, "{keys}");

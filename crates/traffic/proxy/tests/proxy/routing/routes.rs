@@ -12,7 +12,7 @@ use twinsite_model::spec::{ClusterSpec, RouteSpec};
 async fn with_route(upstreams: &[(&'static str, SocketAddr)], written: &str) -> TestProxy {
     let route: RouteSpec = toml::from_str(written).unwrap();
     TestProxy::with(upstreams, |spec: &mut ClusterSpec| {
-        spec.routes.insert(0, route)
+        spec.routes.insert(0, route);
     })
     .await
 }
@@ -25,7 +25,7 @@ pub(crate) async fn with_routes(
     let mut written: BTreeMap<String, Vec<RouteSpec>> =
         toml::from_str(&format!("routes = [{tables}]")).unwrap();
     TestProxy::with(upstreams, |spec| {
-        spec.routes = written.remove("routes").unwrap()
+        spec.routes = written.remove("routes").unwrap();
     })
     .await
 }

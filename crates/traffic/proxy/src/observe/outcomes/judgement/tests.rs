@@ -88,7 +88,7 @@ fn two_clients_show_a_failing_upstream_beside_a_working_one() {
     assert_eq!(begins(&mut judge, &traffic), Some((11, WEB, ErrorStatus)));
     assert_eq!(
         ends(&mut judge, &[]),
-        Some(WINDOW),
+        Some(WINDOW_SECONDS),
         "without requests, the evidence expires"
     );
 }
@@ -138,7 +138,7 @@ fn one_client_cannot_prolong_a_fault() {
             &mut judge,
             &[(WEB, 1, ErrorStatus, 100), (WEB, 2, Served, 1)]
         ),
-        Some(RECENT)
+        Some(RECENT_SECONDS)
     );
 }
 
