@@ -17,25 +17,25 @@ use std::time::Instant;
 use tokio_util::io::poll_read_buf;
 
 /// Maximum unanswered commands per client. Reading resumes when some are answered.
-const OPEN_MAX: u64 = 10_000;
+const UNANSWERED_MAX: u64 = 10_000;
 /// Bytes of unread replies at which the endpoint stops reading a client's commands.
-const UNTAKEN_MAX: usize = 1024 * 1024;
+const UNREAD_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum size of a command. A session has a few kilobytes.
 const COMMAND_BYTES_MAX: usize = 16 * 1024 * 1024;
 const READ_BYTES: usize = 16 * 1024;
 /// Batch size at which commands are forwarded without waiting for the rest of the read.
-const TOGETHER_BYTES: usize = 16 * 1024;
+const BATCH_BYTES: usize = 16 * 1024;
 
 /// Serves a client until it disconnects.
 pub(crate) async fn serve(
     (from, to): (ClientReader, ClientWriter),
-    lanes: Rc<ServerConnections>,
+    servers: Rc<ServerConnections>,
     id: u64,
 ) {
     let outbox = Rc::new(Outbox::new(to));
     let mut client = Client {
         from,
-        dispatcher: Dispatcher::new(lanes, Rc::clone(&outbox), id),
+        dispatcher: Dispatcher::new(servers, Rc::clone(&outbox), id),
         outbox,
         held: None,
         input: BytesMut::new(),
@@ -49,7 +49,7 @@ pub(crate) async fn serve(
 
 /// Commands at the start of the input buffer that can be forwarded as one batch.
 struct CommandBatch {
-    came: Instant,
+    received_at: Instant,
     bytes: usize,
     commands: usize,
 }
@@ -69,12 +69,14 @@ struct Client {
 }
 
 impl Client {
+    /// Writes replies and reads commands. Ready when the connection must close.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             if self.outbox.poll_write(cx).is_err() {
                 return Poll::Ready(());
             }
 
+            // The held command is held again if earlier replies are still missing.
             if let Some((message, class)) = self.held.take() {
                 self.take(message, class, Instant::now());
                 if self.held.is_none() {
@@ -85,6 +87,8 @@ impl Client {
 
             self.outbox
                 .register_waker(cx.waker(), self.ended || !self.has_room());
+
+            // A client that has closed its side still gets its replies.
             if self.ended {
                 let is_done = self.outbox.open() == 0 && self.outbox.waiting() == 0;
                 return if is_done {
@@ -114,93 +118,100 @@ impl Client {
     }
 
     fn has_room(&self) -> bool {
-        self.outbox.open() < OPEN_MAX && self.outbox.waiting() < UNTAKEN_MAX && self.held.is_none()
+        self.outbox.open() < UNANSWERED_MAX
+            && self.outbox.waiting() < UNREAD_BYTES_MAX
+            && self.held.is_none()
     }
 
     /// Processes all buffered commands. One read may slightly exceed the limit of unanswered
     /// commands.
     fn take_all(&mut self) {
-        let mut together = CommandBatch {
-            came: Instant::now(),
+        let mut batch = CommandBatch {
+            received_at: Instant::now(),
             bytes: 0,
             commands: 0,
         };
 
         while !self.ended && self.held.is_none() {
-            match self.take_next(&mut together) {
+            match self.take_next(&mut batch) {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(RespError(problem)) => {
-                    self.submit_batch(&mut together);
+                    self.submit_batch(&mut batch);
                     self.dispatcher
                         .reject(&format!("Protocol error: {problem}"));
                     self.ended = true;
                 }
             }
         }
-        self.submit_batch(&mut together);
+        self.submit_batch(&mut batch);
     }
 
-    /// Processes the next command, if it is complete.
-    fn take_next(&mut self, together: &mut CommandBatch) -> Result<bool, RespError> {
-        let rest = &self.input[together.bytes..];
-        if !self.too_large
+    /// Processes the next command. Returns false if it is incomplete.
+    fn take_next(&mut self, batch: &mut CommandBatch) -> Result<bool, RespError> {
+        let rest = &self.input[batch.bytes..];
+        let is_inline = !self.too_large
             && self.scanner.is_new()
-            && rest.first().is_some_and(|first| *first != b'*')
-        {
-            self.submit_batch(together);
+            && rest.first().is_some_and(|first| *first != b'*');
+        if is_inline {
+            self.submit_batch(batch);
             let Some(message) = self.next_line()? else {
                 return Ok(false);
             };
-            let way = classify(CommandArguments::of(&message));
-            self.take(message, way, together.came);
+            let class = classify(CommandArguments::of(&message));
+            self.take(message, class, batch.received_at);
             return Ok(true);
         }
 
         let Some(length) = self.scanner.scan(rest)? else {
+            // An oversized command is discarded as it arrives, and rejected at its end.
             if self.too_large || rest.len() > COMMAND_BYTES_MAX {
-                self.submit_batch(together);
+                self.submit_batch(batch);
                 self.too_large = true;
                 self.input.advance(self.scanner.forget());
             }
             return Ok(false);
         };
-        if std::mem::take(&mut self.too_large) || length > COMMAND_BYTES_MAX {
-            self.submit_batch(together);
+
+        let was_discarded = std::mem::take(&mut self.too_large);
+        if was_discarded || length > COMMAND_BYTES_MAX {
+            self.submit_batch(batch);
             self.input.advance(length);
             self.dispatcher.reject("twinsite: the command is too large");
             return Ok(true);
         }
 
-        let way = classify(CommandArguments::of(&rest[..length]));
-        if way == CommandClass::Repeatable && self.dispatcher.forwards() {
-            together.bytes += length;
-            together.commands += 1;
-            if self.dispatcher.server.has_stale_cache() || together.bytes >= TOGETHER_BYTES {
-                self.submit_batch(together);
+        // A batch may be resent, so it has only repeatable commands. Any other command ends it,
+        // which keeps the order.
+        let class = classify(CommandArguments::of(&rest[..length]));
+        if class == CommandClass::Repeatable && self.dispatcher.forwards() {
+            batch.bytes += length;
+            batch.commands += 1;
+            if self.dispatcher.server.has_stale_cache() || batch.bytes >= BATCH_BYTES {
+                self.submit_batch(batch);
             }
         } else {
-            self.submit_batch(together);
+            self.submit_batch(batch);
             let message = self.input.split_to(length).freeze();
-            self.take(message, way, together.came);
+            self.take(message, class, batch.received_at);
         }
 
         Ok(true)
     }
 
     /// Forwards the collected batch.
-    fn submit_batch(&mut self, together: &mut CommandBatch) {
-        let commands = std::mem::take(&mut together.commands);
+    fn submit_batch(&mut self, batch: &mut CommandBatch) {
+        let commands = std::mem::take(&mut batch.commands);
         if commands > 0 {
             let message = self
                 .input
-                .split_to(std::mem::take(&mut together.bytes))
+                .split_to(std::mem::take(&mut batch.bytes))
                 .freeze();
             self.dispatcher.server.submit(Request::new(
                 message,
                 commands,
                 false,
-                together.came,
+                batch.received_at,
                 &self.outbox,
             ));
         }
@@ -226,9 +237,10 @@ impl Client {
             .collect();
 
         // Reject cross-protocol requests from a browser, as Redis does.
-        if words.first().is_some_and(|word| {
+        let is_http = words.first().is_some_and(|word| {
             word.eq_ignore_ascii_case(b"POST") || word.eq_ignore_ascii_case(b"Host:")
-        }) {
+        });
+        if is_http {
             tracing::warn!(
                 "connection closed: it sent HTTP, possibly a cross-protocol attack through a \
                  browser"
@@ -240,12 +252,12 @@ impl Client {
     }
 
     /// Handles one command that is not part of a batch.
-    fn take(&mut self, message: Bytes, class: CommandClass, came: Instant) {
+    fn take(&mut self, message: Bytes, class: CommandClass, received_at: Instant) {
         if self.dispatcher.must_wait(class) {
             self.held = Some((message, class));
         } else {
-            self.dispatcher.take(message, class, came);
-            self.ended = self.dispatcher.session.leaves;
+            self.dispatcher.take(message, class, received_at);
+            self.ended = self.dispatcher.session.must_close;
         }
     }
 }

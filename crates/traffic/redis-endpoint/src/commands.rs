@@ -9,7 +9,7 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommandClass {
     /// Concerns the client's own connection, so the endpoint answers it.
-    Here(LocalCommand),
+    Local(LocalCommand),
     /// Idempotent: forwarded, and sent again if no reply arrived.
     Repeatable,
     /// Not known to be idempotent: forwarded at most once.
@@ -111,15 +111,15 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
             CommandClass::Once
         }
         b"PUBLISH" | b"SPUBLISH" => CommandClass::Publish,
-        b"AUTH" => CommandClass::Here(LocalCommand::Auth),
-        b"CLIENT" => CommandClass::Here(LocalCommand::Client),
-        b"COMMAND" => CommandClass::Here(LocalCommand::Command),
-        b"ECHO" => CommandClass::Here(LocalCommand::Echo),
-        b"HELLO" => CommandClass::Here(LocalCommand::Hello),
-        b"PING" => CommandClass::Here(LocalCommand::Ping),
-        b"QUIT" => CommandClass::Here(LocalCommand::Quit),
-        b"RESET" => CommandClass::Here(LocalCommand::Reset),
-        b"SELECT" => CommandClass::Here(LocalCommand::Select),
+        b"AUTH" => CommandClass::Local(LocalCommand::Auth),
+        b"CLIENT" => CommandClass::Local(LocalCommand::Client),
+        b"COMMAND" => CommandClass::Local(LocalCommand::Command),
+        b"ECHO" => CommandClass::Local(LocalCommand::Echo),
+        b"HELLO" => CommandClass::Local(LocalCommand::Hello),
+        b"PING" => CommandClass::Local(LocalCommand::Ping),
+        b"QUIT" => CommandClass::Local(LocalCommand::Quit),
+        b"RESET" => CommandClass::Local(LocalCommand::Reset),
+        b"SELECT" => CommandClass::Local(LocalCommand::Select),
         b"MULTI" => CommandClass::Transaction(TransactionCommand::Multi),
         b"EXEC" => CommandClass::Transaction(TransactionCommand::Exec),
         b"DISCARD" => CommandClass::Transaction(TransactionCommand::Discard),
@@ -169,18 +169,19 @@ fn is_next(arguments: &CommandArguments<'_>, word: &str) -> bool {
 /// invalid one at once.
 fn blocking_time(timeout: Option<&[u8]>, seconds: f64) -> Duration {
     let number = timeout.and_then(|text| std::str::from_utf8(text).ok()?.parse::<f64>().ok());
-    let time = number
-        .filter(|number| *number > 0.0)
-        .and_then(|number| Duration::try_from_secs_f64(number * seconds).ok());
-    time.unwrap_or(Duration::MAX)
+    match number {
+        Some(number) if number > 0.0 => {
+            Duration::try_from_secs_f64(number * seconds).unwrap_or(Duration::MAX)
+        }
+        _ => Duration::MAX,
+    }
 }
 
 /// Classifies `XREAD` or `XREADGROUP`, which block only with the option `BLOCK`.
 fn classify_stream_read(arguments: CommandArguments<'_>, once: bool) -> CommandClass {
     let mut options = arguments;
-    while let Some(option) = options
-        .next()
-        .filter(|option| !option.eq_ignore_ascii_case(b"STREAMS"))
+    while let Some(option) = options.next()
+        && !option.eq_ignore_ascii_case(b"STREAMS")
     {
         if option.eq_ignore_ascii_case(b"BLOCK") {
             let time = blocking_time(options.next(), 0.001);
@@ -191,6 +192,7 @@ fn classify_stream_read(arguments: CommandArguments<'_>, once: bool) -> CommandC
             };
         }
         if option.eq_ignore_ascii_case(b"GROUP") {
+            // Skip the names of the group and the consumer, which could look like options.
             options.nth(1);
         }
     }

@@ -18,7 +18,7 @@ pub(crate) struct ClientSession {
     pub(crate) protocol: Protocol,
     name: Vec<u8>,
     /// Whether the client has sent `QUIT`.
-    pub(crate) leaves: bool,
+    pub(crate) must_close: bool,
 }
 
 impl ClientSession {
@@ -32,13 +32,13 @@ impl ClientSession {
     /// Returns the reply to a local command.
     pub(crate) fn answer(
         &mut self,
-        here: LocalCommand,
+        command: LocalCommand,
         mut arguments: CommandArguments<'_>,
     ) -> Vec<u8> {
         arguments.next();
         let words: Vec<_> = arguments.collect();
 
-        match (here, &words[..]) {
+        match (command, &words[..]) {
             (LocalCommand::Ping, []) => b"+PONG\r\n".to_vec(),
             (LocalCommand::Ping | LocalCommand::Echo, [text]) => bulk(text),
             // The endpoint authenticates to the server itself. Its clients are on this machine, and
@@ -46,18 +46,22 @@ impl ClientSession {
             (LocalCommand::Auth, [_] | [_, _]) => ok(),
             (LocalCommand::Select, [index]) => self.select(index),
             (LocalCommand::Hello, options) => self.hello(options),
-            (LocalCommand::Client, [what, rest @ ..]) => {
-                self.client(&what.to_ascii_uppercase(), rest)
+            (LocalCommand::Client, [subcommand, rest @ ..]) => {
+                self.client(&subcommand.to_ascii_uppercase(), rest)
             }
-            (LocalCommand::Command, [what, ..]) if what.eq_ignore_ascii_case(b"COUNT") => {
+            (LocalCommand::Command, [subcommand, ..])
+                if subcommand.eq_ignore_ascii_case(b"COUNT") =>
+            {
                 b":0\r\n".to_vec()
             }
-            (LocalCommand::Command, [what, ..]) if what.eq_ignore_ascii_case(b"DOCS") => {
+            (LocalCommand::Command, [subcommand, ..])
+                if subcommand.eq_ignore_ascii_case(b"DOCS") =>
+            {
                 self.protocol.map(0).into()
             }
             (LocalCommand::Command, _) => b"*0\r\n".to_vec(),
             (LocalCommand::Quit, _) => {
-                self.leaves = true;
+                self.must_close = true;
                 ok()
             }
             (LocalCommand::Reset, []) => {
@@ -76,12 +80,12 @@ impl ClientSession {
             return b"-ERR value is not an integer or out of range\r\n".to_vec();
         };
 
-        match u8::try_from(index).ok().filter(|index| *index < DATABASES) {
-            Some(index) => {
+        match u8::try_from(index) {
+            Ok(index) if index < DATABASES => {
                 self.database = index;
                 ok()
             }
-            None => b"-ERR DB index is out of range\r\n".to_vec(),
+            _ => b"-ERR DB index is out of range\r\n".to_vec(),
         }
     }
 
@@ -130,8 +134,8 @@ impl ClientSession {
         answer
     }
 
-    fn client(&mut self, what: &[u8], rest: &[&[u8]]) -> Vec<u8> {
-        match (what, rest) {
+    fn client(&mut self, subcommand: &[u8], rest: &[&[u8]]) -> Vec<u8> {
+        match (subcommand, rest) {
             (b"SETNAME", [name]) => {
                 if name.iter().any(|byte| !(b'!'..=b'~').contains(byte)) {
                     let why = "Client names cannot contain spaces, newlines or special characters.";
@@ -160,10 +164,10 @@ mod tests {
     use super::*;
     use crate::frame::command;
 
-    fn execute(guest: &mut ClientSession, here: LocalCommand, line: &str) -> String {
+    fn execute(guest: &mut ClientSession, local: LocalCommand, line: &str) -> String {
         let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
         let command = command(words.into_iter());
-        String::from_utf8(guest.answer(here, CommandArguments::of(&command))).unwrap()
+        String::from_utf8(guest.answer(local, CommandArguments::of(&command))).unwrap()
     }
 
     #[test]

@@ -78,8 +78,8 @@ impl Dispatcher {
     /// and later commands could then overtake earlier ones.
     pub(crate) fn must_wait(&self, class: CommandClass) -> bool {
         let changes_connection = match class {
-            CommandClass::Here(LocalCommand::Hello | LocalCommand::Reset) => true,
-            CommandClass::Here(LocalCommand::Select) => self.dedicated.is_some(),
+            CommandClass::Local(LocalCommand::Hello | LocalCommand::Reset) => true,
+            CommandClass::Local(LocalCommand::Select) => self.dedicated.is_some(),
             CommandClass::Transaction(TransactionCommand::Watch)
             | CommandClass::Blocking { .. } => self.dedicated.is_none(),
             // A message must not be published before the same client's subscription has arrived.
@@ -98,14 +98,16 @@ impl Dispatcher {
 
     /// Answers a command with an error, which also fails an open transaction.
     pub(crate) fn reject(&mut self, error: &str) {
-        self.transaction.iter_mut().for_each(Transaction::abort);
+        if let Some(transaction) = &mut self.transaction {
+            transaction.abort();
+        }
         self.answer(format!("-ERR {error}\r\n").as_bytes());
     }
 
     /// Handles one command that is not part of a batch.
-    pub(crate) fn take(&mut self, message: Bytes, class: CommandClass, came: Instant) {
+    pub(crate) fn take(&mut self, message: Bytes, class: CommandClass, received_at: Instant) {
         use CommandClass::{
-            Blocking, CallsScript, DefinesScript, Here, Nothing, Once, Publish, Refused,
+            Blocking, CallsScript, DefinesScript, Local, Nothing, Once, Publish, Refused,
             Repeatable, Subscribe, Unsubscribe,
         };
 
@@ -115,14 +117,13 @@ impl Dispatcher {
         match (class, &mut self.transaction) {
             (Nothing, _) => {}
             (DefinesScript { at, once }, _) => {
-                if CommandArguments::of(&message)
-                    .nth(at)
-                    .is_some_and(|text| !self.servers.scripts.remember(text))
+                if let Some(text) = CommandArguments::of(&message).nth(at)
+                    && !self.servers.scripts.remember(text)
                 {
                     self.forgot_script_at
                         .get_or_insert(self.servers.scripts.losses());
                 }
-                self.take(message, if once { Once } else { Repeatable }, came);
+                self.take(message, if once { Once } else { Repeatable }, received_at);
             }
             // On a new connection, the client sends its scripts again.
             (CallsScript, _)
@@ -134,24 +135,26 @@ impl Dispatcher {
                     "connection closed: the new server lacks one of its scripts, because \
                      clients have sent too many"
                 );
-                self.session.leaves = true;
+                self.session.must_close = true;
             }
-            (CallsScript, _) | (Blocking { .. }, Some(_)) => self.take(message, Once, came),
+
+            // Redis does not block within a transaction.
+            (CallsScript, _) | (Blocking { .. }, Some(_)) => self.take(message, Once, received_at),
             (Refused(why), _) => self.reject(&format!(
                 "twinsite: '{}' does not go through this endpoint: {why}",
                 name()
             )),
-            (Here(command @ (LocalCommand::Quit | LocalCommand::Reset)), _) => {
-                self.take_local(command, &message)
+            (Local(command @ (LocalCommand::Quit | LocalCommand::Reset)), _) => {
+                self.take_local(command, &message);
             }
             (
-                Repeatable | Once | Publish | Here(LocalCommand::Ping | LocalCommand::Echo),
+                Repeatable | Once | Publish | Local(LocalCommand::Ping | LocalCommand::Echo),
                 Some(transaction),
             ) => {
                 let reply = transaction.queue(&message);
                 self.answer(reply);
             }
-            (Here(_) | Subscribe(_) | Unsubscribe(_), Some(_)) => {
+            (Local(_) | Subscribe(_) | Unsubscribe(_), Some(_)) => {
                 self.reject(&format!(
                     "twinsite: '{}' is not supported in a transaction; send it before MULTI",
                     name()
@@ -159,7 +162,7 @@ impl Dispatcher {
             }
             (Subscribe(kind), None) => self.subscriber().subscribe(kind, &message),
             (Unsubscribe(kind), None) => self.subscriber().unsubscribe(kind, &message),
-            (Here(LocalCommand::Ping), None) if is_subscribed => {
+            (Local(LocalCommand::Ping), None) if is_subscribed => {
                 let text = bulk(CommandArguments::of(&message).nth(1).unwrap_or_default());
                 self.answer(&[&b"*2\r\n$4\r\npong\r\n"[..], &text].concat());
             }
@@ -169,22 +172,31 @@ impl Dispatcher {
                 name().to_lowercase()
             )),
             (CommandClass::Transaction(command), _) => {
-                self.take_transaction(command, message, came)
+                self.take_transaction(command, message, received_at);
             }
-            (Here(command), None) => self.take_local(command, &message),
+            (Local(command), None) => self.take_local(command, &message),
             (Blocking { time, once }, None) => {
                 self.dedicate();
                 self.has_blocked = true;
-                self.server
-                    .submit(Request::blocking(message, time, once, came, &self.outbox));
+                self.server.submit(Request::blocking(
+                    message,
+                    time,
+                    once,
+                    received_at,
+                    &self.outbox,
+                ));
             }
-            (Publish, None) => self
-                .server
-                .submit(Request::publish(message, came, &self.outbox)),
-            (Repeatable | Once, None) => {
+            (Publish, None) => {
                 self.server
-                    .submit(Request::new(message, 1, class == Once, came, &self.outbox))
+                    .submit(Request::publish(message, received_at, &self.outbox));
             }
+            (Repeatable | Once, None) => self.server.submit(Request::new(
+                message,
+                1,
+                class == Once,
+                received_at,
+                &self.outbox,
+            )),
         }
     }
 
@@ -194,32 +206,45 @@ impl Dispatcher {
         })
     }
 
+    /// Answers a local command, and switches the server connection if the session needs another.
     fn take_local(&mut self, command: LocalCommand, message: &[u8]) {
         let before = (self.session.database, self.session.protocol);
         let answer = self.session.answer(command, CommandArguments::of(message));
         self.answer(&answer);
+
         let database = self.session.database;
         let protocol = self.session.protocol;
         let is_reset = answer == b"+RESET\r\n";
         if is_reset {
-            (self.transaction, self.subscriber, self.watch) = (None, None, Watch::None);
+            self.transaction = None;
+            self.subscriber = None;
+            self.watch = Watch::None;
         }
 
         if is_reset || (database, protocol) != before {
-            (self.server, self.dedicated) = (self.servers.of(database, protocol), None);
-            self.subscriber
-                .iter()
-                .for_each(|subscriber| subscriber.set_protocol(protocol));
+            self.server = self.servers.of(database, protocol);
+            self.dedicated = None;
+            if let Some(subscriber) = &self.subscriber {
+                subscriber.set_protocol(protocol);
+            }
+
+            // The watch belonged to the former connection.
             if self.watch != Watch::None {
                 self.watch = Watch::Lost;
             }
         }
     }
 
-    fn take_transaction(&mut self, command: TransactionCommand, message: Bytes, came: Instant) {
+    /// Handles a command that controls a transaction. The server sees no transaction before `EXEC`.
+    fn take_transaction(
+        &mut self,
+        command: TransactionCommand,
+        message: Bytes,
+        received_at: Instant,
+    ) {
         match (command, &mut self.transaction) {
             (TransactionCommand::Multi, Some(_)) => {
-                self.answer(b"-ERR MULTI calls can not be nested\r\n")
+                self.answer(b"-ERR MULTI calls can not be nested\r\n");
             }
             (TransactionCommand::Watch, Some(_)) => {
                 self.answer(b"-ERR WATCH inside MULTI is not allowed\r\n");
@@ -235,13 +260,14 @@ impl Dispatcher {
                 self.answer(reply);
             }
             (TransactionCommand::Unwatch | TransactionCommand::Discard, _) => {
-                self.discard(b"+OK\r\n", came)
+                self.discard(b"+OK\r\n", received_at);
             }
-            (TransactionCommand::Watch, None) => self.watch(message, came),
-            (TransactionCommand::Exec, Some(_)) => self.exec(came),
+            (TransactionCommand::Watch, None) => self.watch(message, received_at),
+            (TransactionCommand::Exec, Some(_)) => self.exec(received_at),
         }
     }
 
+    /// Gives this client a server connection of its own.
     fn dedicate(&mut self) {
         if self.dedicated.is_none() {
             let stop = CancellationToken::new();
@@ -252,21 +278,21 @@ impl Dispatcher {
         }
     }
 
-    fn watch(&mut self, message: Bytes, came: Instant) {
+    fn watch(&mut self, message: Bytes, received_at: Instant) {
         self.dedicate();
         if self.watch == Watch::None {
             self.watch = Watch::Since(self.server.disconnects());
         }
         self.server
-            .submit(Request::new(message, 1, false, came, &self.outbox));
+            .submit(Request::new(message, 1, false, received_at, &self.outbox));
     }
 
-    fn exec(&mut self, came: Instant) {
+    fn exec(&mut self, received_at: Instant) {
         let protocol = self.session.protocol;
         let Some((block, hidden)) = self.transaction.take().and_then(Transaction::finish) else {
             return self.discard(
                 b"-EXECABORT Transaction discarded because of previous errors.\r\n",
-                came,
+                received_at,
             );
         };
 
@@ -274,27 +300,30 @@ impl Dispatcher {
             Watch::None => None,
             Watch::Since(disconnects) if disconnects == self.server.disconnects() => Some(protocol),
             // A key may have changed unnoticed. Clients retry after a conflict.
-            Watch::Since(_) | Watch::Lost => return self.discard(protocol.null_array(), came),
+            Watch::Since(_) | Watch::Lost => {
+                return self.discard(protocol.null_array(), received_at);
+            }
         };
         self.watch = Watch::None;
         self.server.submit(Request::transaction(
             block,
             hidden,
             watch,
-            came,
+            received_at,
             &self.outbox,
         ));
     }
 
     /// Ends the transaction and the watch.
-    fn discard(&mut self, reply: &[u8], came: Instant) {
+    fn discard(&mut self, reply: &[u8], received_at: Instant) {
         self.transaction = None;
-        if std::mem::replace(&mut self.watch, Watch::None) != Watch::None
-            && self.dedicated.is_some()
-        {
+
+        // Only the client's own connection can still have the watch.
+        let watch = std::mem::replace(&mut self.watch, Watch::None);
+        if watch != Watch::None && self.dedicated.is_some() {
             self.server.submit(Request::without_reply(
                 Bytes::from_static(b"*1\r\n$7\r\nUNWATCH\r\n"),
-                came,
+                received_at,
             ));
         }
         self.answer(reply);

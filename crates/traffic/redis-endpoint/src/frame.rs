@@ -108,21 +108,22 @@ impl Scanner {
     /// one.
     pub(crate) fn scan(&mut self, bytes: &[u8]) -> Result<Option<usize>, RespError> {
         loop {
-            let there = self.value.min((bytes.len() - self.at) as u64);
-            self.at += there as usize;
-            self.value -= there;
+            let skipped = self.value.min((bytes.len() - self.at) as u64);
+            self.at += skipped as usize;
+            self.value -= skipped;
             if self.value > 0 {
                 return Ok(None);
             }
 
             // The end of a value is still in the buffer, unless the message is being discarded
             // piece by piece.
-            if there > 0 && self.at >= 2 && !bytes[..self.at].ends_with(b"\r\n") {
+            if skipped > 0 && self.at >= 2 && !bytes[..self.at].ends_with(b"\r\n") {
                 return Err(RespError("a value does not end where it should"));
             }
             if self.left == 0 {
                 let end = self.at;
-                (self.at, self.left) = (0, 1);
+                self.at = 0;
+                self.left = 1;
                 return Ok(Some(end));
             }
 
@@ -198,13 +199,13 @@ impl Scanner {
 
 /// Returns the next line without its CR LF, or `None` if it is incomplete.
 pub(crate) fn line(bytes: &[u8]) -> Result<Option<&[u8]>, RespError> {
-    let look = &bytes[..bytes.len().min(LINE_BYTES_MAX)];
-    match look.iter().position(|byte| *byte == b'\n') {
-        Some(end) => match look[..end].strip_suffix(b"\r") {
+    let searched = &bytes[..bytes.len().min(LINE_BYTES_MAX)];
+    match searched.iter().position(|byte| *byte == b'\n') {
+        Some(end) => match searched[..end].strip_suffix(b"\r") {
             Some(line) if !line.contains(&b'\r') => Ok(Some(line)),
             _ => Err(RespError("a line does not end in CR LF")),
         },
-        None if look.len() == LINE_BYTES_MAX => Err(RespError("a line is too long")),
+        None if searched.len() == LINE_BYTES_MAX => Err(RespError("a line is too long")),
         None => Ok(None),
     }
 }

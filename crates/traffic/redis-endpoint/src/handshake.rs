@@ -6,51 +6,39 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use twinsite_rooms::{RedisServer, RedisStream, StoreDownReason};
 
 /// Authenticates, selects the protocol and the database, and checks that the server responds. With
-/// `primary`, it also checks that the server is a primary. Then it loads the scripts.
+/// `must_be_primary`, it also checks that the server is a primary. Then it loads the scripts.
 pub(crate) async fn handshake(
     stream: &mut RedisStream,
     server: &RedisServer,
     database: u8,
     protocol: Protocol,
-    primary: bool,
+    must_be_primary: bool,
     scripts: &[Bytes],
 ) -> Result<(), StoreDownReason> {
     let (username, password) = server.read_credentials().await?;
-    let auth: Vec<_> = match (&username, &password) {
+    let database_text = database.to_string();
+
+    let mut commands: Vec<Vec<&[u8]>> = Vec::new();
+    match (&username, &password) {
         (Some(username), Some(password)) => {
-            vec![&b"AUTH"[..], username.as_bytes(), password.as_bytes()]
+            commands.push(vec![b"AUTH", username.as_bytes(), password.as_bytes()]);
         }
-        (None, Some(password)) => vec![b"AUTH", password.as_bytes()],
-        _ => Vec::new(),
-    };
-    let database = database.to_string();
-    let commands = [
-        auth,
-        if protocol == Protocol::Resp3 {
-            vec![b"HELLO", b"3"]
-        } else {
-            Vec::new()
-        },
-        if database == "0" {
-            Vec::new()
-        } else {
-            vec![b"SELECT", database.as_bytes()]
-        },
-        vec![b"CLIENT", b"SETNAME", b"twinsite-endpoint"],
-        if primary {
-            vec![b"ROLE"]
-        } else {
-            vec![b"PING"]
-        },
-    ];
-    let loads = scripts
-        .iter()
-        .map(|text| vec![&b"SCRIPT"[..], b"LOAD", text]);
-    let commands: Vec<_> = commands
-        .into_iter()
-        .filter(|words| !words.is_empty())
-        .chain(loads)
-        .collect();
+        (None, Some(password)) => commands.push(vec![b"AUTH", password.as_bytes()]),
+        (_, None) => {}
+    }
+    if protocol == Protocol::Resp3 {
+        commands.push(vec![b"HELLO", b"3"]);
+    }
+    if database != 0 {
+        commands.push(vec![b"SELECT", database_text.as_bytes()]);
+    }
+    commands.push(vec![b"CLIENT", b"SETNAME", b"twinsite-endpoint"]);
+    commands.push(vec![if must_be_primary { b"ROLE" } else { b"PING" }]);
+    for script in scripts {
+        commands.push(vec![b"SCRIPT", b"LOAD", script]);
+    }
+
+    // The commands are pipelined, so that the handshake takes one round trip.
     let text: Vec<u8> = commands
         .iter()
         .flat_map(|words| command(words.iter().copied()))
@@ -71,12 +59,8 @@ pub(crate) async fn handshake(
             {
                 break end;
             }
-            if stream
-                .read_buf(&mut input)
-                .await
-                .map_err(|_| StoreDownReason::Closed)?
-                == 0
-            {
+            let read = stream.read_buf(&mut input).await;
+            if matches!(read, Ok(0) | Err(_)) {
                 return Err(StoreDownReason::Closed);
             }
         };
@@ -88,18 +72,15 @@ pub(crate) async fn handshake(
 
 fn check_reply(command_name: &[u8], answer: &[u8]) -> Result<(), StoreDownReason> {
     if let Some(error) = answer.strip_prefix(b"-") {
-        return Err(
-            match error.split(|byte| *byte == b' ').next().unwrap_or_default() {
-                _ if command_name == b"AUTH" => StoreDownReason::Authentication,
-                b"NOAUTH" | b"WRONGPASS" => StoreDownReason::Authentication,
-                b"LOADING" => StoreDownReason::Loading,
-                // Servers before 2.6.9, and users without permission to set a name.
-                _ if command_name == b"CLIENT" => return Ok(()),
-                // The client that sent an invalid script has got the same error.
-                _ if command_name == b"SCRIPT" => return Ok(()),
-                _ => StoreDownReason::Refusing,
-            },
-        );
+        let code = error.split(|byte| *byte == b' ').next().unwrap_or_default();
+        return match (command_name, code) {
+            (b"AUTH", _) | (_, b"NOAUTH" | b"WRONGPASS") => Err(StoreDownReason::Authentication),
+            (_, b"LOADING") => Err(StoreDownReason::Loading),
+            // `CLIENT` fails on servers before 2.6.9, and for users without permission to set a
+            // name. The client that sent an invalid script has got the same error.
+            (b"CLIENT" | b"SCRIPT", _) => Ok(()),
+            _ => Err(StoreDownReason::Refusing),
+        };
     }
 
     let is_replica = command_name == b"ROLE" && !answer.starts_with(b"*3\r\n$6\r\nmaster\r\n");

@@ -48,19 +48,19 @@ pub struct RedisEndpoint(Rc<ServerConnections>);
 impl RedisEndpoint {
     /// Starts the endpoint and connects along the route, without waiting for the first client.
     pub fn start(route: watch::Receiver<Route>, options: RedisEndpointOptions) -> Self {
-        let lanes = ServerConnections {
+        let servers = ServerConnections {
             options: Cell::new(options),
             route,
             shared: RefCell::default(),
             all: RefCell::default(),
             caches: RefCell::default(),
-            tally: Rc::default(),
+            counters: Rc::default(),
             scripts: Rc::default(),
             clients: Cell::new(0),
             next_id: Cell::new(1),
         };
-        lanes.of(0, Protocol::Resp2);
-        Self(Rc::new(lanes))
+        servers.of(0, Protocol::Resp2);
+        Self(Rc::new(servers))
     }
 
     /// Changes [`RedisEndpointOptions::timeout`] and [`RedisEndpointOptions::serve_stale`]. No
@@ -72,8 +72,8 @@ impl RedisEndpoint {
             ..self.0.options.get()
         };
         self.0.options.set(options);
-        for lane in self.0.all.borrow().iter().filter_map(Weak::upgrade) {
-            lane.configure(options);
+        for connection in self.0.all.borrow().iter().filter_map(Weak::upgrade) {
+            connection.configure(options);
         }
 
         for cache in self.0.caches.borrow().values() {
@@ -86,18 +86,18 @@ impl RedisEndpoint {
 
     /// Returns the current gauges and counters.
     pub fn counts(&self) -> RedisEndpointStats {
-        let tally = &self.0.tally;
+        let counters = &self.0.counters;
         let mut counts = RedisEndpointStats {
             clients: self.0.clients.get().into(),
-            answered: tally.answered.get(),
-            unanswered: tally.unanswered.get(),
-            unknown: tally.unknown.get(),
-            repeated: tally.repeated.get(),
-            stale: tally.stale.get(),
+            answered: counters.answered.get(),
+            unanswered: counters.unanswered.get(),
+            unknown: counters.unknown.get(),
+            repeated: counters.repeated.get(),
+            stale: counters.stale.get(),
             ..RedisEndpointStats::default()
         };
-        for lane in self.0.all.borrow().iter().filter_map(Weak::upgrade) {
-            lane.count(&mut counts);
+        for connection in self.0.all.borrow().iter().filter_map(Weak::upgrade) {
+            connection.count(&mut counts);
         }
         counts
     }
@@ -116,8 +116,8 @@ impl RedisEndpoint {
                 continue;
             };
 
-            let lanes = Rc::clone(&self.0);
-            if lanes.clients.get() >= CLIENTS_MAX {
+            let servers = Rc::clone(&self.0);
+            if servers.clients.get() >= CLIENTS_MAX {
                 tokio::task::spawn_local(async move {
                     drop(
                         client
@@ -129,11 +129,11 @@ impl RedisEndpoint {
                 continue;
             }
 
-            lanes.clients.set(lanes.clients.get() + 1);
-            let id = lanes.next_id.replace(lanes.next_id.get() + 1);
+            servers.clients.set(servers.clients.get() + 1);
+            let id = servers.next_id.replace(servers.next_id.get() + 1);
             tokio::task::spawn_local(async move {
-                client::serve(client, Rc::clone(&lanes), id).await;
-                lanes.clients.set(lanes.clients.get() - 1);
+                client::serve(client, Rc::clone(&servers), id).await;
+                servers.clients.set(servers.clients.get() - 1);
             });
         }
     }

@@ -10,7 +10,7 @@ use tokio::io::AsyncWrite;
 use tokio_util::either::Either;
 
 /// Replies are held back for the rest of their batch until they reach this many bytes.
-const PIECE: usize = 64 * 1024;
+const FLUSH_BYTES: usize = 64 * 1024;
 /// Bytes of unread replies beyond which a client is disconnected. It is twice the largest reply.
 const UNREAD_BYTES_MAX: usize = 2 * ANSWER_BYTES_MAX;
 /// Maximum size of a reply. A session has a few kilobytes.
@@ -101,18 +101,18 @@ impl Outbox {
                 UNREAD_BYTES_MAX >> 20
             );
 
-            let task = std::mem::replace(
-                inner,
-                Inner {
-                    has_left: true,
-                    ..Inner::default()
-                },
-            )
-            .task;
-            task.into_iter().for_each(Waker::wake);
+            let task = inner.task.take();
+            *inner = Inner {
+                has_left: true,
+                ..Inner::default()
+            };
+            if let Some(task) = task {
+                task.wake();
+            }
             return;
         }
 
+        // These replies must wait for those of earlier commands.
         if number != inner.oldest {
             inner.early_bytes += answers.len();
             inner.early.insert(number, (answers.into(), commands));
@@ -127,6 +127,7 @@ impl Outbox {
         let is_all = inner.out.is_empty() && inner.early.is_empty() && !more;
         let written = if is_all { inner.write(answers) } else { 0 };
         inner.out.extend_from_slice(&answers[written..]);
+
         while let Some((early, commands)) = inner.early.remove(&inner.oldest) {
             inner.early_bytes -= early.len();
             inner.out.extend_from_slice(&early);
@@ -135,7 +136,7 @@ impl Outbox {
 
         if is_all {
             inner.wake();
-        } else if !more || inner.out.len() >= PIECE {
+        } else if !more || inner.out.len() >= FLUSH_BYTES {
             inner.flush();
         }
     }
@@ -175,7 +176,7 @@ impl Outbox {
             }
         }
 
-        if out.is_empty() && out.try_reclaim(16 * PIECE) {
+        if out.is_empty() && out.try_reclaim(16 * FLUSH_BYTES) {
             *out = BytesMut::new(); // an idle client keeps no large buffer
         }
         Ok(())

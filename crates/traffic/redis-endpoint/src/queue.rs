@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// Maximum waiting commands of all clients. There is also a limit in bytes.
 const WAITING_MAX: usize = 200_000;
 /// Bytes collected for one write.
-const PIECE: usize = 256 * 1024;
+const WRITE_BYTES: usize = 256 * 1024;
 
 /// One command, or a batch of repeatable commands that arrived together and are forwarded together.
 pub(crate) struct Request {
@@ -23,10 +23,10 @@ pub(crate) struct Request {
     /// Whether the command must not be sent twice.
     pub(crate) once: bool,
     kind: RequestKind,
-    pub(crate) came: Instant,
+    pub(crate) received_at: Instant,
     /// The client's outbox and the sequence number of the next reply; `None` after the request has
     /// timed out.
-    asker: Option<(Rc<Outbox>, u64)>,
+    reply_to: Option<(Rc<Outbox>, u64)>,
 }
 
 /// Requests that need special handling.
@@ -54,25 +54,25 @@ impl Request {
         message: Bytes,
         commands: usize,
         once: bool,
-        came: Instant,
+        received_at: Instant,
         outbox: &Rc<Outbox>,
     ) -> Self {
-        let asker = Some((Rc::clone(outbox), outbox.number(commands)));
+        let reply_to = Some((Rc::clone(outbox), outbox.number(commands)));
         Self {
             message,
             commands,
             answered: 0,
             once,
             kind: RequestKind::Plain,
-            came,
-            asker,
+            received_at,
+            reply_to,
         }
     }
 
-    pub(crate) fn publish(message: Bytes, came: Instant, outbox: &Rc<Outbox>) -> Self {
+    pub(crate) fn publish(message: Bytes, received_at: Instant, outbox: &Rc<Outbox>) -> Self {
         Self {
             kind: RequestKind::Publish,
-            ..Self::new(message, 1, true, came, outbox)
+            ..Self::new(message, 1, true, received_at, outbox)
         }
     }
 
@@ -80,12 +80,12 @@ impl Request {
         message: Bytes,
         time: Duration,
         once: bool,
-        came: Instant,
+        received_at: Instant,
         outbox: &Rc<Outbox>,
     ) -> Self {
         Self {
             kind: RequestKind::Blocking(time),
-            ..Self::new(message, 1, once, came, outbox)
+            ..Self::new(message, 1, once, received_at, outbox)
         }
     }
 
@@ -93,7 +93,7 @@ impl Request {
         block: Bytes,
         hidden: u32,
         watch: Option<Protocol>,
-        came: Instant,
+        received_at: Instant,
         outbox: &Rc<Outbox>,
     ) -> Self {
         Self {
@@ -102,20 +102,20 @@ impl Request {
                 skipped: 0,
                 watch,
             },
-            ..Self::new(block, 1, true, came, outbox)
+            ..Self::new(block, 1, true, received_at, outbox)
         }
     }
 
     /// Creates a command of the endpoint itself, whose reply is discarded.
-    pub(crate) const fn without_reply(message: Bytes, came: Instant) -> Self {
+    pub(crate) const fn without_reply(message: Bytes, received_at: Instant) -> Self {
         Self {
             message,
             commands: 1,
             answered: 0,
             once: false,
             kind: RequestKind::Plain,
-            came,
-            asker: None,
+            received_at,
+            reply_to: None,
         }
     }
 
@@ -144,17 +144,17 @@ impl Request {
     fn answer_some(&mut self, answers: &[u8], commands: usize, more: bool) {
         self.commands -= commands;
         self.answered += commands;
-        if let Some((outbox, number)) = &mut self.asker {
+        if let Some((outbox, number)) = &mut self.reply_to {
             outbox.answer(*number, answers, commands, more || self.commands > 0);
             *number += commands as u64;
         }
     }
 
     /// Whether both requests came from one read of the same client.
-    fn came_with(&self, other: &Self) -> bool {
-        let askers = self.asker.as_ref().zip(other.asker.as_ref());
-        self.came == other.came
-            && askers.is_some_and(|((one, _), (other, _))| Rc::ptr_eq(one, other))
+    fn is_same_read(&self, other: &Self) -> bool {
+        let clients = self.reply_to.as_ref().zip(other.reply_to.as_ref());
+        self.received_at == other.received_at
+            && clients.is_some_and(|((one, _), (other, _))| Rc::ptr_eq(one, other))
     }
 
     /// Gives every unanswered command the same reply.
@@ -214,9 +214,9 @@ impl Queue {
         }
     }
 
-    /// Appends unsent requests to `out`, until it holds `PIECE` bytes.
+    /// Appends unsent requests to `out`, until it holds `WRITE_BYTES` bytes.
     pub(crate) fn gather(&mut self, out: &mut BytesMut) {
-        while out.len() < PIECE {
+        while out.len() < WRITE_BYTES {
             let Some(request) = self.requests.get(self.sent) else {
                 return;
             };
@@ -256,19 +256,28 @@ impl Queue {
 
     /// Returns the request that the next replies belong to; `None` if no request was sent.
     pub(crate) fn awaited(&self) -> Option<&Request> {
-        self.requests.front().filter(|_| self.sent > 0)
+        if !self.is_awaiting() {
+            return None;
+        }
+        self.requests.front()
     }
 
     /// Delivers the replies to this many commands of the awaited request.
     pub(crate) fn answered(&mut self, answers: &[u8], commands: usize) {
+        if !self.is_awaiting() {
+            return;
+        }
+
         // No reply may wait for that of a blocking command.
         let follows = |next: &Request| {
-            next.came_with(&self.requests[0]) && !matches!(next.kind, RequestKind::Blocking(_))
+            next.is_same_read(&self.requests[0]) && !matches!(next.kind, RequestKind::Blocking(_))
         };
         let more = self.requests.get(1).is_some_and(follows);
-        let Some(request) = self.requests.front_mut().filter(|_| self.sent > 0) else {
+        let Some(request) = self.requests.front_mut() else {
             return;
         };
+
+        // The endpoint has already answered `MULTI` and the queued commands itself.
         if let RequestKind::Transaction {
             hidden, skipped, ..
         } = &mut request.kind
@@ -293,16 +302,16 @@ impl Queue {
         if let Some((outbox, _)) = self
             .requests
             .front()
-            .and_then(|request| request.asker.as_ref())
+            .and_then(|request| request.reply_to.as_ref())
         {
             outbox.flush(); // flush the replies that were held back for later ones
         }
 
         let in_flight = std::mem::take(&mut self.sent);
-        let again: Vec<_> = self.requests.drain(..in_flight).collect();
+        let sent_requests: Vec<_> = self.requests.drain(..in_flight).collect();
         let mut lost = Vec::new();
-        for (index, request) in again.into_iter().enumerate().rev() {
-            if request.asker.is_none() {
+        for (index, request) in sent_requests.into_iter().enumerate().rev() {
+            if request.reply_to.is_none() {
                 continue; // already timed out
             }
 
@@ -317,6 +326,7 @@ impl Queue {
             }
         }
 
+        // The watch has ended with the connection, so a waiting transaction must report a conflict.
         for request in std::mem::take(&mut self.requests) {
             match request.kind {
                 RequestKind::Transaction {
@@ -329,12 +339,12 @@ impl Queue {
             }
         }
 
-        self.count();
+        self.recount();
         lost.reverse();
         lost
     }
 
-    fn count(&mut self) {
+    fn recount(&mut self) {
         self.bytes = self
             .requests
             .iter()
@@ -348,19 +358,18 @@ impl Queue {
         &mut self,
         answer: impl Fn(&[u8]) -> Option<Bytes>,
     ) -> Vec<(Request, Bytes)> {
-        let mut recalled = Vec::new();
+        let mut answered = Vec::new();
         for request in self.requests.split_off(self.sent) {
-            match request
-                .is_single()
-                .then(|| answer(&request.message))
-                .flatten()
+            if request.is_single()
+                && let Some(answer) = answer(&request.message)
             {
-                Some(answer) => recalled.push((request, answer)),
-                None => self.requests.push_back(request),
+                answered.push((request, answer));
+            } else {
+                self.requests.push_back(request);
             }
         }
-        self.count();
-        recalled
+        self.recount();
+        answered
     }
 
     /// Returns for how long the awaited command may block, if it is a blocking one.
@@ -375,34 +384,41 @@ impl Queue {
     /// Returns whether a blocking command is awaited. The time behind it then counts for no
     /// timeout.
     pub(crate) fn restart_timeouts_if_blocked(&mut self) -> bool {
-        let now = self.blocking_time().map(|_| Instant::now());
-        now.map(|now| {
-            self.requests
-                .iter_mut()
-                .for_each(|request| request.came = now)
-        })
-        .is_some()
+        if self.blocking_time().is_none() {
+            return false;
+        }
+
+        let now = Instant::now();
+        for request in &mut self.requests {
+            request.received_at = now;
+        }
+        true
     }
 
     /// Returns the arrival time of the oldest command whose timeout runs.
     pub(crate) fn oldest(&self) -> Option<Instant> {
-        let waiting = self.requests.iter().find(|request| request.asker.is_some());
-        waiting
-            .filter(|_| self.blocking_time().is_none())
-            .map(|request| request.came)
+        if self.blocking_time().is_some() {
+            return None;
+        }
+
+        let waiting = self
+            .requests
+            .iter()
+            .find(|request| request.reply_to.is_some());
+        waiting.map(|request| request.received_at)
     }
 
     /// Sends `answer` to all commands that have waited for `timeout`. Returns their number.
     pub(crate) fn expire(&mut self, timeout: Duration, answer: &[u8]) -> usize {
         let mut expired = 0;
-        let mut looked_at = 0;
-        for request in self
-            .requests
-            .iter_mut()
-            .take_while(|request| request.came.elapsed() >= timeout)
-        {
-            looked_at += 1;
-            if let Some((outbox, number)) = request.asker.take() {
+        let mut overdue_requests = 0;
+        for request in &mut self.requests {
+            if request.received_at.elapsed() < timeout {
+                break;
+            }
+
+            overdue_requests += 1;
+            if let Some((outbox, number)) = request.reply_to.take() {
                 outbox.answer(
                     number,
                     &request.failure(answer).repeat(request.commands),
@@ -415,9 +431,9 @@ impl Queue {
 
         // Sent requests stay queued, because their replies will still arrive. Unsent ones are
         // removed.
-        if looked_at > self.sent {
-            self.requests.drain(self.sent..looked_at);
-            self.count();
+        if overdue_requests > self.sent {
+            self.requests.drain(self.sent..overdue_requests);
+            self.recount();
         }
         expired
     }

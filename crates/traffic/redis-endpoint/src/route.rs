@@ -42,11 +42,11 @@ impl Route {
                 Self::To { server, under },
                 Self::To {
                     server: other,
-                    under: right,
+                    under: other_permit,
                 },
             ) => {
                 Arc::ptr_eq(server, other)
-                    && under.map(|permit| permit.token) == right.map(|permit| permit.token)
+                    && under.map(|permit| permit.token) == other_permit.map(|permit| permit.token)
             }
             _ => false,
         }
@@ -60,13 +60,13 @@ impl Route {
         }
     }
 
-    /// Whether a reply received over `way` is valid now.
-    pub(crate) fn permits(&self, way: &Self, clock: fn() -> BootTime) -> bool {
+    /// Whether a reply received over `used` is valid now.
+    pub(crate) fn permits(&self, used: &Self, clock: fn() -> BootTime) -> bool {
         let until = match self {
             Self::To { under, .. } => under.map(|permit| permit.until),
             Self::Nowhere { .. } => None,
         };
-        self.is_same_target(way) && until.is_none_or(|until| clock() < until)
+        self.is_same_target(used) && until.is_none_or(|until| clock() < until)
     }
 }
 

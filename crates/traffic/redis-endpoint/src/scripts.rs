@@ -22,14 +22,16 @@ impl Scripts {
     /// Remembers a script. Returns false if there is no room for it.
     pub(crate) fn remember(&self, text: &[u8]) -> bool {
         let mut texts = self.texts.borrow_mut();
-        if !texts.contains(text)
-            && texts.len() < SCRIPTS_MAX
-            && self.bytes.get() + text.len() <= BYTES_MAX
-        {
-            self.bytes.update(|bytes| bytes + text.len());
-            return texts.insert(Bytes::copy_from_slice(text));
+        if texts.contains(text) {
+            return true;
         }
-        texts.contains(text)
+
+        let has_room = texts.len() < SCRIPTS_MAX && self.bytes.get() + text.len() <= BYTES_MAX;
+        if has_room {
+            self.bytes.update(|bytes| bytes + text.len());
+            texts.insert(Bytes::copy_from_slice(text));
+        }
+        has_room
     }
 
     pub(crate) fn all(&self) -> Vec<Bytes> {
@@ -37,8 +39,10 @@ impl Scripts {
     }
 
     pub(crate) fn record_loss(&self) {
-        self.losses
-            .update(|losses| losses + u64::from(self.are_loaded.replace(false)));
+        let were_loaded = self.are_loaded.replace(false);
+        if were_loaded {
+            self.losses.update(|losses| losses + 1);
+        }
     }
 
     pub(crate) fn losses(&self) -> u64 {

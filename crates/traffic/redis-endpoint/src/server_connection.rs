@@ -28,16 +28,16 @@ use twinsite_rooms::{RedisStream, StoreDownReason};
 pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(5);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Polling interval for timeouts.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Size of one read.
 const READ_BYTES: usize = 64 * 1024;
 /// Time without a server before stale replies are served. A planned change of primary takes less.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 /// Period for which the server's refusals are passed to clients, once one has lasted three quarters
 /// of the command timeout.
-const FRANK_FOR: Duration = Duration::from_secs(30);
+const PASS_REFUSALS_PERIOD: Duration = Duration::from_secs(30);
 /// Error replies that mean: try again later, or on another server.
-const NOT_NOW: [&[u8]; 8] = [
+const TEMPORARY_REFUSALS: [&[u8]; 8] = [
     b"-READONLY",
     b"-LOADING",
     b"-MASTERDOWN",
@@ -48,12 +48,17 @@ const NOT_NOW: [&[u8]; 8] = [
     b"-NOAUTH",
 ];
 
-/// Whether a reply is one of [`NOT_NOW`], directly or as the reason for a discarded transaction.
+/// Whether a reply is one of [`TEMPORARY_REFUSALS`], directly or as the reason for a discarded
+/// transaction.
 pub(crate) fn is_temporary_refusal(reply: &[u8]) -> bool {
     let error = reply
         .strip_prefix(b"-EXECABORT Transaction discarded because of: ")
         .or_else(|| reply.strip_prefix(b"-"));
-    error.is_some_and(|error| NOT_NOW.iter().any(|word| error.starts_with(&word[1..])))
+    error.is_some_and(|error| {
+        TEMPORARY_REFUSALS
+            .iter()
+            .any(|word| error.starts_with(&word[1..]))
+    })
 }
 
 /// The stale cache of one database, if stale replies are enabled. All its connections share it.
@@ -61,9 +66,9 @@ pub(crate) type SharedCache = Rc<RefCell<Option<StaleCache>>>;
 
 /// Why a connection is no longer usable.
 enum ServerDisconnect {
-    Why(StoreDownReason),
+    Failed(StoreDownReason),
     /// The server temporarily refuses commands.
-    NotNow(String),
+    Refused(String),
     /// The route names no usable server.
     Nowhere(String),
     /// The permit has expired, or another server has become primary.
@@ -73,8 +78,8 @@ enum ServerDisconnect {
 impl ServerDisconnect {
     fn text(&self) -> String {
         match self {
-            Self::Why(why) => why.to_string(),
-            Self::NotNow(code) => format!("it responds with {code}"),
+            Self::Failed(why) => why.to_string(),
+            Self::Refused(code) => format!("it responds with {code}"),
             Self::Nowhere(why) => why.clone(),
             Self::Permit => "the primary server is being chosen".to_owned(),
         }
@@ -90,12 +95,12 @@ pub(crate) struct ServerConnection {
     /// Notified when a timeout begins, and no other runs.
     begun: Notify,
     /// Start and cause of the current outage.
-    away: RefCell<Option<(Instant, String)>>,
+    outage: RefCell<Option<(Instant, String)>>,
     /// Time until which refusals are passed to clients.
-    pass_errors: Cell<Option<Instant>>,
-    tally: Rc<CommandCounters>,
+    pass_refusals_until: Cell<Option<Instant>>,
+    counters: Rc<CommandCounters>,
     scripts: Rc<Scripts>,
-    memory: SharedCache,
+    cache: SharedCache,
     /// Number of lost connections and failed attempts.
     disconnects: Cell<u64>,
 }
@@ -104,40 +109,40 @@ impl ServerConnection {
     /// Connects, and stays connected until `stop` is cancelled.
     pub(crate) fn start(
         (database, protocol): (u8, Protocol),
-        memory: SharedCache,
+        cache: SharedCache,
         stop: &CancellationToken,
         options: RedisEndpointOptions,
-        (tally, scripts): (&Rc<CommandCounters>, &Rc<Scripts>),
+        (counters, scripts): (&Rc<CommandCounters>, &Rc<Scripts>),
         route: watch::Receiver<Route>,
     ) -> Rc<Self> {
-        let lane = Rc::new(Self {
+        let connection = Rc::new(Self {
             database,
             protocol,
             options: Cell::new(options),
             queue: RefCell::default(),
             begun: Notify::new(),
-            away: RefCell::new(Some((
+            outage: RefCell::new(Some((
                 Instant::now(),
                 StoreDownReason::Starting.to_string(),
             ))),
-            pass_errors: Cell::new(None),
-            tally: Rc::clone(tally),
+            pass_refusals_until: Cell::new(None),
+            counters: Rc::clone(counters),
             scripts: Rc::clone(scripts),
-            memory,
+            cache,
             disconnects: Cell::new(0),
         });
 
         let tasks = [
-            tokio::task::spawn_local(Rc::clone(&lane).serve_stale_replies()),
-            tokio::task::spawn_local(Rc::clone(&lane).run(route)),
-            tokio::task::spawn_local(Rc::clone(&lane).expire()),
+            tokio::task::spawn_local(Rc::clone(&connection).serve_stale_replies()),
+            tokio::task::spawn_local(Rc::clone(&connection).run(route)),
+            tokio::task::spawn_local(Rc::clone(&connection).expire()),
         ];
         let stopped = stop.clone().cancelled_owned();
         tokio::task::spawn_local(async move {
             stopped.await;
             tasks.iter().for_each(tokio::task::JoinHandle::abort);
         });
-        lane
+        connection
     }
 
     pub(crate) fn configure(&self, options: RedisEndpointOptions) {
@@ -153,25 +158,25 @@ impl ServerConnection {
         let queue = self.queue.borrow();
         counts.waiting += queue.len() as u64;
         counts.waiting_bytes += queue.bytes() as u64;
-        let away = self
-            .away
+        let outage = self
+            .outage
             .borrow()
             .as_ref()
             .map_or(Duration::ZERO, |(since, _)| since.elapsed());
         counts.away_ms = counts
             .away_ms
-            .max(u64::try_from(away.as_millis()).unwrap_or(u64::MAX));
+            .max(u64::try_from(outage.as_millis()).unwrap_or(u64::MAX));
     }
 
     fn no_answer(&self, request: Request, why: &str) {
-        add(&self.tally.unanswered, request.commands);
+        add(&self.counters.unanswered, request.commands);
         request.fail(&no_answer(why));
     }
 
     /// Whether the outage has lasted long enough to serve stale replies.
     fn should_serve_stale(&self) -> bool {
         let after = STALE_AFTER.min(self.options.get().timeout / 2);
-        self.away
+        self.outage
             .borrow()
             .as_ref()
             .is_some_and(|(since, _)| since.elapsed() >= after)
@@ -180,16 +185,16 @@ impl ServerConnection {
     /// Serves stale replies to commands that were queued before stale serving began.
     async fn serve_stale_replies(self: Rc<Self>) {
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             if self.should_serve_stale()
-                && let Some(memory) = &*self.memory.borrow()
+                && let Some(cache) = &*self.cache.borrow()
             {
-                let recalled = self
+                let answered = self
                     .queue
                     .borrow_mut()
-                    .take_answerable(|message| memory.lookup(message));
-                add(&self.tally.stale, recalled.len());
-                for (request, answer) in recalled {
+                    .take_answerable(|message| cache.lookup(message));
+                add(&self.counters.stale, answered.len());
+                for (request, answer) in answered {
                     request.answer(&answer);
                 }
             }
@@ -203,23 +208,23 @@ impl ServerConnection {
 
     /// Queues a request, or answers it immediately during a long outage.
     pub(crate) fn submit(&self, request: Request) {
-        if let Some(memory) = &mut *self.memory.borrow_mut() {
+        if let Some(cache) = &mut *self.cache.borrow_mut() {
             if request.is_single() {
-                memory.sent(&request.message);
+                cache.sent(&request.message);
             } else {
-                memory.forget_all(&request.message);
+                cache.forget_all(&request.message);
             }
 
             if self.should_serve_stale()
                 && request.is_single()
-                && let Some(answer) = memory.lookup(&request.message)
+                && let Some(answer) = cache.lookup(&request.message)
             {
-                add(&self.tally.stale, 1);
+                add(&self.counters.stale, 1);
                 return request.answer(&answer);
             }
         }
 
-        if let Some((since, why)) = &*self.away.borrow()
+        if let Some((since, why)) = &*self.outage.borrow()
             && since.elapsed() >= self.options.get().timeout
         {
             // Fail fast, because earlier commands have already timed out in this outage.
@@ -242,27 +247,31 @@ impl ServerConnection {
     /// Fails the commands that have timed out.
     async fn expire(self: Rc<Self>) {
         loop {
-            let Some(came) = self.queue.borrow().oldest() else {
+            let Some(received_at) = self.queue.borrow().oldest() else {
                 self.begun.notified().await;
                 continue;
             };
 
-            let left = self.options.get().timeout.saturating_sub(came.elapsed());
+            let left = self
+                .options
+                .get()
+                .timeout
+                .saturating_sub(received_at.elapsed());
             if !left.is_zero() {
                 // The timeout may be reconfigured meanwhile.
-                sleep(left.min(LOOK_EVERY)).await;
+                sleep(left.min(POLL_INTERVAL)).await;
                 continue;
             }
 
-            let why = self.away.borrow().as_ref().map_or_else(
-                || StoreDownReason::ResponseTimeout.to_string(),
-                |(_, why)| why.clone(),
-            );
+            let why = match &*self.outage.borrow() {
+                Some((_, why)) => why.clone(),
+                None => StoreDownReason::ResponseTimeout.to_string(),
+            };
             let expired = self
                 .queue
                 .borrow_mut()
                 .expire(self.options.get().timeout, &no_answer(&why));
-            add(&self.tally.unanswered, expired);
+            add(&self.counters.unanswered, expired);
         }
     }
 
@@ -271,7 +280,8 @@ impl ServerConnection {
         let mut pause = PAUSE_MIN;
         loop {
             let to = route.borrow_and_update().clone();
-            if !to.permits(&to, self.options.get().clock) {
+            let is_usable = to.permits(&to, self.options.get().clock);
+            if !is_usable {
                 self.handle_disconnect(&ServerDisconnect::Nowhere(to.unavailable_reason()));
                 if route.changed().await.is_err() {
                     return; // the route's sender is gone, so the process is exiting
@@ -282,12 +292,14 @@ impl ServerConnection {
 
             let lost = match self.connect(&to).await {
                 Ok(stream) => {
-                    if let Some((since, _)) = self.away.take() {
+                    if let Some((since, _)) = self.outage.take() {
                         let after = since.elapsed();
                         tracing::info!(database = self.database, %to, ?after, "Redis connected");
                     }
                     let begun = Instant::now();
                     let lost = self.drive_connection(stream, &to, &mut route).await;
+
+                    // Only a connection that has lasted resets the back-off.
                     if begun.elapsed() > PAUSE_MAX {
                         pause = PAUSE_MIN;
                     }
@@ -295,12 +307,14 @@ impl ServerConnection {
                 }
                 Err(lost) => lost,
             };
+
             self.handle_disconnect(&lost);
             if matches!(lost, ServerDisconnect::Permit) {
                 pause = PAUSE_MIN;
             }
 
-            let waited = sleep(pause.mul_f64(0.75 + fastrand::f64() / 2.0));
+            let jitter = 0.75 + fastrand::f64() / 2.0;
+            let waited = sleep(pause.mul_f64(jitter));
             tokio::select! {
                 biased;
                 () = route_changed(&mut route, &to) => pause = PAUSE_MIN,
@@ -309,12 +323,13 @@ impl ServerConnection {
         }
     }
 
+    /// Opens a connection to the route's server, and completes the handshake.
     async fn connect(&self, to: &Route) -> Result<RedisStream, ServerDisconnect> {
         let Route::To { server, under } = to else {
             return Err(ServerDisconnect::Nowhere(to.unavailable_reason()));
         };
 
-        let mut stream = server.connect().await.map_err(ServerDisconnect::Why)?;
+        let mut stream = server.connect().await.map_err(ServerDisconnect::Failed)?;
         // A further connection to a server that has the scripts needs none.
         let has_scripts = self.scripts.are_loaded.get() && self.disconnects.get() == 0;
         let scripts = if has_scripts {
@@ -323,7 +338,7 @@ impl ServerConnection {
             self.scripts.all()
         };
 
-        let greeting = handshake(
+        let handshake = handshake(
             &mut stream,
             server,
             self.database,
@@ -332,13 +347,13 @@ impl ServerConnection {
             &scripts,
         );
 
-        match timeout(self.options.get().response_timeout, greeting).await {
+        match timeout(self.options.get().response_timeout, handshake).await {
             Ok(Ok(())) => {
                 self.scripts.are_loaded.set(true);
                 Ok(stream)
             }
-            Ok(Err(why)) => Err(ServerDisconnect::Why(why)),
-            Err(_) => Err(ServerDisconnect::Why(StoreDownReason::ResponseTimeout)),
+            Ok(Err(why)) => Err(ServerDisconnect::Failed(why)),
+            Err(_) => Err(ServerDisconnect::Failed(StoreDownReason::ResponseTimeout)),
         }
     }
 
@@ -349,13 +364,13 @@ impl ServerConnection {
         to: &Route,
         route: &mut watch::Receiver<Route>,
     ) -> ServerDisconnect {
-        let heard = Cell::new(Instant::now());
-        let mut talk = ActiveConnection {
-            lane: self,
+        let last_read = Cell::new(Instant::now());
+        let mut active = ActiveConnection {
+            connection: self,
             to,
             stream,
             route: route.clone(),
-            heard: &heard,
+            last_read: &last_read,
             out: BytesMut::new(),
             is_flushed: true,
             input: BytesMut::new(),
@@ -364,30 +379,33 @@ impl ServerConnection {
 
         tokio::select! {
             biased;
-            lost = poll_fn(|cx| talk.poll(cx)) => lost,
+            lost = poll_fn(|cx| active.poll(cx)) => lost,
             () = route_changed(route, to) => ServerDisconnect::Permit,
-            () = self.reply_timeout(&heard) => ServerDisconnect::Why(StoreDownReason::ResponseTimeout),
+            () = self.reply_timeout(&last_read) => {
+                ServerDisconnect::Failed(StoreDownReason::ResponseTimeout)
+            }
         }
     }
 
     /// Completes when the server has owed a reply for too long.
-    async fn reply_timeout(&self, heard: &Cell<Instant>) {
+    async fn reply_timeout(&self, last_read: &Cell<Instant>) {
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             let queue = self.queue.borrow();
             if !queue.is_awaiting() {
-                heard.set(Instant::now());
-            } else if heard
-                .get()
-                .elapsed()
-                .saturating_sub(queue.blocking_time().unwrap_or_default())
-                > self.options.get().response_timeout
-            {
+                last_read.set(Instant::now());
+                continue;
+            }
+
+            let allowed_block = queue.blocking_time().unwrap_or_default();
+            let silence = last_read.get().elapsed().saturating_sub(allowed_block);
+            if silence > self.options.get().response_timeout {
                 return;
             }
         }
     }
 
+    /// Records the outage, and requeues the sent commands. Those that must not be repeated fail.
     fn handle_disconnect(&self, lost: &ServerDisconnect) {
         let text = lost.text();
         add(&self.disconnects, 1);
@@ -395,25 +413,27 @@ impl ServerConnection {
         self.end_blocking();
 
         {
-            let mut away = self.away.borrow_mut();
-            if away.as_ref().is_none_or(|(_, why)| *why != text) {
+            let mut outage = self.outage.borrow_mut();
+            if outage.as_ref().is_none_or(|(_, why)| *why != text) {
                 tracing::warn!(
                     database = self.database,
                     why = %text,
                     "Redis unavailable; commands wait"
                 );
             }
-            let since = away.as_ref().map_or_else(Instant::now, |(since, _)| *since);
-            *away = Some((since, text));
+            let since = outage
+                .as_ref()
+                .map_or_else(Instant::now, |(since, _)| *since);
+            *outage = Some((since, text));
         }
 
         let in_flight = self.queue.borrow().in_flight();
         let unknown = self
             .queue
             .borrow_mut()
-            .requeue_after_disconnect(matches!(lost, ServerDisconnect::NotNow(_)));
-        add(&self.tally.unknown, unknown.len());
-        add(&self.tally.repeated, in_flight - unknown.len());
+            .requeue_after_disconnect(matches!(lost, ServerDisconnect::Refused(_)));
+        add(&self.counters.unknown, unknown.len());
+        add(&self.counters.repeated, in_flight - unknown.len());
         for request in unknown {
             request.fail(
                 b"-ERR twinsite: the connection to Redis was lost; it is unknown whether this \
@@ -436,15 +456,22 @@ impl ServerConnection {
             return Ok(());
         }
 
+        // A refusal that lasts tells the client more than the timeout that would follow.
         let now = Instant::now();
         let oldest = self.queue.borrow().oldest();
-        let is_tired = oldest
-            .is_some_and(|came| now.duration_since(came) >= self.options.get().timeout / 4 * 3);
-        if is_tired {
-            self.pass_errors.set(Some(now + FRANK_FOR));
+        let is_near_timeout = oldest.is_some_and(|received_at| {
+            now.duration_since(received_at) >= self.options.get().timeout / 4 * 3
+        });
+        if is_near_timeout {
+            self.pass_refusals_until
+                .set(Some(now + PASS_REFUSALS_PERIOD));
         }
 
-        if self.pass_errors.get().is_some_and(|until| now < until) {
+        if self
+            .pass_refusals_until
+            .get()
+            .is_some_and(|until| now < until)
+        {
             return Ok(());
         }
 
@@ -452,7 +479,7 @@ impl ServerConnection {
             .split(|byte| *byte == b' ')
             .next()
             .unwrap_or_default();
-        Err(ServerDisconnect::NotNow(
+        Err(ServerDisconnect::Refused(
             String::from_utf8_lossy(code)
                 .trim_matches(['-', '\r', '\n'])
                 .to_owned(),
@@ -473,16 +500,16 @@ impl ServerConnection {
         let mut queue = self.queue.borrow_mut();
         let request = queue
             .awaited()
-            .ok_or(ServerDisconnect::Why(StoreDownReason::Protocol))?;
-        match &mut *self.memory.borrow_mut() {
-            Some(memory) if request.is_single() => memory.answered(&request.message, answers),
+            .ok_or(ServerDisconnect::Failed(StoreDownReason::Protocol))?;
+        match &mut *self.cache.borrow_mut() {
+            Some(cache) if request.is_single() => cache.answered(&request.message, answers),
             // A read that was sent before a transaction may have filled the cache again.
-            Some(memory) if answers != b"+QUEUED\r\n" => memory.forget_all(&request.message),
+            Some(cache) if answers != b"+QUEUED\r\n" => cache.forget_all(&request.message),
             Some(_) | None => {}
         }
 
         queue.answered(answers, commands);
-        add(&self.tally.answered, commands);
+        add(&self.counters.answered, commands);
         Ok(())
     }
 }
@@ -504,13 +531,13 @@ fn no_answer(why: &str) -> Vec<u8> {
 
 /// An established connection.
 struct ActiveConnection<'a> {
-    lane: &'a ServerConnection,
+    connection: &'a ServerConnection,
     /// The route for which the connection was opened.
     to: &'a Route,
     stream: RedisStream,
     route: watch::Receiver<Route>,
     /// Time of the last data from the server.
-    heard: &'a Cell<Instant>,
+    last_read: &'a Cell<Instant>,
     out: BytesMut,
     /// Whether all written data has been flushed.
     is_flushed: bool,
@@ -520,7 +547,10 @@ struct ActiveConnection<'a> {
 
 impl ActiveConnection<'_> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ServerDisconnect> {
-        self.lane.queue.borrow_mut().register_waker(cx.waker());
+        self.connection
+            .queue
+            .borrow_mut()
+            .register_waker(cx.waker());
         if let Err(lost) = self.write(cx) {
             return Poll::Ready(lost);
         }
@@ -539,24 +569,28 @@ impl ActiveConnection<'_> {
     fn is_permitted(&self) -> bool {
         self.route
             .borrow()
-            .permits(self.to, self.lane.options.get().clock)
+            .permits(self.to, self.connection.options.get().clock)
     }
 
     /// Writes as much as the server accepts.
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), ServerDisconnect> {
         loop {
-            if self.out.is_empty() && self.lane.queue.borrow().has_more() && !self.is_permitted() {
+            // The permit is checked between writes, never in the middle of a command.
+            if self.out.is_empty()
+                && self.connection.queue.borrow().has_more()
+                && !self.is_permitted()
+            {
                 return Err(ServerDisconnect::Permit);
             }
 
-            self.lane.queue.borrow_mut().gather(&mut self.out);
+            self.connection.queue.borrow_mut().gather(&mut self.out);
             if self.out.is_empty() {
                 break;
             }
 
             match Pin::new(&mut self.stream).poll_write(cx, &self.out) {
                 Poll::Ready(Ok(written)) if written > 0 => self.out.advance(written),
-                Poll::Ready(_) => return Err(ServerDisconnect::Why(StoreDownReason::Closed)),
+                Poll::Ready(_) => return Err(ServerDisconnect::Failed(StoreDownReason::Closed)),
                 Poll::Pending => return Ok(()),
             }
             self.is_flushed = false;
@@ -566,7 +600,9 @@ impl ActiveConnection<'_> {
         if !self.is_flushed {
             match Pin::new(&mut self.stream).poll_flush(cx) {
                 Poll::Ready(Ok(())) => self.is_flushed = true,
-                Poll::Ready(Err(_)) => return Err(ServerDisconnect::Why(StoreDownReason::Closed)),
+                Poll::Ready(Err(_)) => {
+                    return Err(ServerDisconnect::Failed(StoreDownReason::Closed));
+                }
                 Poll::Pending => {}
             }
         }
@@ -585,13 +621,13 @@ impl ActiveConnection<'_> {
             &mut self.input
         )) {
             Ok(read) if read > 0 => {}
-            _ => return Poll::Ready(Err(ServerDisconnect::Why(StoreDownReason::Closed))),
+            _ => return Poll::Ready(Err(ServerDisconnect::Failed(StoreDownReason::Closed))),
         }
 
         if !self.is_permitted() {
             return Poll::Ready(Err(ServerDisconnect::Permit)); // see `Permit`
         }
-        self.heard.set(Instant::now());
+        self.last_read.set(Instant::now());
         Poll::Ready(self.answers())
     }
 
@@ -599,36 +635,44 @@ impl ActiveConnection<'_> {
     fn answers(&mut self) -> Result<(), ServerDisconnect> {
         let mut end = 0;
         let mut commands = 0;
-        let all = loop {
+
+        // `end` and `commands` cover the replies that are collected for the awaited request.
+        let result = loop {
             let length = match self.scanner.scan(&self.input[end..]) {
                 Ok(Some(length)) if length <= ANSWER_BYTES_MAX => length,
                 Ok(_) => break Ok(()),
-                Err(_) => break Err(ServerDisconnect::Why(StoreDownReason::Protocol)),
+                Err(_) => break Err(ServerDisconnect::Failed(StoreDownReason::Protocol)),
             };
-            if let Err(lost) = self.lane.check_refusal(&self.input[end..end + length]) {
+            if let Err(lost) = self
+                .connection
+                .check_refusal(&self.input[end..end + length])
+            {
                 break Err(lost);
             }
 
-            (end, commands) = (end + length, commands + 1);
-            if commands >= self.lane.awaited() {
-                self.lane.answered(&self.input[..end], commands)?;
+            end += length;
+            commands += 1;
+            if commands >= self.connection.awaited() {
+                self.connection.answered(&self.input[..end], commands)?;
                 self.input.advance(end);
-                (end, commands) = (0, 0);
+                end = 0;
+                commands = 0;
             }
         };
 
+        // The replies before an incomplete or a bad one are valid.
         if commands > 0 {
-            self.lane.answered(&self.input[..end], commands)?;
+            self.connection.answered(&self.input[..end], commands)?;
             self.input.advance(end);
         }
 
         if self.input.len() > ANSWER_BYTES_MAX {
             // Fail the command, because a retry would get an equally large reply.
-            self.lane
+            self.connection
                 .answered(b"-ERR twinsite: the answer is too large\r\n", 1)?;
-            return Err(ServerDisconnect::Why(StoreDownReason::Protocol));
+            return Err(ServerDisconnect::Failed(StoreDownReason::Protocol));
         }
 
-        all
+        result
     }
 }

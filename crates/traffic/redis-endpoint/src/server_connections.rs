@@ -21,7 +21,7 @@ pub(crate) struct ServerConnections {
     /// The shared connections, and those of single clients.
     pub(crate) all: RefCell<Vec<Weak<ServerConnection>>>,
     pub(crate) caches: RefCell<BTreeMap<u8, SharedCache>>,
-    pub(crate) tally: Rc<CommandCounters>,
+    pub(crate) counters: Rc<CommandCounters>,
     pub(crate) scripts: Rc<Scripts>,
     pub(crate) clients: Cell<u32>,
     pub(crate) next_id: Cell<u64>,
@@ -60,7 +60,7 @@ impl ServerConnections {
             cache,
             stop,
             options,
-            (&self.tally, &self.scripts),
+            (&self.counters, &self.scripts),
             self.route.clone(),
         );
         let mut all = self.all.borrow_mut();

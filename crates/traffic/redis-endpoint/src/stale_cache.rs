@@ -13,7 +13,7 @@ const ENTRY_BYTES: usize = 150;
 
 /// Cached replies of one database.
 pub(crate) struct StaleCache {
-    lasts: Duration,
+    lifetime: Duration,
     newer: CacheSegment,
     older: CacheSegment,
 }
@@ -42,8 +42,8 @@ fn cache_effect(message: &[u8]) -> CacheEffect<'_> {
     };
     let name = arguments.next();
     let key = arguments.next();
-
     let value = arguments.next();
+
     match (key, value) {
         (Some(key), None) if is(name, "GET") => CacheEffect::Read(key),
         (Some(key), Some(value)) if is(name, "SET") => CacheEffect::Written(key, value),
@@ -55,17 +55,17 @@ fn cache_effect(message: &[u8]) -> CacheEffect<'_> {
 }
 
 impl StaleCache {
-    /// Creates a cache whose entries expire after `lasts`.
-    pub(crate) fn new(lasts: Duration) -> Self {
+    /// Creates a cache whose entries expire after `lifetime`.
+    pub(crate) fn new(lifetime: Duration) -> Self {
         Self {
-            lasts,
+            lifetime,
             newer: CacheSegment::default(),
             older: CacheSegment::default(),
         }
     }
 
-    pub(crate) fn set_lifetime(&mut self, lasts: Duration) {
-        self.lasts = lasts;
+    pub(crate) fn set_lifetime(&mut self, lifetime: Duration) {
+        self.lifetime = lifetime;
     }
 
     fn forget(&mut self, key: &[u8]) {
@@ -128,7 +128,7 @@ impl StaleCache {
                 .get(key)
                 .or_else(|| self.older.answers.get(key));
             known
-                .filter(|(at, _)| at.elapsed() < self.lasts)
+                .filter(|(at, _)| at.elapsed() < self.lifetime)
                 .map(|(_, answer)| answer.clone())
         };
 

@@ -23,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 use twinsite_rooms::{RedisStream, StoreDownReason};
 
 /// Polling interval for timeouts.
-const TICK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Silence after which the server is pinged.
 const PING_AFTER: Duration = Duration::from_secs(1);
 /// Unread bytes and undelivered messages at which the server's messages are left unread. Redis then
@@ -134,6 +134,8 @@ impl Subscriber {
             since: Instant::now(),
         });
         state.send(message);
+
+        // Replies come in order, so this ping's reply proves that the server has the subscription.
         state.send(&ping(number + 1));
     }
 
@@ -179,13 +181,14 @@ impl SubscriberState {
     /// and the next server gets them.
     async fn confirm_overdue(&self) {
         loop {
-            sleep(TICK).await;
+            sleep(POLL_INTERVAL).await;
             self.confirm_while(|pending| {
                 pending.since.elapsed() >= self.servers.options.get().timeout
             });
         }
     }
 
+    /// Relays from one server until its connection fails, or the route's next server is connected.
     async fn stay_connected(&self) {
         let mut next = None;
         loop {
@@ -193,12 +196,17 @@ impl SubscriberState {
                 Some(connected) => connected,
                 None => self.connect(None).await,
             };
+
             let connected_at = Instant::now();
             tokio::select! {
-                why = self.relay(stream) => tracing::info!(%server, %why, "subscriptions lost their connection"),
+                why = self.relay(stream) => {
+                    tracing::info!(%server, %why, "subscriptions lost their connection");
+                }
                 connected = self.connect(Some(&server)) => next = Some(connected),
             }
             self.outgoing.take();
+
+            // A server that closes each connection at once must not cause a busy loop.
             if next.is_none() && connected_at.elapsed() < PAUSE_MAX {
                 sleep(PAUSE_MAX).await;
             }
@@ -217,14 +225,14 @@ impl SubscriberState {
                 && current != Some(&server.to_string())
             {
                 if let Ok(mut stream) = server.connect().await {
-                    let greeting = handshake(&mut stream, &server, 0, Protocol::Resp2, false, &[]);
-                    if timeout(self.servers.options.get().response_timeout, greeting).await
-                        == Ok(Ok(()))
-                    {
+                    let handshake = handshake(&mut stream, &server, 0, Protocol::Resp2, false, &[]);
+                    let response_timeout = self.servers.options.get().response_timeout;
+                    if timeout(response_timeout, handshake).await == Ok(Ok(())) {
                         return (stream, server.to_string());
                     }
                 }
-                (retry, pause) = (pause, (2 * pause).min(PAUSE_MAX));
+                retry = pause;
+                pause = (2 * pause).min(PAUSE_MAX);
             }
 
             tokio::select! {
@@ -236,6 +244,7 @@ impl SubscriberState {
 
     /// Restores the subscriptions, and relays messages until the connection fails.
     async fn relay(&self, mut stream: RedisStream) -> StoreDownReason {
+        // The reply to this ping confirms all subscriptions that are pending now.
         let restored = self
             .pending
             .borrow()
@@ -247,10 +256,10 @@ impl SubscriberState {
 
         let mut input = BytesMut::new();
         let mut scanner = Scanner::of_answers();
-        let mut ticks = interval(TICK);
-        let mut heard = Instant::now();
-
+        let mut ticks = interval(POLL_INTERVAL);
+        let mut last_read = Instant::now();
         let mut is_restored = false;
+
         loop {
             let response_timeout = self.servers.options.get().response_timeout;
             let commands = self.outgoing.replace(Some(Vec::new())).unwrap_or_default();
@@ -271,7 +280,7 @@ impl SubscriberState {
                     if !matches!(read, Ok(1..)) {
                         return StoreDownReason::Closed;
                     }
-                    heard = Instant::now();
+                    last_read = Instant::now();
                     let relayed = self.relay_all(&mut input, &mut scanner, &mut is_restored);
                     self.outbox.flush();
                     if let Err(why) = relayed {
@@ -279,9 +288,12 @@ impl SubscriberState {
                     }
                 }
                 () = self.has_outgoing.notified() => {}
-                _ = ticks.tick() => match heard.elapsed() {
-                    _ if !has_room => heard = Instant::now(),
-                    silence if silence > PING_AFTER + TICK + response_timeout => return StoreDownReason::ResponseTimeout,
+                _ = ticks.tick() => match last_read.elapsed() {
+                    // The server is not read meanwhile, so its silence means nothing.
+                    _ if !has_room => last_read = Instant::now(),
+                    silence if silence > PING_AFTER + POLL_INTERVAL + response_timeout => {
+                        return StoreDownReason::ResponseTimeout;
+                    }
                     silence if silence > PING_AFTER => self.send(&ping(0)),
                     _ => {}
                 },
@@ -289,6 +301,7 @@ impl SubscriberState {
         }
     }
 
+    /// Handles the complete replies in `input`. Messages for ended subscriptions are dropped.
     fn relay_all(
         &self,
         input: &mut BytesMut,
@@ -327,9 +340,15 @@ impl SubscriberState {
     /// Passes the server's rejection of a subscription to the client. During a restore, the
     /// rejected name is unknown.
     fn reject(&self, error: &[u8], is_restored: bool) {
-        let Some(rejected) = self.pending.borrow_mut().pop_front_if(|_| is_restored) else {
+        let rejected = if is_restored {
+            self.pending.borrow_mut().pop_front()
+        } else {
+            None
+        };
+        let Some(rejected) = rejected else {
             return tracing::warn!(error = %error.escape_ascii(), "Redis rejected a subscription");
         };
+
         for name in &rejected.added {
             self.subscriptions
                 .borrow_mut()

@@ -50,13 +50,8 @@ impl Subscriptions {
         names: &[&[u8]],
         protocol: Protocol,
     ) -> Option<Vec<u8>> {
-        if self.bytes
-            + names
-                .iter()
-                .map(|name| name.len() + ENTRY_BYTES)
-                .sum::<usize>()
-            > BYTES_MAX
-        {
+        let added_bytes: usize = names.iter().map(|name| name.len() + ENTRY_BYTES).sum();
+        if self.bytes + added_bytes > BYTES_MAX {
             return None;
         }
 
@@ -91,6 +86,7 @@ impl Subscriptions {
             reply.extend(self.confirmation(kind, "unsubscribe", &bulk(name), protocol));
         }
 
+        // As in Redis, the command gets a reply even if there was no subscription.
         if reply.is_empty() {
             self.confirmation(kind, "unsubscribe", protocol.null(), protocol)
         } else {
