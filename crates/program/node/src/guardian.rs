@@ -24,12 +24,12 @@ use twinsite_node_config::{config, service_manager};
 use twinsite_scheduling::raise_thread_priority;
 
 /// Timeout for a ping to one node.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval of the pings that keep connections open, so that a release needs no handshake.
-const WARM_EVERY: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pause after the start of a broadcast. Addresses that become free meanwhile share the next one.
-const GATHER: Duration = Duration::from_millis(10);
+const BATCH_DELAY: Duration = Duration::from_millis(10);
 
 /// Runs the guardian until it receives a termination signal.
 pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
@@ -107,7 +107,7 @@ async fn broadcast_queued(peers: PeerClient, mut queued: mpsc::UnboundedReceiver
             broadcast_releases::<TokioRuntime, _>(peers.clone(), std::mem::take(&mut releases))
                 .boxed(),
         );
-        tokio::time::sleep(GATHER).await;
+        tokio::time::sleep(BATCH_DELAY).await;
     }
 }
 
@@ -123,13 +123,16 @@ async fn follow_members(data: PathBuf, peers: PeerClient) {
                 .metadata()
                 .and_then(|file| file.modified())
                 .ok();
-            (modified != read_at).then(|| Some((modified, KnownSpec::read(&data)?)))?
+            if modified == read_at {
+                return None;
+            }
+            Some((modified, KnownSpec::read(&data)?))
         });
         if let Ok(Some((modified, known))) = read.await {
             peers.update(&known.spec);
             read_at = modified;
         }
-        tokio::time::sleep(WARM_EVERY).await;
+        tokio::time::sleep(PING_INTERVAL).await;
     }
 }
 
@@ -137,11 +140,11 @@ async fn keep_warm(peers: PeerClient, stop: CancellationToken) {
     loop {
         let nodes = peers.all_nodes().into_iter();
         let pinged: FuturesUnordered<_> =
-            nodes.map(|node| peers.ping(node, ANSWER_TIMEOUT)).collect();
+            nodes.map(|node| peers.ping(node, PING_TIMEOUT)).collect();
         drop(pinged.collect::<Vec<_>>().await);
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(WARM_EVERY) => {}
+            () = tokio::time::sleep(PING_INTERVAL) => {}
         }
     }
 }

@@ -42,7 +42,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
 
     telemetry::start(log);
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
-    let _alone = acquire_instance_lock(&loaded.node.data)?;
+    let _instance_lock = acquire_instance_lock(&loaded.node.data)?;
     let system = |what| move |source| NodeError::System { what, source };
     let runtime = Builder::new_current_thread()
         .enable_all()
@@ -60,13 +60,15 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
                     source,
                 })?;
 
-            let in_files = socket.as_deref().map(bind_unix_socket).transpose()?;
+            let unix_listener = socket.as_deref().map(bind_unix_socket).transpose()?;
             let stop = cancel_on_signal()?;
             let endpoint = start(loaded, &stop)?;
-            if let Some(in_files) = in_files {
+            if let Some(unix_listener) = unix_listener {
                 let endpoint = endpoint.clone();
                 tokio::task::spawn_local(async move {
-                    endpoint.serve(RedisEndpointListener::Unix(in_files)).await
+                    endpoint
+                        .serve(RedisEndpointListener::Unix(unix_listener))
+                        .await;
                 });
             }
 
@@ -88,6 +90,7 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
         EndpointSettings::read(&loaded.node.data).or_else(|| EndpointSettings::of(&loaded.spec));
     let missing = "the specification has no Redis; add a [redis] section with `twinsite apply`";
     let settings = settings.ok_or_else(|| NodeError::Usage(missing.to_owned()))?;
+
     let peers = connect_peers(&loaded, stop);
     if let (Err(error), PrimarySource::Cluster) = (&peers, &settings.source) {
         tracing::warn!(
@@ -97,10 +100,12 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
     }
 
     let mut options = RedisEndpointOptions::new(TokioRuntime::boot_now);
-    (options.timeout, options.serve_stale) = (settings.patience, settings.serve_stale);
+    options.timeout = settings.patience;
+    options.serve_stale = settings.serve_stale;
     let router = Router::new(loaded, settings, peers.ok())
         .map_err(|error| invalid(format!("redis.url: {error}")))?;
     let endpoint = RedisEndpoint::start(router.route(), options);
+
     let handle = endpoint.clone();
     tokio::task::spawn_local(async move {
         tokio::join!(
@@ -120,8 +125,9 @@ fn bind_unix_socket(path: &Path) -> Result<UnixListener, NodeError> {
         path: path.to_owned(),
         source,
     };
-    let is_left = std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
-    if is_left && std::os::unix::net::UnixStream::connect(path).is_err() {
+    let is_socket =
+        std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
+    if is_socket && std::os::unix::net::UnixStream::connect(path).is_err() {
         std::fs::remove_file(path).map_err(failed)?;
     }
 

@@ -81,8 +81,8 @@ impl From<&RedisRouteUpdate> for RedisRouteMessage {
 }
 
 impl From<RedisRouteMessage> for RedisRouteUpdate {
-    fn from(guide: RedisRouteMessage) -> Self {
-        match guide {
+    fn from(message: RedisRouteMessage) -> Self {
+        match message {
             RedisRouteMessage::Stop { upto } => Self::Stop {
                 upto: upto.map(Token::from),
             },

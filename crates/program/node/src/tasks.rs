@@ -10,7 +10,7 @@
 //! | `incarnation`, `founding` | this node's incarnation; the start of a founder |
 //! | `exclusions` | this node's own removal; the exclusions for the host's other processes |
 //! | `proposer` | commits a command through the leader |
-//! | `address` | holds floating IPs: the guardian, the kernel, the providers, and the path to the clients |
+//! | `address` | holds floating IPs: guardian, kernel, providers, and the path to the clients |
 //! | `traffic` | connects the proxy with upstreams, rooms, media, Redis and certificates |
 //! | `monitor` | this node's reports, faults, readiness, metrics and notifications |
 //! | `servers` | all listeners except the proxy's |

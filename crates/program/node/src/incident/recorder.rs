@@ -18,12 +18,12 @@ use twinsite_model::{
 /// Number of the newest timeline lines to keep.
 const LINES_MAX: usize = 512;
 /// Length of a report's timeline before the decision.
-const BEFORE: Duration = Duration::from_secs(30);
+const TIMELINE_BEFORE: Duration = Duration::from_secs(30);
 /// Time to keep observing after an incident before its report is created.
-const AFTER: Duration = Duration::from_secs(2);
+const REPORT_DELAY: Duration = Duration::from_secs(2);
 /// Minimum interval between near-failover reports for one address. The timeline still records every
 /// occurrence.
-const NEARLY_EVERY: Duration = Duration::from_mins(1);
+const NEAR_FAILOVER_INTERVAL: Duration = Duration::from_mins(1);
 /// Maximum age of a move's end when this node learns of it. A node that was cut off learns of old
 /// moves in one batch.
 const UPDATE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -154,23 +154,23 @@ impl IncidentRecorder {
                 self.state = state;
                 self.names = NodeNames::agreed(&self.state);
                 self.compare_clocks(at);
+
                 let of_this_incarnation = self.ahead_ms.is_some();
-                for event in events
-                    .iter()
-                    .filter(|event| of_this_incarnation && is_reportable(event))
-                {
-                    self.change(at, event);
+                if of_this_incarnation {
+                    for event in events.iter().filter(|event| is_reportable(event)) {
+                        self.change(at, event);
+                    }
                 }
             }
             IncidentObservation::Outside(answers) => self.answers(at, &answers),
             IncidentObservation::Notice(notice) => self.notice(at, &notice),
         }
 
-        let crowded = self.due.len() > DUE_MAX;
-        crowded
-            .then(|| self.due.pop_front())
-            .flatten()
-            .map(|due| self.report(&due))
+        if self.due.len() <= DUE_MAX {
+            return None;
+        }
+        let oldest = self.due.pop_front()?;
+        Some(self.report(&oldest))
     }
 
     /// Returns when the next report is due.
@@ -184,6 +184,7 @@ impl IncidentRecorder {
         Some(self.report(&due))
     }
 
+    /// Builds a report. Its times count from the start of the move, or else from the notice.
     fn report(&self, due: &PendingReport) -> DrillReport {
         let of_subject = |line: &&TimelineLine| match (&due.subject, &line.kind) {
             (IncidentSubject::Moved(operation), LineKind::Began(id)) => operation.id == *id,
@@ -198,7 +199,7 @@ impl IncidentRecorder {
 
         let since = WallTime(
             zero.0
-                .saturating_sub(u64::try_from(BEFORE.as_millis()).unwrap_or(u64::MAX)),
+                .saturating_sub(u64::try_from(TIMELINE_BEFORE.as_millis()).unwrap_or(u64::MAX)),
         );
         let lines: Vec<_> = self.lines.iter().filter(|line| line.at >= since).collect();
         report::build(&due.subject, &lines, zero, &self.state, &self.names)
@@ -223,6 +224,7 @@ impl IncidentRecorder {
         };
         let line = describe_event(&self.names, event);
         self.push_line(at, "cluster", line, kind);
+
         if let Event::OperationEnded { operation, .. } = event
             && let Some(operation) = self.state.operation(*operation)
             && needs_report(operation)
@@ -236,13 +238,18 @@ impl IncidentRecorder {
 
     /// Returns the number of pending reports about other addresses that left the same owner.
     fn reports_of_same_loss(&self, operation: &Operation) -> usize {
-        let left = |operation: &Operation| {
+        let former_owner = |operation: &Operation| {
             operation
                 .from
                 .as_ref()
                 .map(|owner| (owner.node, owner.incarnation))
         };
-        let is_same = |due: &&PendingReport| matches!(&due.subject, IncidentSubject::Moved(other) if other.ip != operation.ip && left(other) == left(operation));
+        let is_same = |due: &&PendingReport| match &due.subject {
+            IncidentSubject::Moved(other) => {
+                other.ip != operation.ip && former_owner(other) == former_owner(operation)
+            }
+            _ => false,
+        };
         self.due.iter().filter(is_same).count()
     }
 
@@ -292,6 +299,7 @@ impl IncidentRecorder {
         }
     }
 
+    /// Adds a notice to the timeline, and schedules the report of a near or a blocked failover.
     fn notice(&mut self, at: WallTime, notice: &Notice) {
         let subject = match notice {
             Notice::NearlyMoved {
@@ -307,10 +315,9 @@ impl IncidentRecorder {
                     silent_for.as_millis()
                 );
                 self.push_line(at, "cluster", line, LineKind::Other);
-                if self
-                    .near_failover
-                    .get(ip)
-                    .is_some_and(|last| at.since(*last) < NEARLY_EVERY)
+
+                if let Some(last) = self.near_failover.get(ip)
+                    && at.since(*last) < NEAR_FAILOVER_INTERVAL
                 {
                     return;
                 }
@@ -365,7 +372,7 @@ impl IncidentRecorder {
 
     fn schedule_report(&mut self, seen: WallTime, subject: IncidentSubject) {
         self.due.push_back(PendingReport {
-            at: seen.plus(AFTER),
+            at: seen.plus(REPORT_DELAY),
             seen,
             subject,
         });

@@ -108,6 +108,7 @@ struct IncidentText {
     evidence: Vec<String>,
 }
 
+/// Describes a move. Every end other than a verified one fails the report.
 fn moved(operation: &Operation, names: &NodeNames) -> IncidentText {
     let from = operation.from.as_ref();
     let to = names.name(operation.target);

@@ -35,7 +35,7 @@ impl IncidentSender {
         let writer = IncidentWriter {
             folder: data.join(FOLDER),
             inbox,
-            incident_recorder: IncidentRecorder::new(local, state),
+            recorder: IncidentRecorder::new(local, state),
         };
         (Self { seen }, writer)
     }
@@ -59,7 +59,7 @@ impl IncidentSender {
 pub(crate) struct IncidentWriter {
     folder: PathBuf,
     inbox: mpsc::Receiver<IncidentObservation>,
-    incident_recorder: IncidentRecorder,
+    recorder: IncidentRecorder,
 }
 
 impl IncidentWriter {
@@ -73,7 +73,7 @@ impl IncidentWriter {
         loop {
             record_success();
             let due = self
-                .incident_recorder
+                .recorder
                 .next_due()
                 .map(|at| at.since(TokioRuntime::wall_now()));
             let sleep = async {
@@ -87,24 +87,23 @@ impl IncidentWriter {
                 biased;
                 () = stop.cancelled() => return,
                 Some(seen) = self.inbox.recv() => seen,
-                Ok(()) = outside.changed() => IncidentObservation::Outside(outside.borrow_and_update().clone()),
+                Ok(()) = outside.changed() => {
+                    IncidentObservation::Outside(outside.borrow_and_update().clone())
+                }
                 notice = notices.recv() => match notice {
                     Ok(notice) => IncidentObservation::Notice(notice),
                     Err(broadcast::error::RecvError::Lagged(_)) => continue,
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
                 () = sleep => {
-                    while let Some(report) = self.incident_recorder.take_due(TokioRuntime::wall_now()) {
+                    while let Some(report) = self.recorder.take_due(TokioRuntime::wall_now()) {
                         self.write(report).await;
                     }
                     continue;
                 }
             };
 
-            if let Some(report) = self
-                .incident_recorder
-                .observe(TokioRuntime::wall_now(), seen)
-            {
+            if let Some(report) = self.recorder.observe(TokioRuntime::wall_now(), seen) {
                 self.write(report).await;
             }
         }
@@ -136,7 +135,7 @@ impl IncidentWriter {
                 );
             }
             Err(error) => {
-                tracing::error!(of = %what, %error, "incident report could not be written")
+                tracing::error!(of = %what, %error, "incident report could not be written");
             }
         }
     }

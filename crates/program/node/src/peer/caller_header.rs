@@ -41,14 +41,14 @@ pub(super) fn check(
         .to_bytes()
         .ok()
         .and_then(|bytes| Header::decode(bytes).ok());
-    let header = header
-        .filter(|header| header.from == caller.0)
-        .ok_or(MessageRejection::Malformed);
-    header
-        .and_then(|header| inbound.admit_caller(&header))
-        .map_err(|rejection| match rejection {
-            // This is no refusal, because the caller may be the node with the right history.
-            MessageRejection::OtherHistory(_) => Status::unavailable(rejection.to_string()),
-            _ => Status::permission_denied(rejection.to_string()),
-        })
+    let admitted = match header {
+        Some(header) if header.from == caller.0 => inbound.admit_caller(&header),
+        _ => Err(MessageRejection::Malformed),
+    };
+
+    admitted.map_err(|rejection| match rejection {
+        // This is no refusal, because the caller may be the node with the right history.
+        MessageRejection::OtherHistory(_) => Status::unavailable(rejection.to_string()),
+        _ => Status::permission_denied(rejection.to_string()),
+    })
 }

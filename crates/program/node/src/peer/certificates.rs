@@ -164,11 +164,11 @@ impl PeerClient {
         let response = self.call(to, CallPriority::Ordinary, timeout, async |mut client| {
             client.get_key(request).await
         });
-        Ok(response
-            .await?
-            .pem
-            .and_then(|pem| PrivateKey::from_pem(pem).ok())
-            .filter(|key| key.id() == id))
+        let Some(pem) = response.await?.pem else {
+            return Ok(None);
+        };
+
+        Ok(PrivateKey::from_pem(pem).ok().filter(|key| key.id() == id))
     }
 
     /// Queries a node's certificates and its readiness for challenges.

@@ -38,10 +38,10 @@ use twinsite_rooms::{Gossip, RoomPin};
 /// could arrive.
 const STALE_AFTER: Duration = Duration::from_millis(500);
 /// Time for which the clock in a ping response counts.
-const CLOCK_FRESH: Duration = Duration::from_secs(3);
+const CLOCK_AGE_MAX: Duration = Duration::from_secs(3);
 /// Padding of a large ping, in bytes. It fills several packets, and fits into the initial
 /// congestion window.
-const LARGE_BYTES: usize = 8 << 10;
+const LARGE_PING_BYTES: usize = 8 << 10;
 
 type ServiceClient = NodeServiceClient<InterceptedService<Channel, CallerHeader>>;
 
@@ -183,7 +183,7 @@ impl PeerClient {
     /// Returns the current time on a node's clock, if it has recently answered a ping.
     pub fn clock(&self, of: NodeId) -> Option<WallTime> {
         let (clock, at) = self.connections().get(&(of, CallPriority::Urgent))?.clock?;
-        (at.elapsed() < CLOCK_FRESH).then(|| clock.plus(at.elapsed()))
+        (at.elapsed() < CLOCK_AGE_MAX).then(|| clock.plus(at.elapsed()))
     }
 
     /// Whether a node is in the specification.
@@ -225,9 +225,11 @@ impl PeerClient {
                 client.propose_command(request).await
             })
             .await?;
-        Ok(response
-            .refusal
-            .map_or(Ok(Revision(response.revision)), Err))
+
+        Ok(match response.refusal {
+            Some(refusal) => Err(refusal),
+            None => Ok(Revision(response.revision)),
+        })
     }
 
     /// Sends room placements to a node.
@@ -315,9 +317,11 @@ impl PeerClient {
                 client.begin_drill(request).await
             })
             .await?;
-        Ok(answer.refused.map_or(Ok(answer.drill), |refused| {
-            Err(drill_wire::refused(refused))
-        }))
+
+        Ok(match answer.refused {
+            Some(refused) => Err(drill_wire::refused(refused)),
+            None => Ok(answer.drill),
+        })
     }
 
     /// Reports the outcome of this node's drill to the leader.
@@ -333,9 +337,11 @@ impl PeerClient {
                 client.end_drill(request).await
             })
             .await?;
-        Ok(answer
-            .refused
-            .map_or(Ok(()), |refused| Err(drill_wire::refused(refused))))
+
+        Ok(match answer.refused {
+            Some(refused) => Err(drill_wire::refused(refused)),
+            None => Ok(()),
+        })
     }
 
     /// Pings a node with this many bytes of padding in each direction.
@@ -355,41 +361,35 @@ impl PeerClient {
             })
             .await?;
 
-        let clock = Some(WallTime(answer.wall_ms)).filter(|clock| clock.0 > 0);
-        self.0.public_addresses.set(
-            to,
-            answer
-                .public_addresses
-                .iter()
-                .filter_map(|text| text.parse().ok()),
-        );
+        let addresses = answer
+            .public_addresses
+            .iter()
+            .filter_map(|text| text.parse().ok());
+        self.0.public_addresses.set(to, addresses);
 
+        // An older node sends no clock, and the field is then zero.
+        let clock = (answer.wall_ms > 0).then_some(WallTime(answer.wall_ms));
         Ok(PingResult {
             took: sent_at.elapsed(),
             clock,
         })
     }
 
+    /// Makes one call with a timeout, and records whether its connection responds.
     pub(super) async fn call<R>(
         &self,
         to: NodeId,
-        lane: CallPriority,
+        priority: CallPriority,
         timeout: Duration,
         call: impl AsyncFnOnce(ServiceClient) -> Result<Response<R>, Status>,
     ) -> Result<R, PeerError> {
         let header = CallerHeader(self.0.raft.get().map(|raft| raft.header(to)));
-        let (channel, index) = self.channel(to, lane)?;
+        let (channel, index) = self.channel(to, priority)?;
         let client = NodeServiceClient::with_interceptor(channel, header);
+
         let result = match tokio::time::timeout(timeout, call(client)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status))
-                if matches!(
-                    status.code(),
-                    Code::Unavailable | Code::Unknown | Code::Cancelled
-                ) =>
-            {
-                Err(PeerError::Unreachable(to))
-            }
+            Ok(Err(status)) if is_unavailable(&status) => Err(PeerError::Unreachable(to)),
             Ok(Err(status)) => {
                 if status.metadata().contains_key(REMOVED) {
                     self.0.removed.store(true, Ordering::Relaxed);
@@ -404,7 +404,7 @@ impl PeerClient {
 
         // Any result clears the mark, even a refused connection, because the channel then
         // reconnects automatically. Only a timeout leaves it.
-        if let Some(connection) = self.connections().get_mut(&(to, lane)) {
+        if let Some(connection) = self.connections().get_mut(&(to, priority)) {
             connection.unanswered_since = None;
             connection.pair.record_response(index);
         }
@@ -416,7 +416,7 @@ impl PeerClient {
     }
 
     /// Returns the channel for a call, and its index.
-    fn channel(&self, to: NodeId, lane: CallPriority) -> Result<(Channel, usize), PeerError> {
+    fn channel(&self, to: NodeId, priority: CallPriority) -> Result<(Channel, usize), PeerError> {
         let address = self
             .0
             .addresses
@@ -426,9 +426,9 @@ impl PeerClient {
             .ok_or(PeerError::Unknown(to))?;
 
         let mut connections = self.connections();
-        let connection = connections.entry((to, lane)).or_default();
+        let connection = connections.entry((to, priority)).or_default();
         let now = Instant::now();
-        let index = if lane == CallPriority::Urgent {
+        let index = if priority == CallPriority::Urgent {
             connection.pair.choose(now)
         } else {
             0
@@ -445,12 +445,11 @@ impl PeerClient {
         };
 
         // A connection's task runs on the runtime in which the connection is created.
-        let runtime = if lane == CallPriority::Urgent {
+        let runtime = if priority == CallPriority::Urgent {
             urgent_runtime()
         } else {
             Handle::current()
         };
-
         let _entered = runtime.enter();
         let channel = self
             .0
@@ -461,6 +460,7 @@ impl PeerClient {
             node: to,
             why: error.to_string(),
         })?;
+
         connection.channels[index] = Some(channel.clone());
         Ok((channel, index))
     }
@@ -508,7 +508,7 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
     }
 
     async fn ping_large(&self, to: NodeId, timeout: Duration) -> Result<(), PeerError> {
-        self.echo(to, LARGE_BYTES, timeout).await.map(drop)
+        self.echo(to, LARGE_PING_BYTES, timeout).await.map(drop)
     }
 
     async fn renew(
@@ -542,9 +542,8 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
         release: &Release,
         timeout: Duration,
     ) -> Result<ReleaseAck, PeerError> {
-        Ok(release_ack(
-            &self.send_releases(to, release, &[], timeout).await?,
-        ))
+        let answer = self.send_releases(to, release, &[], timeout).await?;
+        Ok(release_ack(&answer))
     }
 
     async fn release_all(
@@ -555,20 +554,16 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
     ) -> Result<Vec<ReleaseAck>, PeerError> {
         let mut acks = Vec::new();
         // An older node responds only to the first release of a request, so the rest is sent again.
-        while let Some((first, rest)) = releases
-            .get(acks.len()..)
-            .and_then(<[Release]>::split_first)
-        {
+        while let Some([first, rest @ ..]) = releases.get(acks.len()..) {
+            // A request names one node, incarnation and source for all its releases.
             let is_alike = |next: &&Release| {
                 (next.node, next.incarnation, next.by) == (first.node, first.incarnation, first.by)
             };
             let more = &rest[..rest.iter().take_while(is_alike).count()];
             let answer = self.send_releases(to, first, more, timeout).await?;
-            acks.extend(
-                std::iter::once(&answer)
-                    .chain(answer.more.iter().take(more.len()))
-                    .map(release_ack),
-            );
+
+            acks.push(release_ack(&answer));
+            acks.extend(answer.more.iter().take(more.len()).map(release_ack));
         }
         Ok(acks)
     }
@@ -588,6 +583,14 @@ impl PeerClient {
         })
         .await
     }
+}
+
+/// Whether a status shows a failed connection or an unavailable node, and is no refusal.
+fn is_unavailable(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::Unavailable | Code::Unknown | Code::Cancelled
+    )
 }
 
 fn release_ack(answer: &pb::ReleaseResponse) -> ReleaseAck {

@@ -146,7 +146,10 @@ proptest! {
 
     #[test]
     fn fuzz_report(bytes in mutated(vec![report()])) {
-        let Some(report) = pb::ReportRequest::decode(&bytes[..]).ok().and_then(|m| report_wire::report(m).ok()) else {
+        let Some(report) = pb::ReportRequest::decode(&bytes[..])
+            .ok()
+            .and_then(|m| report_wire::report(m).ok())
+        else {
             return Ok(());
         };
         let again = report_wire::report(report_wire::report_to_pb(report.clone()));
@@ -155,24 +158,38 @@ proptest! {
 
     #[test]
     fn fuzz_sync_message(bytes in mutated(sync_messages())) {
-        let Some(call) = pb::CallRollRequest::decode(&bytes[..]).ok().and_then(|m| wire::sync_message(m).ok()) else {
+        let Some(call) = pb::CallRollRequest::decode(&bytes[..])
+            .ok()
+            .and_then(|m| wire::sync_message(m).ok())
+        else {
             return Ok(());
         };
-        prop_assert_eq!(wire::sync_message(wire::sync_message_to_pb(call.clone())), Ok(call));
+        prop_assert_eq!(
+            wire::sync_message(wire::sync_message_to_pb(call.clone())),
+            Ok(call)
+        );
     }
 
     #[test]
     fn fuzz_releases(bytes in mutated(vec![releases()])) {
-        let Some(all) = pb::ReleaseRequest::decode(&bytes[..]).ok().and_then(|m| wire::releases(m).ok()) else {
+        let Some(all) = pb::ReleaseRequest::decode(&bytes[..])
+            .ok()
+            .and_then(|m| wire::releases(m).ok())
+        else {
             return Ok(());
         };
-        prop_assert_eq!(wire::releases(wire::releases_to_pb(&all[0], &all[1..])), Ok(all));
+        prop_assert_eq!(
+            wire::releases(wire::releases_to_pb(&all[0], &all[1..])),
+            Ok(all)
+        );
     }
 
     #[test]
     fn fuzz_pins(bytes in mutated(vec![pins()])) {
         let from = NodeId(2);
-        let Some(gossip) = pb::SpreadPinsRequest::decode(&bytes[..]).ok().and_then(|m| wire::gossip(from, m).ok())
+        let Some(gossip) = pb::SpreadPinsRequest::decode(&bytes[..])
+            .ok()
+            .and_then(|m| wire::gossip(from, m).ok())
         else {
             return Ok(());
         };

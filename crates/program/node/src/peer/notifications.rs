@@ -67,13 +67,14 @@ impl PeerClient {
             .await
             .map_err(|error| DeliveryError::Later(error.to_string()))?;
 
-        let kind = if response.is_temporary {
-            DeliveryError::Later
-        } else {
-            DeliveryError::Refused
+        let Some(error) = response.error else {
+            return Ok(());
         };
-        response.error.map_or(Ok(()), |error| {
-            Err(kind(format!("at another node: {error}")))
-        })
+        let error = format!("at another node: {error}");
+        if response.is_temporary {
+            Err(DeliveryError::Later(error))
+        } else {
+            Err(DeliveryError::Refused(error))
+        }
     }
 }

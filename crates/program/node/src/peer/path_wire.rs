@@ -19,13 +19,14 @@ pub(super) fn faults_to_pb<M: FromIterator<(String, String)>>(faults: NodeFaults
         .collect()
 }
 
-pub(super) fn faults(m: impl IntoIterator<Item = (String, String)>) -> NodeFaults {
+pub(super) fn faults(message: impl IntoIterator<Item = (String, String)>) -> NodeFaults {
     let kind = |name: &str| {
         FaultKind::ALL
             .into_iter()
             .find(|kind| kind.as_str() == name)
     };
-    m.into_iter()
+    message
+        .into_iter()
         .filter_map(|(name, why)| Some((kind(&name)?, bounded(&why))))
         .collect()
 }
@@ -80,27 +81,27 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
 /// routed.
 pub(super) fn with_paths(
     view: FloatingIpView,
-    m: Option<pb::ReportedPaths>,
+    message: Option<pb::ReportedPaths>,
 ) -> Result<FloatingIpView, MalformedMessage> {
-    let Some(m) = m else {
+    let Some(message) = message else {
         return Ok(FloatingIpView {
             last_routed_clients: view.last_clients.clone(),
             ..view
         });
     };
-    if m.candidates.len().max(m.ports.len()) > LIST_MAX {
+    if message.candidates.len().max(message.ports.len()) > LIST_MAX {
         return Err(MalformedMessage("a list is too long"));
     }
 
     let path = match PathFault::ALL
         .into_iter()
-        .find(|fault| fault.as_str() == m.own)
+        .find(|fault| fault.as_str() == message.own)
     {
         Some(fault) => PathView::Broken {
             fault,
-            why: bounded(&m.why),
+            why: bounded(&message.why),
         },
-        None if m.own == GOOD => PathView::Good,
+        None if message.own == GOOD => PathView::Good,
         None => PathView::Unknown,
     };
 
@@ -112,19 +113,19 @@ pub(super) fn with_paths(
     };
 
     let mut observer = ObserverView {
-        beyond_router: m.beyond_router,
-        has_reached: m.has_reached,
-        quality: quality(&m.quality),
-        candidates: m
+        beyond_router: message.beyond_router,
+        has_reached: message.has_reached,
+        quality: quality(&message.quality),
+        candidates: message
             .candidates
             .iter()
             .map(|(node, name)| (NodeId(*node), quality(name)))
             .collect(),
-        silent_for: m.silent_for_ms.map(Duration::from_millis),
+        silent_for: message.silent_for_ms.map(Duration::from_millis),
         ..ObserverView::default()
     };
 
-    for probed in &m.ports {
+    for probed in &message.ports {
         let port = port_number(probed.port)?;
         let result = quality(&probed.quality);
         match probed.candidate {
@@ -135,8 +136,8 @@ pub(super) fn with_paths(
         };
     }
 
-    let last_routed_clients = clients(&m.last_routed_clients)?;
-    let last_traffic = clients(&m.last_traffic)?;
+    let last_routed_clients = clients(&message.last_routed_clients)?;
+    let last_traffic = clients(&message.last_traffic)?;
     Ok(FloatingIpView {
         last_routed_clients,
         last_traffic,
@@ -154,8 +155,11 @@ pub(super) fn clients_to_pb(ages: &BTreeMap<u16, Duration>) -> Vec<pb::LastClien
     ages.iter().map(client).collect()
 }
 
-pub(super) fn clients(m: &[pb::LastClient]) -> Result<BTreeMap<u16, Duration>, MalformedMessage> {
-    m.iter()
+pub(super) fn clients(
+    message: &[pb::LastClient],
+) -> Result<BTreeMap<u16, Duration>, MalformedMessage> {
+    message
+        .iter()
         .map(|client| {
             Ok((
                 port_number(client.port)?,

@@ -21,17 +21,21 @@ pub(super) fn routing_to_pb(view: RoutingView) -> pb::ReportedRouting {
     }
 }
 
-pub(super) fn routing(m: pb::ReportedRouting, reporter: NodeId) -> RoutingView {
+pub(super) fn routing(message: pb::ReportedRouting, reporter: NodeId) -> RoutingView {
     RoutingView {
-        to: m.to.map(NodeId),
-        busy: m.busy,
-        after: ProviderCallId(m.after),
-        by: if m.by == 0 { reporter } else { NodeId(m.by) },
-        age: Duration::from_nanos(m.age_ns),
-        lifetime: if m.lifetime_ns == 0 {
+        to: message.to.map(NodeId),
+        busy: message.busy,
+        after: ProviderCallId(message.after),
+        by: if message.by == 0 {
+            reporter
+        } else {
+            NodeId(message.by)
+        },
+        age: Duration::from_nanos(message.age_ns),
+        lifetime: if message.lifetime_ns == 0 {
             UNSTATED_LIFETIME
         } else {
-            Duration::from_nanos(m.lifetime_ns)
+            Duration::from_nanos(message.lifetime_ns)
         },
     }
 }
@@ -51,26 +55,28 @@ pub(super) fn requests_to_pb(log: RequestLog) -> pb::ProviderRequests {
         count,
     };
 
-    let mut m = pb::ProviderRequests {
+    let mut message = pb::ProviderRequests {
         counts: log.counts.into_iter().map(count).collect(),
         ..Default::default()
     };
-    m.pauses_ms.extend(
+    message.pauses_ms.extend(
         log.pauses
             .into_iter()
             .map(|(budget, until)| (budget, until.0)),
     );
-    m
+    message
 }
 
-pub(super) fn requests(m: Option<pb::ProviderRequests>) -> Result<RequestLog, MalformedMessage> {
-    let m = m.unwrap_or_default();
+pub(super) fn requests(
+    message: Option<pb::ProviderRequests>,
+) -> Result<RequestLog, MalformedMessage> {
+    let message = message.unwrap_or_default();
     let mut log = RequestLog::default();
-    if m.counts.len().max(m.pauses_ms.len()) > LIST_MAX {
+    if message.counts.len().max(message.pauses_ms.len()) > LIST_MAX {
         return Err(MalformedMessage("a list is too long"));
     }
 
-    for entry in m.counts {
+    for entry in message.counts {
         let slot = RequestSlot {
             budget: bounded(&entry.budget),
             expires: WallTime(entry.expires_ms),
@@ -79,7 +85,7 @@ pub(super) fn requests(m: Option<pb::ProviderRequests>) -> Result<RequestLog, Ma
         log.counts.insert(slot, entry.count);
     }
 
-    for (budget, until) in m.pauses_ms {
+    for (budget, until) in message.pauses_ms {
         log.pause(&bounded(&budget), WallTime(until));
     }
     Ok(log)

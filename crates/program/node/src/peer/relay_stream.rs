@@ -16,13 +16,11 @@ const FRAME_BYTES_MAX: usize = 32 << 20;
 
 /// Returns a channel whose messages pass this stream. The stream closes with the channel.
 pub(crate) fn channel(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> RelayChannel {
-    let (
-        own,
-        RelayChannel {
-            sender,
-            mut receiver,
-        },
-    ) = RelayChannel::pair();
+    let (own, far_end) = RelayChannel::pair();
+    let RelayChannel {
+        sender,
+        mut receiver,
+    } = far_end;
 
     let (mut reader, mut writer) = tokio::io::split(stream);
     tokio::spawn(async move {
@@ -38,6 +36,7 @@ pub(crate) fn channel(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> R
             }
             Ok(())
         };
+
         let ended = tokio::select! {
             ended = read => ended,
             ended = write => ended,
@@ -45,20 +44,18 @@ pub(crate) fn channel(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> R
         };
         tracing::debug!(?ended, "relay link closed");
 
-        if ended.is_err_and(|error| {
-            matches!(
+        // The end of the channel alone would not show the relay that the link was reset.
+        if let Err(error) = ended
+            && matches!(
                 error.kind(),
                 io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted
             )
-        }) {
-            drop(
-                sender
-                    .send(RelayMessage {
-                        is_reset: true,
-                        ..RelayMessage::default()
-                    })
-                    .await,
-            );
+        {
+            let reset = RelayMessage {
+                is_reset: true,
+                ..RelayMessage::default()
+            };
+            drop(sender.send(reset).await);
         }
     });
     own
@@ -117,6 +114,7 @@ fn encode(message: RelayMessage) -> Vec<u8> {
         keeper_delivers: delivers.get(&RelayEnd::Keeper).copied(),
         owner_delivers: delivers.get(&RelayEnd::Owner).copied(),
     };
+
     let length = frame.encoded_len();
     let mut bytes = Vec::with_capacity(4 + length);
     bytes.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());

@@ -230,14 +230,14 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
     }
 }
 
-fn redis(m: pb::ReportedRedis) -> RedisView {
-    let endpoint = match m.stopped {
+fn redis(message: pb::ReportedRedis) -> RedisView {
+    let endpoint = match message.stopped {
         Some(stopped) => EndpointView::Stopped(token(stopped)),
-        None if m.endpoint => EndpointView::InUse,
+        None if message.endpoint => EndpointView::InUse,
         None => EndpointView::None,
     };
 
-    let server = m.server.map(|server| RedisServerView {
+    let server = message.server.map(|server| RedisServerView {
         incarnation: RedisIncarnation(server.life),
         part: match server.replicas {
             Some(replicas) => RedisRole::Primary { replicas },
@@ -263,7 +263,7 @@ fn redis(m: pb::ReportedRedis) -> RedisView {
         },
     });
 
-    let access = m.access.into_iter().map(|probe| {
+    let access = message.access.into_iter().map(|probe| {
         let cause = if probe.login_failed {
             RedisAccessFailure::Login
         } else {
@@ -282,10 +282,10 @@ fn redis(m: pb::ReportedRedis) -> RedisView {
     RedisView {
         endpoint,
         server,
-        server_error: m.server_error.as_deref().map(bounded),
-        endpoint_waits: m.endpoint_waits,
-        endpoint_silent: m.endpoint_silent,
-        server_version: bounded(&m.server_version),
+        server_error: message.server_error.as_deref().map(bounded),
+        endpoint_waits: message.endpoint_waits,
+        endpoint_silent: message.endpoint_silent,
+        server_version: bounded(&message.server_version),
         access: access.collect(),
     }
 }
@@ -310,111 +310,115 @@ const fn call_outcome(end: pb::ReportedErrandEnd) -> Option<ProviderCallOutcome>
     }
 }
 
-pub(super) fn report_ack_to_pb(heard: ReportAck) -> pb::ReportResponse {
+pub(super) fn report_ack_to_pb(ack: ReportAck) -> pb::ReportResponse {
     let ProviderDigest {
         routes,
         views,
         requests,
-    } = heard.providers;
+    } = ack.providers;
 
-    let mut m = pb::ReportResponse {
-        leads: heard.leads,
-        has_quorum: heard.quorum_age.is_some(),
-        quorum_age_ms: heard
+    let mut message = pb::ReportResponse {
+        leads: ack.leads,
+        has_quorum: ack.quorum_age.is_some(),
+        quorum_age_ms: ack
             .quorum_age
             .map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
         ..pb::ReportResponse::default()
     };
-    m.routes.extend(
+    message.routes.extend(
         routes
             .into_iter()
             .map(|(ip, node)| (ip.to_string(), node.0)),
     );
 
-    m.routings.extend(
+    message.routings.extend(
         views
             .into_iter()
             .map(|(ip, view)| (ip.to_string(), routing_to_pb(view))),
     );
-    m.provider_requests = Some(requests_to_pb(requests));
-    m.unreached = heard
+    message.provider_requests = Some(requests_to_pb(requests));
+    message.unreached = ack
         .health
         .unreached
         .iter()
         .map(ToString::to_string)
         .collect();
 
-    m.alarms.extend(
-        heard
-            .health
+    message.alarms.extend(
+        ack.health
             .alarms
             .into_iter()
             .map(|(name, count)| (name.to_owned(), count)),
     );
-    m
+    message
 }
 
-pub(super) fn report_ack(m: pb::ReportResponse) -> Result<ReportAck, MalformedMessage> {
-    if m.routes.len().max(m.routings.len()).max(m.unreached.len()) > LIST_MAX {
+pub(super) fn report_ack(message: pb::ReportResponse) -> Result<ReportAck, MalformedMessage> {
+    if message
+        .routes
+        .len()
+        .max(message.routings.len())
+        .max(message.unreached.len())
+        > LIST_MAX
+    {
         return Err(MalformedMessage("a list is too long"));
     }
 
     let mut providers = ProviderDigest {
-        requests: requests(m.provider_requests)?,
+        requests: requests(message.provider_requests)?,
         ..ProviderDigest::default()
     };
-    for (ip, node) in m.routes {
+    for (ip, node) in message.routes {
         providers.routes.insert(ip_name(ip)?, NodeId(node));
     }
 
-    for (ip, view) in m.routings {
+    for (ip, view) in message.routings {
         providers
             .views
             .insert(ip_name(ip)?, routing(view, NodeId(0)));
     }
 
+    // A newer leader may send alarms that this version does not know. They are dropped.
     let health = HealthDigest {
-        unreached: m
+        unreached: message
             .unreached
             .into_iter()
             .map(ip_name)
             .collect::<Result<_, _>>()?,
         alarms: Alarm::NAMES
             .into_iter()
-            .filter_map(|name| Some((name, *m.alarms.get(name)?)))
+            .filter_map(|name| Some((name, *message.alarms.get(name)?)))
             .collect(),
     };
 
     Ok(ReportAck {
         health,
-        leads: m.leads,
-        quorum_age: m
+        leads: message.leads,
+        quorum_age: message
             .has_quorum
-            .then_some(Duration::from_millis(m.quorum_age_ms)),
+            .then_some(Duration::from_millis(message.quorum_age_ms)),
         providers,
     })
 }
 
-pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessage> {
-    if [
-        m.upstreams.len(),
-        m.changed_upstreams.len(),
-        m.withdrawn_upstreams.len(),
-        m.rooms_in_use.len(),
-        m.announced.len(),
-        m.unannounced.len(),
-    ]
-    .iter()
-    .any(|length| *length > LIST_MAX)
-    {
+pub(super) fn report(message: pb::ReportRequest) -> Result<NodeReport, MalformedMessage> {
+    let lengths = [
+        message.upstreams.len(),
+        message.changed_upstreams.len(),
+        message.withdrawn_upstreams.len(),
+        message.rooms_in_use.len(),
+        message.announced.len(),
+        message.unannounced.len(),
+    ];
+    if lengths.iter().any(|length| *length > LIST_MAX) {
         return Err(MalformedMessage("a list is too long"));
     }
 
-    let store = match m.store() {
+    let store = match message.store() {
         pb::StoreState::Embedded => StoreView::Embedded,
         pb::StoreState::Reachable => StoreView::Reachable,
         pb::StoreState::Unreachable | pb::StoreState::Unspecified => StoreView::Unreachable {
-            detail: m.store_detail.clone(),
+            detail: message.store_detail.clone(),
         },
     };
 
@@ -427,7 +431,7 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
             age: Duration::from_millis(view.age_ms.into()),
         })
     };
-    let upstreams: Vec<_> = m
+    let upstreams: Vec<_> = message
         .upstreams
         .into_iter()
         .map(upstream)
@@ -445,49 +449,49 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
     };
 
     Ok(NodeReport {
-        node: NodeId(m.node),
-        incarnation: Incarnation(m.incarnation),
-        seq: m.sequence,
-        quorum_gap: m.quorum_gap.map(|gap| QuorumGap {
+        node: NodeId(message.node),
+        incarnation: Incarnation(message.incarnation),
+        seq: message.sequence,
+        quorum_gap: message.quorum_gap.map(|gap| QuorumGap {
             began: Duration::from_millis(gap.began_ms),
             ended: Duration::from_millis(gap.ended_ms),
         }),
-        format_max: Format(m.format_max),
-        version: m.version,
-        applied: Revision(m.applied),
-        not_ready: m.not_ready,
-        draining: m.draining,
+        format_max: Format(message.format_max),
+        version: message.version,
+        applied: Revision(message.applied),
+        not_ready: message.not_ready,
+        draining: message.draining,
         store,
-        peers_heard: m.peers_heard.into_iter().map(NodeId).collect(),
-        upstreams: m.has_upstreams.then_some(upstreams),
+        peers_heard: message.peers_heard.into_iter().map(NodeId).collect(),
+        upstreams: message.has_upstreams.then_some(upstreams),
         vote_changes: Box::new(VoteChanges {
-            votes: m
+            votes: message
                 .changed_upstreams
                 .into_iter()
                 .map(upstream)
                 .collect::<Result<_, MalformedMessage>>()?,
-            withdrawn: m
+            withdrawn: message
                 .withdrawn_upstreams
                 .into_iter()
                 .map(upstream_name)
                 .collect::<Result<_, _>>()?,
         }),
-        floating_ips: m
+        floating_ips: message
             .addresses
             .into_iter()
-            .map(|view| address(view, NodeId(m.node)))
+            .map(|view| address(view, NodeId(message.node)))
             .collect::<Result<_, _>>()?,
-        announced: m
+        announced: message
             .announced
             .into_iter()
             .map(announcement)
             .collect::<Result<_, MalformedMessage>>()?,
-        rooms_in_use: m
+        rooms_in_use: message
             .rooms_in_use
             .iter()
             .map(|key| room(key))
             .collect::<Result<_, _>>()?,
-        unannounced: m
+        unannounced: message
             .unannounced
             .into_iter()
             .map(|instance| {
@@ -497,85 +501,89 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
                 ))
             })
             .collect::<Result<_, MalformedMessage>>()?,
-        site_reachable: m.site_reachable,
+        site_reachable: message.site_reachable,
         load: LoadView {
-            rooms: m.rooms,
-            tunnels: m.tunnels,
-            streams: m.streams,
-            stranded_tunnels: m.stranded_tunnels,
-            carried: m.carried,
-            relays: m.relays,
-            has_program: m.has_program,
-            is_full: m.full,
-            is_busy: m.busy,
+            rooms: message.rooms,
+            tunnels: message.tunnels,
+            streams: message.streams,
+            stranded_tunnels: message.stranded_tunnels,
+            carried: message.carried,
+            relays: message.relays,
+            has_program: message.has_program,
+            is_full: message.full,
+            is_busy: message.busy,
         },
-        faults: faults(m.faults),
-        redis: m.redis.map(redis).unwrap_or_default(),
-        certificate: m.certificate.map(certificate).transpose()?,
-        provider_requests: Box::new(requests(m.provider_requests)?),
+        faults: faults(message.faults),
+        redis: message.redis.map(redis).unwrap_or_default(),
+        certificate: message.certificate.map(certificate).transpose()?,
+        provider_requests: Box::new(requests(message.provider_requests)?),
     })
 }
 
-fn certificate(m: pb::ReportedCertificate) -> Result<CertificateView, MalformedMessage> {
+fn certificate(message: pb::ReportedCertificate) -> Result<CertificateView, MalformedMessage> {
     Ok(CertificateView {
-        serial: m
+        serial: message
             .serial
             .parse()
             .map_err(|_| MalformedMessage("not a serial number"))?,
-        ends: WallTime(m.ends_ms),
-        authority_ends: WallTime(m.authority_ends_ms),
+        ends: WallTime(message.ends_ms),
+        authority_ends: WallTime(message.authority_ends_ms),
     })
 }
 
 fn address(
-    m: pb::ReportedAddress,
+    message: pb::ReportedAddress,
     reporter: NodeId,
 ) -> Result<(FloatingIpName, FloatingIpView), MalformedMessage> {
-    let ended = call_outcome(m.errand_end());
-    let outside = match (m.outside_node, m.outside_token, m.outside_silent) {
+    let ended = call_outcome(message.errand_end());
+    let outside = match (
+        message.outside_node,
+        message.outside_token,
+        message.outside_silent,
+    ) {
         (Some(node), Some(seen), _) => Some(OutsideView::Answered {
             node: NodeId(node),
             token: token(seen),
         }),
         (_, _, Some(detail)) => Some(OutsideView::Silent {
-            port: m.silent_port.map(port_number).transpose()?,
+            port: message.silent_port.map(port_number).transpose()?,
             detail,
         }),
         _ => None,
     };
 
     let view = FloatingIpView {
-        held: m.held.map(token),
-        drained: m.drained.map(token),
-        routing: m.routing.map(|seen| routing(seen, reporter)),
-        call: ended.map(|end| (ProviderCallId(m.errand), end)),
+        held: message.held.map(token),
+        drained: message.drained.map(token),
+        routing: message.routing.map(|seen| routing(seen, reporter)),
+        call: ended.map(|end| (ProviderCallId(message.errand), end)),
         outside,
-        provider: m.provider.map(|why| {
+        provider: message.provider.map(|why| {
             if why.is_empty() {
                 ProviderView::Able
             } else {
                 ProviderView::Unable { why }
             }
         }),
-        foreign_host: m.stranger.map(hardware).transpose()?,
-        media: m.media.map(media).transpose()?,
-        unable: m.unable.as_deref().map(bounded),
-        last_clients: clients(&m.last_clients)?,
+        foreign_host: message.stranger.map(hardware).transpose()?,
+        media: message.media.map(media).transpose()?,
+        unable: message.unable.as_deref().map(bounded),
+        last_clients: clients(&message.last_clients)?,
         ..FloatingIpView::default()
     };
-    Ok((ip_name(m.ip)?, with_paths(view, m.paths)?))
+    Ok((ip_name(message.ip)?, with_paths(view, message.paths)?))
 }
 
-fn media(m: pb::ReportedMedia) -> Result<MediaView, MalformedMessage> {
-    if m.lost.len() > REPORT_MEDIA_MAX {
+fn media(message: pb::ReportedMedia) -> Result<MediaView, MalformedMessage> {
+    if message.lost.len() > REPORT_MEDIA_MAX {
         return Err(MalformedMessage("a list is too long"));
     }
-    let lost = m.lost.into_iter().map(|lost| {
+    let lost = message.lost.into_iter().map(|lost| {
         let detail = lost.detail.chars().take(DETAIL_LENGTH_MAX).collect();
         Ok((upstream_name(lost.upstream)?, detail))
     });
     Ok(MediaView {
-        reached: m.reached,
+        reached: message.reached,
         lost: lost.collect::<Result<_, MalformedMessage>>()?,
     })
 }

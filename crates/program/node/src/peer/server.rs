@@ -42,10 +42,10 @@ pub struct PeerServerDeps {
 }
 
 /// Creates the service for the peer server.
-pub fn serve(local: PeerServerDeps) -> NodeServiceServer<NodePeerService> {
+pub fn serve(deps: PeerServerDeps) -> NodeServiceServer<NodePeerService> {
     NodeServiceServer::new(NodePeerService {
-        local,
-        known: PeerIdentityCache::new(),
+        deps,
+        identities: PeerIdentityCache::new(),
     })
     .max_decoding_message_size(MESSAGE_BYTES_MAX)
     .max_encoding_message_size(MESSAGE_BYTES_MAX)
@@ -73,8 +73,8 @@ fn may_forward(command: &Command, caller: NodeId) -> bool {
 
 /// Implements the generated gRPC service on top of [`PeerServerDeps`].
 pub struct NodePeerService {
-    local: PeerServerDeps,
-    known: PeerIdentityCache,
+    deps: PeerServerDeps,
+    identities: PeerIdentityCache,
 }
 
 impl NodePeerService {
@@ -82,10 +82,10 @@ impl NodePeerService {
     fn certified<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let certificates = request.peer_certs();
         match self
-            .known
+            .identities
             .identify(certificates.as_deref().map(Vec::as_slice))
         {
-            Ok(identity) if identity.cluster == self.local.cluster => Ok(identity.node),
+            Ok(identity) if identity.cluster == self.deps.cluster => Ok(identity.node),
             _ => Err(Status::permission_denied(
                 "the certificate names no node of this cluster",
             )),
@@ -98,7 +98,7 @@ impl NodePeerService {
         check_member(
             caller,
             self.raft().is_retired(caller),
-            self.local.request_handler.peers.knows(caller),
+            self.deps.request_handler.peers.knows(caller),
         )?;
         super::caller_header::check(&self.raft().inbound(), caller, request.metadata())?;
         Ok(caller)
@@ -108,35 +108,33 @@ impl NodePeerService {
     fn serving_caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let caller = self.caller(request)?;
         let state = self.raft().state();
-        let node = state
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.node(caller))
-            .filter(|node| node.kind.serves());
-        node.map(|node| node.id)
-            .ok_or_else(|| Status::permission_denied("only a serving node may make this call"))
+
+        match state.spec.as_ref().and_then(|spec| spec.node(caller)) {
+            Some(node) if node.kind.serves() => Ok(node.id),
+            _ => Err(Status::permission_denied(
+                "only a serving node may make this call",
+            )),
+        }
     }
 
     /// Rejects a caller that can never lead.
     fn check_voter<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let caller = self.caller(request)?;
         let state = self.raft().state();
-        let node = state
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.node(caller))
-            .filter(|node| node.kind.votes());
-        node.map(drop)
-            .ok_or_else(|| Status::permission_denied("only a voter may make this call"))
+
+        match state.spec.as_ref().and_then(|spec| spec.node(caller)) {
+            Some(node) if node.kind.votes() => Ok(()),
+            _ => Err(Status::permission_denied("only a voter may make this call")),
+        }
     }
 
     /// Rejects a request made in another node's name. A guardian uses its node's certificate.
-    fn check<T>(&self, request: &Request<T>, claimed: u64) -> Result<(), Status> {
+    fn check_sender<T>(&self, request: &Request<T>, claimed: u64) -> Result<(), Status> {
         check_claim(self.caller(request)?, claimed)
     }
 
     fn raft(&self) -> &Raft {
-        &self.local.request_handler.raft
+        &self.deps.request_handler.raft
     }
 }
 
@@ -171,22 +169,22 @@ impl NodeService for NodePeerService {
         &self,
         request: Request<pb::ReportRequest>,
     ) -> Result<Response<pb::ReportResponse>, Status> {
-        self.check(&request, request.get_ref().node)?;
+        self.check_sender(&request, request.get_ref().node)?;
         let report = report_wire::report(request.into_inner())?;
-        let heard = self.local.request_handler.report(report).await;
-        let heard = heard.map_err(|busy| Status::resource_exhausted(busy.to_string()))?;
-        Ok(Response::new(report_wire::report_ack_to_pb(heard)))
+        let ack = self.deps.request_handler.report(report).await;
+        let ack = ack.map_err(|busy| Status::resource_exhausted(busy.to_string()))?;
+        Ok(Response::new(report_wire::report_ack_to_pb(ack)))
     }
 
     async fn renew(
         &self,
         request: Request<pb::RenewRequest>,
     ) -> Result<Response<pb::RenewResponse>, Status> {
-        self.check(&request, request.get_ref().node)?;
+        self.check_sender(&request, request.get_ref().node)?;
         let renewal = wire::renewal(request.into_inner())?;
-        Ok(Response::new(wire::answer_to_pb(
-            self.local.request_handler.renew(renewal).await,
-        )))
+
+        let answer = self.deps.request_handler.renew(renewal).await;
+        Ok(Response::new(wire::answer_to_pb(answer)))
     }
 
     async fn release(
@@ -196,18 +194,20 @@ impl NodeService for NodePeerService {
         // Accept releases from former members too, because other nodes may be waiting for them.
         let caller = self.certified(&request)?;
         check_claim(caller, request.get_ref().node)?;
+
         let mut responses = Vec::new();
         for release in wire::releases(request.into_inner())? {
-            let noted = self.local.request_handler.release(release).await;
-            let noted = noted.map_err(|busy| Status::resource_exhausted(busy.to_string()))?;
-            let current = noted.current.map(wire::token_to_pb);
+            let ack = self.deps.request_handler.release(release).await;
+            let ack = ack.map_err(|busy| Status::resource_exhausted(busy.to_string()))?;
+            let current = ack.current.map(wire::token_to_pb);
             responses.push(pb::ReleaseResponse {
-                leads: noted.leads,
+                leads: ack.leads,
                 current,
                 more: Vec::new(),
             });
         }
 
+        // A request has at least one release. The response to it carries those to the others.
         let first = responses.remove(0);
         Ok(Response::new(pb::ReleaseResponse {
             more: responses,
@@ -264,8 +264,9 @@ impl NodeService for NodePeerService {
             ));
         }
 
+        // Only the command comes from the caller, so it cannot choose the time or the author.
         let at = self
-            .local
+            .deps
             .request_handler
             .controller_task
             .proposal_time::<TokioRuntime>()
@@ -293,7 +294,7 @@ impl NodeService for NodePeerService {
         request: Request<pb::PutKeyRequest>,
     ) -> Result<Response<pb::PutKeyResponse>, Status> {
         self.caller(&request)?; // a witness sends imported keys while it leads
-        self.local
+        self.deps
             .certificates
             .put_key(request.into_inner())
             .await
@@ -305,7 +306,7 @@ impl NodeService for NodePeerService {
         request: Request<pb::GetKeyRequest>,
     ) -> Result<Response<pb::GetKeyResponse>, Status> {
         self.serving_caller(&request)?;
-        self.local
+        self.deps
             .certificates
             .get_key(request.into_inner())
             .await
@@ -317,7 +318,7 @@ impl NodeService for NodePeerService {
         request: Request<pb::GetCertificateStatusRequest>,
     ) -> Result<Response<pb::GetCertificateStatusResponse>, Status> {
         self.caller(&request)?;
-        Ok(Response::new(self.local.certificates.get_status().await))
+        Ok(Response::new(self.deps.certificates.get_status().await))
     }
 
     async fn spread_pins(
@@ -325,7 +326,7 @@ impl NodeService for NodePeerService {
         request: Request<pb::SpreadPinsRequest>,
     ) -> Result<Response<pb::SpreadPinsResponse>, Status> {
         let from = self.caller(&request)?;
-        self.local
+        self.deps
             .sessions
             .receive(wire::gossip(from, request.into_inner())?);
         Ok(Response::new(pb::SpreadPinsResponse {}))
@@ -338,7 +339,7 @@ impl NodeService for NodePeerService {
         self.caller(&request)?;
         let room = wire::room(&request.into_inner().room)?;
         let pin = self
-            .local
+            .deps
             .sessions
             .answer(room)
             .map(|pin| wire::pin_to_pb(room, &pin));
@@ -352,7 +353,7 @@ impl NodeService for NodePeerService {
         self.caller(&request)?;
         let key = wire::room(&request.into_inner().key)?;
         let upstream = self
-            .local
+            .deps
             .proxy
             .as_ref()
             .and_then(|proxy| proxy.upstream_in_use(key));
@@ -365,34 +366,32 @@ impl NodeService for NodePeerService {
         &self,
         request: Request<pb::GetRedisPermitRequest>,
     ) -> Result<Response<pb::GetRedisPermitResponse>, Status> {
-        let grant = self
-            .local
-            .request_handler
-            .redis_permit(self.caller(&request)?)
-            .await;
+        let caller = self.caller(&request)?;
+        let grant = self.deps.request_handler.redis_permit(caller).await;
         Ok(Response::new(
             grant.map(wire::permit_to_pb).unwrap_or_default(),
         ))
     }
 
+    /// Receives an update of the client connections that are open at a floating IP.
     async fn call_roll(
         &self,
         request: Request<pb::CallRollRequest>,
     ) -> Result<Response<pb::CallRollResponse>, Status> {
         let from = self.caller(&request)?;
         let call = wire::sync_message(request.into_inner())?;
-        if self
-            .raft()
-            .state()
+
+        let state = self.raft().state();
+        let ip = state
             .spec
             .as_ref()
-            .is_none_or(|spec| spec.floating_ip(&call.ip).is_none())
-        {
+            .and_then(|spec| spec.floating_ip(&call.ip));
+        if ip.is_none() {
             return Err(Status::not_found("there is no such floating IP"));
         }
 
         let taken = self
-            .local
+            .deps
             .connections
             .receive(from, call, TokioRuntime::boot_now());
         let has = taken.map_err(|refused| match refused {
@@ -408,14 +407,14 @@ impl NodeService for NodePeerService {
         &self,
         request: Request<pb::BeginDrillRequest>,
     ) -> Result<Response<pb::BeginDrillResponse>, Status> {
-        self.check(&request, request.get_ref().runner)?;
+        self.check_sender(&request, request.get_ref().runner)?;
         let request = request.into_inner();
         let dry_run = request.dry_run;
         let start = drill_wire::drill_request(request)?;
         let begun = if dry_run {
-            self.local.drills.may_begin(&start).await.map(|()| 0)
+            self.deps.drills.may_begin(&start).await.map(|()| 0)
         } else {
-            self.local.drills.begin(start).await
+            self.deps.drills.begin(start).await
         };
         Ok(Response::new(drill_wire::drill_begun_to_pb(begun)?))
     }
@@ -424,9 +423,9 @@ impl NodeService for NodePeerService {
         &self,
         request: Request<pb::EndDrillRequest>,
     ) -> Result<Response<pb::EndDrillResponse>, Status> {
-        self.check(&request, request.get_ref().runner)?;
+        self.check_sender(&request, request.get_ref().runner)?;
         let ended = self
-            .local
+            .deps
             .drills
             .end(drill_wire::drill_ended(request.into_inner())?)
             .await;
@@ -440,7 +439,7 @@ impl NodeService for NodePeerService {
         request: Request<pb::ExchangeAlarmsRequest>,
     ) -> Result<Response<pb::ExchangeAlarmsResponse>, Status> {
         self.caller(&request)?;
-        alarms::exchange(&self.local.alarm_tracker, request.into_inner()).map(Response::new)
+        alarms::exchange(&self.deps.alarm_tracker, request.into_inner()).map(Response::new)
     }
 
     async fn list_targets(
@@ -449,7 +448,7 @@ impl NodeService for NodePeerService {
     ) -> Result<Response<pb::ListTargetsResponse>, Status> {
         self.check_voter(&request)?;
         Ok(Response::new(pb::ListTargetsResponse {
-            keys: self.local.targets.keys(),
+            keys: self.deps.targets.keys(),
         }))
     }
 
@@ -458,7 +457,7 @@ impl NodeService for NodePeerService {
         request: Request<pb::NotifyRequest>,
     ) -> Result<Response<pb::NotifyResponse>, Status> {
         self.check_voter(&request)?;
-        notifications::deliver(&self.local.targets, request.into_inner())
+        notifications::deliver(&self.deps.targets, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -470,7 +469,8 @@ impl NodeService for NodePeerService {
         self.caller(&request)?;
         let mut padding = request.into_inner().padding;
         padding.truncate(PADDING_BYTES_MAX);
-        let handler = &self.local.request_handler;
+
+        let handler = &self.deps.request_handler;
         let public_addresses = handler.peers.public_addresses().of(handler.me);
         let public_addresses = public_addresses.iter().map(ToString::to_string).collect();
         Ok(Response::new(pb::PingResponse {

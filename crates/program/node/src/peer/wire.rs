@@ -76,20 +76,20 @@ pub(super) fn permit_to_pb(grant: PermitGrant) -> pb::GetRedisPermitResponse {
 }
 
 pub(super) fn permit(
-    m: &pb::GetRedisPermitResponse,
+    message: &pb::GetRedisPermitResponse,
 ) -> Result<Option<PermitGrant>, MalformedMessage> {
-    let Some(token) = m.token.map(token) else {
+    let Some(token) = message.token.map(token) else {
         return Ok(None);
     };
 
-    let server = m
+    let server = message
         .server
         .parse()
         .map_err(|_| MalformedMessage("not the address of a server"))?;
     Ok(Some(PermitGrant {
         server,
         token,
-        duration: Duration::from_nanos(m.duration_nanos),
+        duration: Duration::from_nanos(message.duration_nanos),
     }))
 }
 
@@ -104,14 +104,14 @@ pub(super) fn renewal_to_pb(renewal: Renewal) -> pb::RenewRequest {
     }
 }
 
-pub(super) fn renewal(m: pb::RenewRequest) -> Result<Renewal, MalformedMessage> {
+pub(super) fn renewal(message: pb::RenewRequest) -> Result<Renewal, MalformedMessage> {
     Ok(Renewal {
-        ip: ip_name(m.ip)?,
-        node: NodeId(m.node),
-        incarnation: Incarnation(m.incarnation),
-        token: required_token(m.token)?,
-        seq: m.sequence,
-        holding: m.holding,
+        ip: ip_name(message.ip)?,
+        node: NodeId(message.node),
+        incarnation: Incarnation(message.incarnation),
+        token: required_token(message.token)?,
+        seq: message.sequence,
+        holding: message.holding,
     })
 }
 
@@ -141,15 +141,15 @@ pub(super) fn answer_to_pb(answer: RenewalAnswer) -> pb::RenewResponse {
     }
 }
 
-pub(super) fn answer(m: pb::RenewResponse) -> Result<RenewalAnswer, MalformedMessage> {
-    if let Some(nanos) = m.lease_nanos {
+pub(super) fn answer(message: pb::RenewResponse) -> Result<RenewalAnswer, MalformedMessage> {
+    if let Some(nanos) = message.lease_nanos {
         return Ok(RenewalAnswer::Granted {
-            seq: m.sequence,
+            seq: message.sequence,
             lease: Duration::from_nanos(nanos),
         });
     }
 
-    let why = match m.refusal() {
+    let why = match message.refusal() {
         pb::RenewRefusal::NotLeader => RenewalRefusal::NotLeader,
         pb::RenewRefusal::NoQuorum => RenewalRefusal::NoQuorum,
         pb::RenewRefusal::MoveProposed => RenewalRefusal::MoveProposed,
@@ -163,7 +163,7 @@ pub(super) fn answer(m: pb::RenewResponse) -> Result<RenewalAnswer, MalformedMes
     };
 
     Ok(RenewalAnswer::Refused {
-        seq: m.sequence,
+        seq: message.sequence,
         why,
     })
 }
@@ -189,23 +189,23 @@ pub(super) fn releases_to_pb(first: &Release, more: &[Release]) -> pb::ReleaseRe
 }
 
 /// Returns at least one release.
-pub(super) fn releases(m: pb::ReleaseRequest) -> Result<Vec<Release>, MalformedMessage> {
-    if m.more.len() > LIST_MAX {
+pub(super) fn releases(message: pb::ReleaseRequest) -> Result<Vec<Release>, MalformedMessage> {
+    if message.more.len() > LIST_MAX {
         return Err(MalformedMessage("a list is too long"));
     }
 
-    let node = NodeId(m.node);
-    let incarnation = Incarnation(m.incarnation);
-    let by = match (m.reloads, m.by_guardian) {
+    let node = NodeId(message.node);
+    let incarnation = Incarnation(message.incarnation);
+    let by = match (message.reloads, message.by_guardian) {
         (true, _) => ReleaseSource::ReloadingHolder,
         (false, true) => ReleaseSource::Guardian,
         (false, false) => ReleaseSource::Holder,
     };
     let all = std::iter::once(pb::ReleasedToken {
-        ip: m.ip,
-        token: m.token,
+        ip: message.ip,
+        token: message.token,
     })
-    .chain(m.more);
+    .chain(message.more);
 
     all.map(|it| {
         Ok(Release {
@@ -228,14 +228,14 @@ pub(super) fn pin_to_pb(room: RoomKey, pin: &RoomPin) -> pb::Pin {
     }
 }
 
-pub(super) fn pin(m: pb::Pin) -> Result<PinUpdate, MalformedMessage> {
+pub(super) fn pin(message: pb::Pin) -> Result<PinUpdate, MalformedMessage> {
     let pin = RoomPin {
-        upstream: upstream_name(m.upstream)?,
-        token: required_token(m.token)?,
-        version: m.version,
+        upstream: upstream_name(message.upstream)?,
+        token: required_token(message.token)?,
+        version: message.version,
     };
     Ok(PinUpdate {
-        room: room(&m.room)?,
+        room: room(&message.room)?,
         pin,
     })
 }
@@ -271,7 +271,10 @@ pub(super) fn gossip_to_pb(gossip: &Gossip) -> pb::SpreadPinsRequest {
     pb::SpreadPinsRequest { pins, connections }
 }
 
-pub(super) fn gossip(from: NodeId, m: pb::SpreadPinsRequest) -> Result<Gossip, MalformedMessage> {
+pub(super) fn gossip(
+    from: NodeId,
+    message: pb::SpreadPinsRequest,
+) -> Result<Gossip, MalformedMessage> {
     let counts = |counts: pb::ConnectionCounts| -> Result<_, MalformedMessage> {
         let rooms = counts.rooms.into_iter().take(LIST_MAX);
         let upstreams = counts.upstreams.into_iter().take(LIST_MAX);
@@ -285,7 +288,7 @@ pub(super) fn gossip(from: NodeId, m: pb::SpreadPinsRequest) -> Result<Gossip, M
         })
     };
 
-    let pins = m
+    let pins = message
         .pins
         .into_iter()
         .take(PIN_BATCH_MAX)
@@ -294,7 +297,7 @@ pub(super) fn gossip(from: NodeId, m: pb::SpreadPinsRequest) -> Result<Gossip, M
     Ok(Gossip {
         from,
         pins,
-        connections: m.connections.map(counts).transpose()?,
+        connections: message.connections.map(counts).transpose()?,
     })
 }
 
@@ -340,55 +343,55 @@ pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
     }
 }
 
-pub(super) fn sync_message(m: pb::CallRollRequest) -> Result<SyncMessage, MalformedMessage> {
+pub(super) fn sync_message(message: pb::CallRollRequest) -> Result<SyncMessage, MalformedMessage> {
     use pb::call_roll_request::Piece as Pb;
 
     let too_long = |length: usize| length > PIECE_MAX;
-    let piece = match m
+    let piece = match message
         .piece
         .ok_or(MalformedMessage("the connection update is missing"))?
     {
-        Pb::Changes(m) if too_long(m.changes.len()) => {
+        Pb::Changes(message) if too_long(message.changes.len()) => {
             return Err(MalformedMessage("a list is too long"));
         }
-        Pb::Part(m) if too_long(m.connections.len()) => {
+        Pb::Part(message) if too_long(message.connections.len()) => {
             return Err(MalformedMessage("a list is too long"));
         }
-        Pb::Changes(m) => {
+        Pb::Changes(message) => {
             let change = |change: pb::RollChange| {
                 let missing = MalformedMessage("a connection is missing");
                 Ok((connection(change.connection.ok_or(missing)?)?, change.open))
             };
-            let changes = m
+            let changes = message
                 .changes
                 .into_iter()
                 .map(change)
                 .collect::<Result<_, MalformedMessage>>()?;
             SyncChunk::Changes {
-                from: m.from,
+                from: message.from,
                 changes,
-                sum: m.sum,
+                sum: message.sum,
             }
         }
-        Pb::Part(m) => {
-            let connections = m
+        Pb::Part(message) => {
+            let connections = message
                 .connections
                 .into_iter()
                 .map(connection)
                 .collect::<Result<_, _>>()?;
             SyncChunk::Part {
-                at: m.at,
-                number: m.number,
+                at: message.at,
+                number: message.number,
                 connections,
-                until: m.until,
-                last: m.last,
+                until: message.until,
+                last: message.last,
             }
         }
     };
 
     Ok(SyncMessage {
-        ip: ip_name(m.ip)?,
-        token: required_token(m.token)?,
+        ip: ip_name(message.ip)?,
+        token: required_token(message.token)?,
         piece,
     })
 }
@@ -415,12 +418,12 @@ pub(super) fn connection_to_pb(connection: ConnectionTuple) -> pb::RollConnectio
     }
 }
 
-pub(super) fn connection(m: pb::RollConnection) -> Result<ConnectionTuple, MalformedMessage> {
+pub(super) fn connection(message: pb::RollConnection) -> Result<ConnectionTuple, MalformedMessage> {
     let port = |port: u32| u16::try_from(port).map_err(|_| MalformedMessage("not a port"));
     Ok(ConnectionTuple {
-        client: address(&m.client)?,
-        client_port: port(m.client_port)?,
-        port: port(m.port)?,
+        client: address(&message.client)?,
+        client_port: port(message.client_port)?,
+        port: port(message.port)?,
     })
 }
 
@@ -452,7 +455,7 @@ pub(super) fn applied_to_pb(applied: ApplyResult) -> pb::ProposeSessionResponse 
 /// Parses the result of a session command that another node proposed for this one.
 pub(super) fn applied(
     command: &Command,
-    m: pb::ProposeSessionResponse,
+    message: pb::ProposeSessionResponse,
 ) -> Result<ApplyResult, MalformedMessage> {
     use pb::propose_session_response::Result as Pb;
 
@@ -462,11 +465,13 @@ pub(super) fn applied(
     };
 
     let mut events = Vec::new();
-    let result = match m.result.ok_or(MalformedMessage("no result"))? {
+    let result = match message.result.ok_or(MalformedMessage("no result"))? {
         Pb::Placed(pin) => {
             let upstream = upstream_name(pin.upstream)?;
             let token = required_token(pin.token)?;
-            if let (true, Command::PinRoom { room, .. }) = (m.changed, command) {
+            if message.changed
+                && let Command::PinRoom { room, .. } = command
+            {
                 events.push(Event::RoomPinned {
                     room: *room,
                     upstream: upstream.clone(),
@@ -492,7 +497,7 @@ pub(super) fn applied(
     };
 
     Ok(ApplyResult {
-        revision: Revision(m.revision),
+        revision: Revision(message.revision),
         events,
         result,
     })

@@ -58,6 +58,8 @@ async fn receive(
         let route_update =
             RedisRouteUpdate::from(serde_json::from_slice::<RedisRouteMessage>(&line)?);
         router.apply(&route_update);
+
+        // The route has changed by now, so the stop can be confirmed.
         if let RedisRouteUpdate::Stop { upto: Some(upto) } = route_update {
             stopped.send_replace(Some(upto));
         }
@@ -73,9 +75,16 @@ async fn send(
     loop {
         let message = tokio::select! {
             biased;
-            Ok(()) = stopped.changed() => RedisEndpointMessage { upto: stopped.borrow().map(Into::into), ..RedisEndpointMessage::default() },
-            _ = ticks.tick() => RedisEndpointMessage { counts: Some(endpoint.counts()), ..RedisEndpointMessage::default() },
+            Ok(()) = stopped.changed() => RedisEndpointMessage {
+                upto: stopped.borrow().map(Into::into),
+                ..RedisEndpointMessage::default()
+            },
+            _ = ticks.tick() => RedisEndpointMessage {
+                counts: Some(endpoint.counts()),
+                ..RedisEndpointMessage::default()
+            },
         };
+
         let mut line = serde_json::to_vec(&message)?;
         line.push(b'\n');
         write.write_all(&line).await?;

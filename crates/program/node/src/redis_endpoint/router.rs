@@ -66,17 +66,17 @@ impl Router {
             tokio::time::sleep(POLL_INTERVAL).await;
             let data = self.loaded.node.data.clone();
             let read = tokio::task::spawn_blocking(move || EndpointSettings::read(&data)).await;
-            let Some(new) = read
-                .ok()
-                .flatten()
-                .filter(|new| *new != *self.settings.borrow())
-            else {
+            let Ok(Some(new)) = read else {
                 continue;
             };
+            if new == *self.settings.borrow() {
+                continue;
+            }
 
             endpoint.configure(new.patience, new.serve_stale);
             let source = new.source.clone();
-            if self.settings.replace(new).source != source {
+            let former = self.settings.replace(new);
+            if former.source != source {
                 self.named_by_sentinels.take();
                 let route = first_route(&self.loaded, &source);
                 self.route.send_replace(
@@ -100,8 +100,8 @@ impl Router {
         // The clients are kept, because their TLS settings are expensive.
         let mut known = Vec::new();
         let mut sentinels = Ok(Vec::new());
-
         let mut problem = None;
+
         loop {
             let source = self.settings.borrow().source.clone();
             if let PrimarySource::Sentinels { name, addresses } = &source {
@@ -119,6 +119,7 @@ impl Router {
                 };
 
                 match &primary {
+                    // The settings have changed during the query, so its result is outdated.
                     _ if self.settings.borrow().source != source => {}
                     Ok((host, port)) => self.use_sentinel_primary(host, *port),
                     Err(why) if problem.as_ref() == Some(why) => {}
@@ -166,6 +167,7 @@ impl Router {
         }
     }
 
+    /// Routes to the server that the Sentinels name, unless it is in use already.
     fn use_sentinel_primary(&self, host: &str, port: u16) {
         let scheme = self.sentinel_scheme();
         let url = if host.contains(':') {
@@ -173,7 +175,8 @@ impl Router {
         } else {
             format!("{scheme}://{host}:{port}")
         };
-        if self.named_by_sentinels.replace(Some(url.clone())).as_ref() == Some(&url) {
+        let former = self.named_by_sentinels.replace(Some(url.clone()));
+        if former.as_ref() == Some(&url) {
             return;
         }
 
@@ -218,13 +221,12 @@ impl Router {
 
 impl PermitClient for Router {
     fn nodes(&self) -> Vec<NodeId> {
-        self.settings
-            .borrow()
-            .voters
-            .iter()
-            .map(|(node, _)| *node)
-            .filter(|_| self.is_managed())
-            .collect()
+        if !self.is_managed() {
+            return Vec::new();
+        }
+
+        let settings = self.settings.borrow();
+        settings.voters.iter().map(|(node, _)| *node).collect()
     }
 
     fn permit_duration(&self) -> Duration {
@@ -274,7 +276,8 @@ fn first_route(loaded: &HostConfig, source: &PrimarySource) -> Result<Route, Red
 /// Returns a server that this cluster does not manage.
 fn external(loaded: &HostConfig, url: &str) -> Result<RedisServer, RedisConfigError> {
     let mut server = RedisServer::new(url, loaded.node.sessions.ca_file.as_deref())?;
-    (server.credentials, server.dial) = (redis_credentials(&loaded.node), loaded.node.dial.clone());
+    server.credentials = redis_credentials(&loaded.node);
+    server.dial = loaded.node.dial.clone();
     Ok(server)
 }
 

@@ -38,7 +38,7 @@ use twinsite_node_config::config::NodeConfig;
 use voters::Voters;
 
 /// Maximum wait for this node's state to catch up with a quorum.
-const APPLY_MAX: Duration = Duration::from_secs(2);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for a follower's request of a read index from the leader.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ impl NodeBackend {
     /// named, because it may be down.
     fn not_leader(&self, leader: Option<NodeId>) -> ApiError {
         let voters = self.voters();
-        if !self.quorum().0 {
+        if !self.has_quorum() {
             return voters.no_quorum(&self.shared);
         }
 
@@ -91,6 +91,11 @@ impl NodeBackend {
                 })
             });
         ApiError::not_leader(hint)
+    }
+
+    fn has_quorum(&self) -> bool {
+        let (is_known, _age) = self.quorum();
+        is_known
     }
 
     fn voters(&self) -> Voters {
@@ -117,6 +122,7 @@ impl NodeBackend {
                 return Err(ApiError::new(ErrorReason::Unavailable, why.to_string()));
             }
         };
+
         let reachable = leader.filter(|leader| self.shared.node.reachable_nodes().contains(leader));
         let Some(leader) = reachable else {
             return Err(self.not_leader(None));
@@ -130,6 +136,8 @@ impl NodeBackend {
             .map_err(|_| self.not_leader(None))
     }
 
+    /// Passes an operator's action to the controller, and waits for its commit. A dry run only
+    /// checks it.
     async fn operate(
         &self,
         caller: &str,
@@ -145,6 +153,7 @@ impl NodeBackend {
             preconditions: mutation.preconditions,
             action,
         };
+
         if mutation.dry_run {
             let check = move |controller: &Controller, state: &State| {
                 controller.dry_run(
@@ -177,10 +186,11 @@ impl NodeBackend {
 
     /// Asks the controller a question that may have to wait for first reports. The question gets
     /// the newest state.
-    async fn query<T: Send + 'static>(
-        &self,
-        query: impl FnOnce(&Controller, &State) -> Result<T, OperatorRefusal> + Clone + Send + 'static,
-    ) -> Result<T, ApiError> {
+    async fn query<T, Q>(&self, query: Q) -> Result<T, ApiError>
+    where
+        T: Send + 'static,
+        Q: FnOnce(&Controller, &State) -> Result<T, OperatorRefusal> + Clone + Send + 'static,
+    {
         let raft = self.shared.node.raft.clone();
         let answer = self
             .shared
@@ -209,10 +219,10 @@ impl NodeBackend {
             let contacts =
                 controller.contacts(TokioRuntime::boot_now(), TokioRuntime::wall_now(), state);
             let contacts = contacts.ok_or(OperatorRefusal::NotLeader)?;
-            if contacts
+            let awaits_report = contacts
                 .values()
-                .any(|contact| contact.awaited_until().is_some())
-            {
+                .any(|contact| contact.awaited_until().is_some());
+            if awaits_report {
                 return Err(OperatorRefusal::LeaderYoung);
             }
             Ok(contacts.into_values().filter_map(Contact::heard).collect())
@@ -223,10 +233,10 @@ impl NodeBackend {
     /// Returns the present contact with each node; `None` unless this node leads.
     async fn contacts(&self) -> Option<Contacts> {
         let state = self.shared.node.raft.state();
-        let look = move |controller: &Controller| {
+        let read = move |controller: &Controller| {
             controller.contacts(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
         };
-        self.shared.node.controller_task.inspect(look).await.ok()?
+        self.shared.node.controller_task.inspect(read).await.ok()?
     }
 }
 
@@ -253,7 +263,7 @@ impl ApiBackend for NodeBackend {
 
         // An isolated leader does not know of its successor. Its refusals would be wrong, and
         // clients take them as final.
-        let is_isolated = !self.quorum().0 && !self.voters().are_quorum();
+        let is_isolated = !self.has_quorum() && !self.voters().are_quorum();
         if leads && !is_isolated {
             Ok(())
         } else {
@@ -273,7 +283,12 @@ impl ApiBackend for NodeBackend {
 
     async fn linearizable(&self) -> Result<Arc<State>, ApiError> {
         let index = self.read_index().await?;
-        let caught_up = self.shared.node.raft.wait_applied(index, APPLY_MAX).await;
+        let caught_up = self
+            .shared
+            .node
+            .raft
+            .wait_applied(index, APPLY_TIMEOUT)
+            .await;
         caught_up.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?;
 
         // The first leader after `init`, `restore` or `recover` commits the specification and the
@@ -284,10 +299,13 @@ impl ApiBackend for NodeBackend {
         if !is_complete(&self.shared.node.raft.state()) {
             let (_, mut changes) = self.shared.node.raft.subscribe();
             let complete = async {
-                while !is_complete(&self.shared.node.raft.state()) && changes.next().await.is_ok() {
+                while !is_complete(&self.shared.node.raft.state()) {
+                    if changes.next().await.is_err() {
+                        break;
+                    }
                 }
             };
-            tokio::time::timeout(APPLY_MAX, complete).await.ok();
+            tokio::time::timeout(APPLY_TIMEOUT, complete).await.ok();
         }
 
         Ok(self.shared.node.raft.state())
@@ -299,7 +317,7 @@ impl ApiBackend for NodeBackend {
 
     async fn refresh_upstreams(&self, upstreams: &mut [v1::UpstreamState]) {
         let state = self.shared.node.raft.state();
-        let look = move |controller: &Controller| {
+        let read = move |controller: &Controller| {
             let now = TokioRuntime::boot_now();
             let wall = TokioRuntime::wall_now();
             (
@@ -312,7 +330,7 @@ impl ApiBackend for NodeBackend {
             .shared
             .node
             .controller_task
-            .inspect(look)
+            .inspect(read)
             .await
             .unwrap_or_default();
         reported::refresh_upstreams(upstreams, evidence, &reports);
@@ -340,18 +358,18 @@ impl ApiBackend for NodeBackend {
             self.confirm_leadership().await?
         };
 
-        let looked_at = Arc::clone(&state);
+        let snapshot = Arc::clone(&state);
         let wanted = ip.clone();
-        let look = move |controller: &Controller| {
+        let read = move |controller: &Controller| {
             controller.explain(
                 TokioRuntime::boot_now(),
                 TokioRuntime::wall_now(),
-                &looked_at,
+                &snapshot,
                 &wanted,
             )
         };
 
-        let explained = self.shared.node.controller_task.inspect(look).await;
+        let explained = self.shared.node.controller_task.inspect(read).await;
         let explained =
             explained.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
         let unknown = || {
@@ -361,7 +379,7 @@ impl ApiBackend for NodeBackend {
             )
         };
         let explanation = convert::explanation(&state, &explained.ok_or_else(unknown)?);
-        if !is_local || self.quorum().0 {
+        if !is_local || self.has_quorum() {
             return Ok(explanation);
         }
 
@@ -378,6 +396,7 @@ impl ApiBackend for NodeBackend {
         request: MoveRequest,
         plan_only: bool,
     ) -> Result<MoveResponse, ApiError> {
+        // A dry run fails as the real move would, whereas a plan only names the refusal.
         if mutation.dry_run && !plan_only {
             self.operate(
                 caller,
@@ -411,29 +430,23 @@ impl ApiBackend for NodeBackend {
             .operate(caller, mutation, OperatorAction::Move(request))
             .await?;
 
-        Ok(match answer {
+        let (operation, revision) = match answer {
             OperatorAnswer::Began {
                 operation,
                 revision,
-            } => MoveResponse {
-                operation: Some(operation),
-                revision,
-                plan: None,
-            },
+            } => (Some(operation), revision),
             // The original request started a move, and a move's id is the revision at which it
             // began.
-            OperatorAnswer::Repeated { revision } => MoveResponse {
-                operation: Some(OperationId(revision.0)),
-                revision,
-                plan: None,
-            },
+            OperatorAnswer::Repeated { revision } => (Some(OperationId(revision.0)), revision),
             OperatorAnswer::Done { revision } | OperatorAnswer::Unchanged { revision } => {
-                MoveResponse {
-                    operation: None,
-                    revision,
-                    plan: None,
-                }
+                (None, revision)
             }
+        };
+
+        Ok(MoveResponse {
+            operation,
+            revision,
+            plan: None,
         })
     }
 
@@ -522,15 +535,10 @@ impl ApiBackend for NodeBackend {
         dry_run: bool,
     ) -> Result<(), ApiError> {
         self.confirm_leadership().await?;
-        if !self
-            .shared
-            .node
-            .raft
-            .status()
-            .borrow()
-            .voters()
-            .any(|voter| voter == node)
-        {
+
+        let status = self.shared.node.raft.status();
+        let is_voter = status.borrow().voters().any(|voter| voter == node);
+        if !is_voter {
             let problem = format!(
                 "{} has no vote, so it cannot lead",
                 self.local_state().node_name(node)
@@ -548,6 +556,8 @@ impl ApiBackend for NodeBackend {
             &self.shared.node.peers,
             node,
         );
+
+        // The consensus knows nodes only by id, and operators by name.
         let name = self.shared.node.raft.state().node_name(node);
         let text = |error: TransferError| {
             error
@@ -597,12 +607,8 @@ impl ApiBackend for NodeBackend {
         dry_run: bool,
     ) -> Result<UpstreamName, ApiError> {
         let state = self.shared.node.raft.state();
-        if state
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.upstream(&to))
-            .is_none()
-        {
+        let target = state.spec.as_ref().and_then(|spec| spec.upstream(&to));
+        if target.is_none() {
             return Err(ApiError::new(
                 ErrorReason::UnknownUpstream,
                 Refusal::UnknownUpstream(to).to_string(),

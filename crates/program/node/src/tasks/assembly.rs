@@ -47,10 +47,10 @@ pub(super) const GUARDIAN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of changes that the public API keeps, so that a watch can resume.
 const CHANGES_KEPT: usize = 4_096;
 /// Timeout for a graceful shutdown.
-const END_TIMEOUT: Duration = Duration::from_secs(20).saturating_add(SHUTDOWN_DRAIN_MAX);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20).saturating_add(SHUTDOWN_DRAIN_MAX);
 /// Shutdown timeout after a vital task has failed. The guardian then reports the held addresses
 /// more reliably.
-const BROKEN_END_TIMEOUT: Duration = Duration::from_secs(2);
+const FAILURE_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a node stops: after a signal, for a reload, or for a failure.
 type StopReason = Result<Option<ReloadOrder>, NodeError>;
@@ -72,6 +72,7 @@ pub(super) async fn run_until_stopped(
     assembly.start_upkeep();
     assembly.start_proxy_tasks();
     let unguarded = assembly.keep_guardian();
+
     let Assembly {
         loaded,
         tasks,
@@ -88,13 +89,17 @@ pub(super) async fn run_until_stopped(
         announced.endpoint.clone(),
     )?;
 
+    // The node votes only from now on, because it has all that a leader needs.
     node.raft.set_ready();
     if loaded.node.bootstrap {
         founding::wait_for_founding(loaded, &node.raft).await?;
     }
+
     shared.readiness.set(true);
     service_manager::ready(&readiness.about);
     tasks.optional("the check of readiness", readiness.run());
+
+    // The control socket comes last, because a former process takes it as the sign of readiness.
     let failed = |source| NodeError::System {
         what: "listen on the control socket in the data directory",
         source,
@@ -112,7 +117,10 @@ pub(super) async fn run_until_stopped(
         () = unguarded.cancelled() => Err(NodeError::NoGuardian),
         reason = node.raft.stopped() => Err(NodeError::Stopped(reason)),
         task = node.supervisor.failed() => Err(NodeError::Task(task)),
-        _ = &mut reconciler => Err(NodeError::Stopped(RaftStopReason::Internal("the state reconciler ended".to_owned()))),
+        _ = &mut reconciler => {
+            let reason = RaftStopReason::Internal("the state reconciler ended".to_owned());
+            Err(NodeError::Stopped(reason))
+        }
     };
     assembly.stop(why, reconciler).await
 }
@@ -145,6 +153,7 @@ impl Assembly {
         }
     }
 
+    /// Starts the task that gives the committed state to this process's components.
     fn start_reconciler(&mut self) -> JoinHandle<()> {
         let Self {
             loaded,
@@ -279,6 +288,7 @@ impl Assembly {
                 .spawn(shared.node.redis_task(control, shared.redis.beside.clone()));
         }
 
+        // Only a host with an endpoint needs permits.
         loaded.node.redis.as_ref()?;
         let (permits, renewals) = shared.node.permit_task();
         tasks.running.spawn(renewals);
@@ -357,6 +367,7 @@ impl Assembly {
         acme::start(shared, tasks);
     }
 
+    /// Starts the tasks that need the proxy. A witness has none.
     fn start_proxy_tasks(&mut self) {
         let Self {
             loaded,
@@ -400,11 +411,8 @@ impl Assembly {
             host.clone().review(Arc::clone(shared)),
         );
 
-        if let Some(program) = loaded
-            .node
-            .program
-            .clone()
-            .filter(|_| loaded.me.kind.may_own())
+        if loaded.me.kind.may_own()
+            && let Some(program) = loaded.node.program.clone()
         {
             tasks.vital(
                 "the commands of the local program",
@@ -458,6 +466,8 @@ impl Assembly {
         unguarded
     }
 
+    /// Releases the addresses, and stops all tasks. A reload whose shutdown times out becomes a
+    /// failure.
     async fn stop(self, mut why: StopReason, reconciler: JoinHandle<()>) -> StopReason {
         self.ending.cancel();
         self.shared.readiness.set(false);
@@ -479,21 +489,19 @@ impl Assembly {
         let traffic = self.shared.relay.as_ref().map(HostRelay::traffic);
         let end = shut_down(&self.shared.node, traffic.as_ref(), cause, release);
         let timeout = if matches!(why, Err(NodeError::Task(_))) {
-            BROKEN_END_TIMEOUT
+            FAILURE_SHUTDOWN_TIMEOUT
         } else {
-            END_TIMEOUT
+            SHUTDOWN_TIMEOUT
         };
 
         if tokio::time::timeout(timeout, end).await.is_err() {
             tracing::warn!("node shutdown took too long; the guardian reports the held addresses");
             // Only the exit of this process releases them, so it must not stay for its connections.
-            why = why.and_then(|order| {
-                order.map_or(Ok(None), |_| {
-                    Err(NodeError::Reload(
-                        "the node did not stop in time".to_owned(),
-                    ))
-                })
-            });
+            if cause == ShutdownCause::Reload {
+                why = Err(NodeError::Reload(
+                    "the node did not stop in time".to_owned(),
+                ));
+            }
         }
 
         self.shared.node.stop.cancel();

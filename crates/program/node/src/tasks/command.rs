@@ -14,7 +14,7 @@ use twinsite_node_config::config::CommandLine;
 /// Maximum size of the line of standard error that a failure quotes, in bytes.
 const STDERR_BYTES_MAX: u64 = 200;
 /// Time for reading the rest of standard error. A child of the command may keep the pipe open.
-const LAST_OUTPUT: Duration = Duration::from_millis(200);
+const STDERR_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Why a command has not succeeded.
 #[derive(Debug, thiserror::Error)]
@@ -49,6 +49,8 @@ impl Drop for ProcessGroup {
     }
 }
 
+/// Runs a command in its own process group, which is killed after `limit`. A failure quotes the
+/// first line of its standard error.
 pub(crate) async fn run(
     CommandLine { program, arguments }: &CommandLine,
     variables: &[(&str, String)],
@@ -93,7 +95,7 @@ pub(crate) async fn run(
         tokio::select! {
             () = &mut reading => waiting.await,
             status = &mut waiting => {
-                drop(timeout(LAST_OUTPUT, reading).await);
+                drop(timeout(STDERR_TIMEOUT, reading).await);
                 status
             }
         }

@@ -19,8 +19,9 @@ const READ_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// The reason why a removed node is not ready, with the remedy.
-pub(super) const REMOVED: &str = "removed from the cluster: stop this node (`systemctl disable --now twinsite-node \
-     twinsite-guardian`); `twinsite members replace` gives the machine a new id";
+pub(super) const REMOVED: &str = "removed from the cluster: stop this node \
+    (`systemctl disable --now twinsite-node twinsite-guardian`); \
+    `twinsite members replace` gives the machine a new id";
 
 /// Whether this node was removed, according to its own state or to a peer. Only a peer knows if
 /// this node was down at the time.
@@ -60,7 +61,10 @@ pub(crate) async fn follow_stored(data: PathBuf, check: MembershipCheck) {
                 .metadata()
                 .and_then(|file| Ok((file.modified()?, file.len())))
                 .ok();
-            (modified != read_at).then(|| Some((modified, exclusions_file::read(&path).ok()?)))?
+            if modified == read_at {
+                return None;
+            }
+            Some((modified, exclusions_file::read(&path).ok()?))
         });
         if let Ok(Some((modified, exclusions))) = read.await {
             check.exclude(&exclusions);

@@ -14,7 +14,7 @@ use twinsite_model::{ClusterSpec, NodeId};
 use twinsite_node_config::config::HostConfig;
 
 /// Interval between two checks for conflicts.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits briefly for the founding. A founder whose peers start later is ready without it.
 pub(super) async fn wait_for_founding(loaded: &HostConfig, raft: &Raft) -> Result<(), NodeError> {
@@ -30,17 +30,20 @@ pub(super) async fn wait_for_founding(loaded: &HostConfig, raft: &Raft) -> Resul
     Ok(())
 }
 
-/// Reports the members that this node rejects,. Never returns. Only the leader does, so that there
+/// Reports the members that this node rejects. Never returns. Only the leader does, so that there
 /// is one alarm.
 pub(super) async fn report_conflicts(shared: Arc<NodeShared>) {
-    let mut looks = tokio::time::interval(LOOK_EVERY);
+    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     loop {
         record_success();
-        looks.tick().await;
+        ticks.tick().await;
         let state = shared.node.raft.state();
         let leads = shared.node.raft.status().borrow().is_leader;
-        let spec = state.spec.as_ref().filter(|_| leads);
-        let why = spec.and_then(|spec| describe(spec, &shared.node.raft.peer_conflicts()));
+        let why = if leads && let Some(spec) = &state.spec {
+            describe(spec, &shared.node.raft.peer_conflicts())
+        } else {
+            None
+        };
         shared.node.faults.set(FaultKind::History, why);
     }
 }

@@ -15,14 +15,12 @@ const INTERVAL: Duration = Duration::from_secs(4);
 
 /// Tells `quorum` for how long this host has been inactive at least.
 pub(super) fn load(data: &Path, quorum: &QuorumWatch) {
-    if let Some(stored) = checksum_file::read(data, FILE)
-        .ok()
-        .flatten()
-        .and_then(|text| text.parse().ok())
+    if let Ok(Some(text)) = checksum_file::read(data, FILE)
+        && let Ok(stored) = text.parse()
     {
-        quorum.set_inactive_before_start(
-            TokioRuntime::wall_now().since(WallTime(stored).plus(INTERVAL)),
-        );
+        // The node may have been active until its next write was due.
+        let active_until = WallTime(stored).plus(INTERVAL);
+        quorum.set_inactive_before_start(TokioRuntime::wall_now().since(active_until));
     }
 }
 
@@ -44,11 +42,8 @@ pub(super) async fn keep_stored(data: PathBuf, quorum: QuorumWatch) {
         let at = TokioRuntime::wall_now().minus(TokioRuntime::boot_now().since(active));
 
         // The check of the disk reports a write that fails.
-        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || {
-            checksum_file::write(&data, FILE, &at.0.to_string())
-        })
-        .await
-        {
+        let write = move || checksum_file::write(&data, FILE, &at.0.to_string());
+        if let Ok(Ok(())) = tokio::task::spawn_blocking(write).await {
             record_success();
         }
         stored = Some(active);

@@ -18,51 +18,44 @@ fn leader(shared: &NodeShared) -> Option<NodeId> {
 /// Retries a command until this node has applied it, or the state has rejected it. The command may
 /// be committed twice, so it must be idempotent or name the revision that it expects.
 pub(super) async fn commit(shared: &NodeShared, command: Command) -> Result<Revision, String> {
-    loop {
-        let at = shared
-            .node
-            .controller_task
-            .proposal_time::<TokioRuntime>()
-            .await;
-
-        let proposal = Proposal::by_controller(at, command.clone());
-        let outcome = match leader(shared) {
-            Some(leader) if leader == shared.node.me => {
-                let applied =
-                    tokio::time::timeout(ATTEMPT_TIMEOUT, shared.node.raft.propose(&proposal))
-                        .await;
-                let applied = applied.ok().and_then(Result::ok);
-                applied.map(|applied| {
-                    applied
-                        .result
-                        .map(|_| applied.revision)
-                        .map_err(|refusal| refusal.to_string())
-                })
-            }
-            Some(leader) => shared
-                .node
-                .peers
-                .propose_command(leader, &proposal, ATTEMPT_TIMEOUT)
-                .await
-                .ok(),
-            None => None,
-        };
-
-        if let Some(outcome) = outcome {
-            let revision = outcome?;
-            while shared
-                .node
-                .raft
-                .wait_applied(LogIndex(revision.0), ATTEMPT_TIMEOUT)
-                .await
-                .is_err()
-            {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-            return Ok(revision);
+    let revision = loop {
+        match propose_once(shared, &command).await {
+            Some(outcome) => break outcome?,
+            None => tokio::time::sleep(RETRY_DELAY).await,
         }
+    };
+
+    let raft = &shared.node.raft;
+    let index = LogIndex(revision.0);
+    while raft.wait_applied(index, ATTEMPT_TIMEOUT).await.is_err() {
         tokio::time::sleep(RETRY_DELAY).await;
     }
+    Ok(revision)
+}
+
+/// Returns the revision, or the state's refusal; `None` if no leader has given an outcome.
+async fn propose_once(shared: &NodeShared, command: &Command) -> Option<Result<Revision, String>> {
+    let node = &shared.node;
+    let at = node.controller_task.proposal_time::<TokioRuntime>().await;
+    let proposal = Proposal::by_controller(at, command.clone());
+
+    let leader = leader(shared)?;
+    if leader != node.me {
+        return node
+            .peers
+            .propose_command(leader, &proposal, ATTEMPT_TIMEOUT)
+            .await
+            .ok();
+    }
+
+    let proposed = tokio::time::timeout(ATTEMPT_TIMEOUT, node.raft.propose(&proposal)).await;
+    let Ok(Ok(applied)) = proposed else {
+        return None;
+    };
+    Some(match applied.result {
+        Ok(_) => Ok(applied.revision),
+        Err(refusal) => Err(refusal.to_string()),
+    })
 }
 
 /// Waits until this node has applied all commands that were committed before the call. An excluded

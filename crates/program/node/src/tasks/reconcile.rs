@@ -79,10 +79,9 @@ impl NodeComponents {
             spec.candidates(ip)
                 .any(|node| node.id == self.shared.node.me)
         });
-        if let Some(interface) = self
-            .config
-            .interface(ip)
-            .filter(|_| is_candidate && !ip.provider.is_routed())
+        if is_candidate
+            && !ip.provider.is_routed()
+            && let Some(interface) = self.config.interface(ip)
         {
             floating_ip_deps::prepare_address(ip, interface, state.format);
         }
@@ -142,6 +141,7 @@ impl NodeHooks for NodeComponents {
             self.media.moved(state);
         }
 
+        // The format decides whether addresses may share the tables of their rules.
         if before.spec.is_some() && before.format != state.format {
             for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
                 self.prepare_address(ip, state);
@@ -197,7 +197,7 @@ impl NodeHooks for NodeComponents {
                     "connections of a lost owner to local upstreams aborted"
                 ),
                 Err(error) => {
-                    tracing::warn!(%error, "aborting the connections of a lost owner failed")
+                    tracing::warn!(%error, "aborting the connections of a lost owner failed");
                 }
             }
         });

@@ -50,22 +50,25 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     raise_descriptor_limit(&loaded);
 
     let (urgent, ordinary) = urgent::start_runtimes()?;
-    let lasting = urgent::start_relay_runtime()?;
-    let ended = lasting.block_on(async { cancel_on_signal() })?;
+    let relay_runtime = urgent::start_relay_runtime()?;
+    let ended = relay_runtime.block_on(async { cancel_on_signal() })?;
     let result = ordinary.block_on(run_node(
         config_file,
         loaded,
         credentials,
-        lasting.handle(),
+        relay_runtime.handle(),
         ended,
     ));
     ordinary.shutdown_timeout(RUNTIME_END_TIMEOUT);
     urgent.shutdown_timeout(RUNTIME_END_TIMEOUT);
 
     // The node's listeners have closed with its tasks, so a successor can start.
-    let result = result
-        .and_then(|remainder| remainder.map_or(Ok(()), |remainder| lasting.block_on(remainder)));
-    lasting.shutdown_timeout(RUNTIME_END_TIMEOUT);
+    let result = match result {
+        Ok(Some(remainder)) => relay_runtime.block_on(remainder),
+        Ok(None) => Ok(()),
+        Err(error) => Err(error),
+    };
+    relay_runtime.shutdown_timeout(RUNTIME_END_TIMEOUT);
     result
 }
 
@@ -91,15 +94,16 @@ fn raise_descriptor_limit(loaded: &HostConfig) {
 }
 
 /// Runs a node from start-up to shutdown. After a reload, it returns the work that remains for the
-/// runtime `lasting`.
+/// runtime `relay_runtime`.
 async fn run_node(
     config_file: &Path,
     loaded: HostConfig,
     credentials: TlsCredentials,
-    lasting: &Handle,
+    relay_runtime: &Handle,
     ended: CancellationToken,
 ) -> Result<Option<LocalBoxFuture<'static, Result<(), NodeError>>>, NodeError> {
     tokio::spawn(service_manager::send_watchdog_pings().boxed());
+
     let data = loaded.node.data.clone();
     std::fs::create_dir_all(&data).map_err(|source| NodeError::Data {
         path: data.clone(),
@@ -109,6 +113,8 @@ async fn run_node(
     let listeners = NodeListeners::bind(&loaded).await?;
     let recovery =
         read_recovery_note(&data)?.or_else(|| restore_note(loaded.node.first_generation));
+
+    // Without a database, the tokens of the instances' files may be those of an earlier cluster.
     if !data.join(RedbDisk::FILE).exists() {
         let files = loaded
             .node
@@ -119,6 +125,7 @@ async fn run_node(
             tracing::warn!(%error, "the token of an earlier cluster could not be removed");
         }
     }
+
     // Count the incarnation before creating the database, so that a database without a counter
     // indicates data loss.
     let incarnation = begin_incarnation(&data)?;
@@ -136,6 +143,7 @@ async fn run_node(
         () = ended.cancelled() => return Ok(None),
     };
     floating_ip_deps::prepare_host(&loaded)?;
+
     let credentials = LiveCredentials::new(&loaded, credentials);
     let (raft, transport) = urgent::prepare_consensus(&loaded, &credentials, disk).await?;
     let peers = crate::peer::PeerClient::new(
@@ -145,6 +153,7 @@ async fn run_node(
         loaded.node.dial.clone(),
     );
     peers.identify_with(&raft);
+
     let statuses = ProviderStatusMap::new(provider_clients.budgets.clone());
     let node = NodeContext::start(incarnation, raft.clone(), peers.clone(), statuses);
     super::last_activity::load(&data, &node.quorum);
@@ -155,12 +164,14 @@ async fn run_node(
         &node.supervisor,
         &node.stop,
     );
+
     let store = rooms::store(&loaded, &raft, &peers)?;
     let mut options = SessionsOptions::new(loaded.me.id);
     options.room_ttl = loaded.spec.sessions.room_ttl.0;
     options.store_timeout = loaded.spec.sessions.placement_timeout.0;
-    let spread = Arc::new(GrpcPeerGossip::new(peers.clone()));
-    let sessions = Sessions::start(options, store, spread, node.quorum.view());
+    let gossip = Arc::new(GrpcPeerGossip::new(peers.clone()));
+    let sessions = Sessions::start(options, store, gossip, node.quorum.view());
+
     let rooms = ProxyRooms {
         sessions: sessions.clone(),
         peers: peers.clone(),
@@ -174,9 +185,10 @@ async fn run_node(
             proxy,
             credentials.clone(),
             &node.supervisor,
-            lasting,
+            relay_runtime,
         )
     };
+
     let shared = Arc::new(NodeShared {
         name: loaded.me.name.clone(),
         sessions,
@@ -201,6 +213,7 @@ async fn run_node(
         published: Arc::default(),
         node,
     });
+
     let order = Box::pin(run_until_stopped(
         config_file,
         loaded,
@@ -210,7 +223,9 @@ async fn run_node(
         &ended,
     ))
     .await?;
-    Ok(order.map(|order| Predecessor::succeed(&shared, data, order, lasting, ended).boxed_local()))
+    Ok(order.map(|order| {
+        Predecessor::succeed(&shared, data, order, relay_runtime, ended).boxed_local()
+    }))
 }
 
 fn begin_incarnation(data: &Path) -> Result<Incarnation, NodeError> {

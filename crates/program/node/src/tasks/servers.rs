@@ -37,7 +37,7 @@ use twinsite_model::Principal;
 use twinsite_node_config::config::HostConfig;
 
 /// Keep-alive interval and timeout.
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum concurrent requests on one connection of a peer.
 const CONCURRENCY_MAX: usize = 256;
 /// Maximum streams on one connection to the API: all watches of a node, and 256 other calls.
@@ -106,9 +106,40 @@ pub(super) fn start(
     announced: AnnounceEndpoint,
 ) -> Result<(), NodeError> {
     let cluster = loaded.spec.cluster.clone();
-    let supervisor = &shared.node.supervisor;
+    let callers = CallerAuthoriser::new(cluster, shared.node.raft.clone());
+    start_peer_server(tasks, listeners.peer, loaded, shared, callers.clone())?;
+    start_api_server(tasks, listeners.api, loaded, shared, hub, callers)?;
+
     let stop = &shared.node.stop;
-    let local = PeerServerDeps {
+    if let Some(listener) = listeners.announce {
+        let answering = announced.serve(listener, stop.clone());
+        tasks.vital("the endpoint for meeting instances", answering);
+    }
+    if let Some((listener, handle)) = listeners.metrics {
+        let readiness = shared.readiness.clone();
+        let server = metrics::serve(
+            listener,
+            handle,
+            Arc::clone(shared),
+            readiness,
+            stop.clone(),
+        );
+        tasks.vital("the metrics listener", server);
+    }
+    Ok(())
+}
+
+/// Serves the consensus and the calls of other nodes. Leases depend on them, so the server runs on
+/// the urgent runtime.
+fn start_peer_server(
+    tasks: &mut TaskSet,
+    listener: TcpListener,
+    loaded: &HostConfig,
+    shared: &NodeShared,
+    callers: CallerAuthoriser,
+) -> Result<(), NodeError> {
+    let cluster = &loaded.spec.cluster;
+    let deps = PeerServerDeps {
         cluster: cluster.clone(),
         request_handler: shared.node.request_handler(),
         sessions: shared.sessions.clone(),
@@ -123,7 +154,7 @@ pub(super) fn start(
             shared.node.raft.clone(),
         ),
     };
-    let callers = CallerAuthoriser::new(cluster.clone(), shared.node.raft.clone());
+
     let peers = server()
         .concurrency_limit_per_connection(CONCURRENCY_MAX)
         .layer(InterceptorLayer::new(
@@ -133,18 +164,17 @@ pub(super) fn start(
             shared.node.raft.inbound(),
             PeerCheck::Certificate(cluster.clone()),
         ))
-        .add_service(peer::serve(local));
-    let accepted = secured(
-        incoming(listeners.peer, "peer"),
-        &shared.credentials,
-        Port::Peer,
-    )?
-    .inspect_ok(|_| record_success());
+        .add_service(peer::serve(deps));
+
+    // The relay's links share this port, but do not use gRPC.
+    let accepted = secured(incoming(listener, "peer"), &shared.credentials, Port::Peer)?
+        .inspect_ok(|_| record_success());
     let relay = shared.relay.clone();
-    let keepers = callers.clone();
     let accepted = accepted
-        .try_filter_map(move |stream| ready(Ok(unless_relayed(stream, relay.as_ref(), &keepers))));
-    let stopped = stop.clone().cancelled_owned();
+        .try_filter_map(move |stream| ready(Ok(unless_relayed(stream, relay.as_ref(), &callers))));
+
+    let supervisor = &shared.node.supervisor;
+    let stopped = shared.node.stop.clone().cancelled_owned();
     // With one type for both streams, the program has only one copy of the large server.
     let serving = supervisor.permanent("the peer server", async move {
         if let Err(error) = peers
@@ -155,9 +185,20 @@ pub(super) fn start(
         }
     });
     tasks.running.spawn_on(serving, &urgent_runtime());
+    Ok(())
+}
 
+/// Serves the public API, with gRPC's health and reflection services.
+fn start_api_server(
+    tasks: &mut TaskSet,
+    listener: TcpListener,
+    loaded: &HostConfig,
+    shared: &Arc<NodeShared>,
+    hub: WatchHub,
+    callers: CallerAuthoriser,
+) -> Result<(), NodeError> {
     let access = ClusterAccess {
-        cluster,
+        cluster: loaded.spec.cluster.clone(),
         credentials: shared.credentials.clone(),
         dial: loaded.node.dial.clone(),
     };
@@ -166,12 +207,14 @@ pub(super) fn start(
         access,
         loaded.node.clone(),
     ));
+
     let (health, health_service) = tonic_health::server::health_reporter();
     let health_service = health_service.max_decoding_message_size(NAME_REQUEST_BYTES_MAX);
     tasks.vital(
         "the health service",
         report_serving_status(Arc::clone(&backend), health),
     );
+
     let known = callers.clone();
     let caller = Arc::new(move |certificates: &[_]| known.caller(certificates));
     let routes = twinsite_api::routes(
@@ -180,6 +223,7 @@ pub(super) fn start(
         caller,
         with_reflection(Routes::new(health_service))?,
     );
+
     // The routes limit the calls of each certificate. A queue in front of them would hold unchecked
     // requests.
     let api = server()
@@ -187,34 +231,20 @@ pub(super) fn start(
         .accept_http1(true)
         .layer(InterceptorLayer::new(callers.interceptor(Port::Api)))
         .add_routes(routes);
-    let accepted = secured(
-        incoming(listeners.api, "api"),
-        &shared.credentials,
-        Port::Api,
-    )?
-    .inspect_ok(|_| record_success());
-    let stopped = stop.clone().cancelled_owned();
-    tasks
-        .running
-        .spawn(supervisor.permanent("the API server", async move {
-            if let Err(error) = api
-                .serve_with_incoming_shutdown(accepted.boxed(), stopped)
-                .await
-            {
-                tracing::error!(%error, "API server failed");
-            }
-        }));
+    let accepted = secured(incoming(listener, "api"), &shared.credentials, Port::Api)?
+        .inspect_ok(|_| record_success());
 
-    if let Some(listener) = listeners.announce {
-        let answering = announced.serve(listener, stop.clone());
-        tasks.vital("the endpoint for meeting instances", answering);
-    }
-    if let Some((listener, handle)) = listeners.metrics {
-        let (shared, readiness, stop) =
-            (Arc::clone(shared), shared.readiness.clone(), stop.clone());
-        let server = metrics::serve(listener, handle, shared, readiness, stop);
-        tasks.vital("the metrics listener", server);
-    }
+    let supervisor = &shared.node.supervisor;
+    let stopped = shared.node.stop.clone().cancelled_owned();
+    let serving = supervisor.permanent("the API server", async move {
+        if let Err(error) = api
+            .serve_with_incoming_shutdown(accepted.boxed(), stopped)
+            .await
+        {
+            tracing::error!(%error, "API server failed");
+        }
+    });
+    tasks.running.spawn(serving);
     Ok(())
 }
 
@@ -267,6 +297,6 @@ fn with_reflection(routes: Routes) -> Result<Routes, NodeError> {
 fn server() -> Server {
     Server::builder()
         .tcp_nodelay(true)
-        .http2_keepalive_interval(Some(KEEP_ALIVE))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE))
+        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE_INTERVAL))
 }

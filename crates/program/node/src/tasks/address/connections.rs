@@ -14,7 +14,7 @@ use twinsite_proxy::{ConnectionChanges, Proxy};
 
 /// Environment variable that disables tickle ACKs when set to `off`, for drills that measure their
 /// effect.
-const SWITCH: &str = "TWINSITE_TICKLE_ACKS";
+const TICKLE_VARIABLE: &str = "TWINSITE_TICKLE_ACKS";
 
 /// Creates the task that replicates this node's connections to its peers.
 pub(crate) fn replicator(
@@ -38,27 +38,28 @@ pub(crate) fn inherited_connections(
     ip: &FloatingIpSpec,
     shared: &NodeShared,
 ) -> impl Fn(Token) -> Vec<ConnectionTuple> + Send + Sync + use<> {
-    let (ip, address, connections) = (ip.name.clone(), ip.address, shared.connections.clone());
+    let address = ip.address;
+    let ip = ip.name.clone();
+    let connections = shared.connections.clone();
     let relay = shared.relay.as_ref().map(|host| host.relay.clone());
-    let is_off = std::env::var(SWITCH).is_ok_and(|value| value == "off");
+
+    let is_off = std::env::var(TICKLE_VARIABLE).is_ok_and(|value| value == "off");
     if is_off {
-        tracing::warn!(%ip, "{SWITCH}=off: clients get no tickle ACK when their owner is gone");
+        tracing::warn!(
+            %ip,
+            "{TICKLE_VARIABLE}=off: clients get no tickle ACK when their owner is gone"
+        );
     }
 
     move |token| {
-        let mut earlier = if is_off {
-            Vec::new()
-        } else {
-            connections.before(&ip, token)
-        };
-        earlier.retain(|tuple| {
-            relay.as_ref().is_none_or(|relay| {
-                !relay.diverts(Flow {
-                    address,
-                    tuple: *tuple,
-                })
-            })
-        });
+        if is_off {
+            return Vec::new();
+        }
+
+        let mut earlier = connections.before(&ip, token);
+        if let Some(relay) = &relay {
+            earlier.retain(|&tuple| !relay.diverts(Flow { address, tuple }));
+        }
         earlier
     }
 }

@@ -33,14 +33,14 @@ pub(crate) fn leased_deps(
 ) -> FloatingIpDeps {
     let ip = spec.name.clone();
     let acceptor = host.proxy.clone();
-    let accepted = move |lease| {
-        let authority: Arc<dyn LeaseCheck> = Arc::new(FloatingLeaseCheck {
+    let new_acceptor = move |lease| {
+        let lease_check: Arc<dyn LeaseCheck> = Arc::new(FloatingLeaseCheck {
             ip: ip.clone(),
             lease,
         });
         Arc::new(ProxyAcceptor {
             proxy: acceptor.clone(),
-            authority,
+            lease_check,
         }) as Arc<dyn ConnectionAcceptor>
     };
 
@@ -52,11 +52,11 @@ pub(crate) fn leased_deps(
                 spec.address,
                 interface,
                 &spec.ports,
-                accepted,
+                new_acceptor,
                 earlier,
             ))
         }
-        None => Arc::new(Loopback::new(spec.address, &spec.ports, accepted)),
+        None => Arc::new(Loopback::new(spec.address, &spec.ports, new_acceptor)),
     };
 
     FloatingIpDeps {
@@ -78,10 +78,10 @@ pub(crate) fn routed_deps(
 ) -> FloatingIpDeps {
     let ip = spec.name.clone();
     let acceptor = host.proxy.clone();
-    let accepted = move |serving| {
+    let new_acceptor = move |serving| {
         Arc::new(ProxyAcceptor {
             proxy: acceptor,
-            authority: Arc::new(RoutedLeaseCheck { ip, serving }),
+            lease_check: Arc::new(RoutedLeaseCheck { ip, serving }),
         }) as Arc<dyn ConnectionAcceptor>
     };
 
@@ -106,7 +106,7 @@ pub(crate) fn routed_deps(
         spec.address,
         &spec.ports,
         interface,
-        accepted,
+        new_acceptor,
         admission,
     );
 
@@ -204,13 +204,13 @@ impl GuardianApi for GuardianHandle {
 /// Hands accepted connections to the proxy.
 struct ProxyAcceptor {
     proxy: Proxy,
-    authority: Arc<dyn LeaseCheck>,
+    lease_check: Arc<dyn LeaseCheck>,
 }
 
 impl ConnectionAcceptor for ProxyAcceptor {
     fn accept(&self, stream: TcpStream, client: SocketAddr, server: SocketAddr) {
         self.proxy
-            .accept_floating(stream, client, server, &self.authority);
+            .accept_floating(stream, client, server, &self.lease_check);
     }
 
     fn runtime(&self) -> Option<tokio::runtime::Handle> {

@@ -16,7 +16,7 @@ use twinsite_guardian::{
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 
 /// Pause between connection attempts.
-const AGAIN: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The connection to the guardian. Clones share it.
 #[derive(Clone)]
@@ -69,19 +69,20 @@ impl GuardianHandle {
             record_success();
             self.0.client.load_full().lost().await;
             tracing::warn!("guardian is gone; reconnecting");
+
             let lost_at = Instant::now();
-            let mut found = self
+            let mut reconnected = self
                 .reconnect(&data, incarnation, lost_at + timeouts.fit)
                 .await;
-            if found.is_err() {
+            if reconnected.is_err() {
                 tracing::error!("guardian still missing; releasing floating IPs");
                 missing(true);
-                found = self
+                reconnected = self
                     .reconnect(&data, incarnation, lost_at + timeouts.alive)
                     .await;
             }
 
-            match found {
+            match reconnected {
                 Ok(()) => {
                     tracing::info!("guardian reconnected");
                     missing(false);
@@ -98,6 +99,7 @@ impl GuardianHandle {
         }
     }
 
+    /// Connects again, and resends the held addresses.
     async fn reconnect(
         &self,
         data: &Path,
@@ -105,9 +107,9 @@ impl GuardianHandle {
         deadline: Instant,
     ) -> Result<(), GuardianError> {
         loop {
-            let line = dial_until(data, incarnation, deadline).await?;
+            let connection = dial_until(data, incarnation, deadline).await?;
             let held = self.held();
-            match line.begin(held.values().cloned()) {
+            match connection.begin(held.values().cloned()) {
                 Ok(client) => {
                     self.0.client.store(Arc::new(client));
                     return Ok(());
@@ -153,9 +155,9 @@ async fn dial_until(
 ) -> Result<GuardianConnection, GuardianError> {
     loop {
         match GuardianClient::dial(data, incarnation).await {
-            Ok(line) => return Ok(line),
-            Err(error) if Instant::now() + AGAIN >= deadline => return Err(error),
-            Err(_) => tokio::time::sleep(AGAIN).await,
+            Ok(connection) => return Ok(connection),
+            Err(error) if Instant::now() + RETRY_DELAY >= deadline => return Err(error),
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
 }

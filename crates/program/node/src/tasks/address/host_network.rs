@@ -26,7 +26,7 @@ use twinsite_node_config::config::NodeConfig;
 const RECORD_FILE: &str = "floating-ips";
 /// Interval between two rounds. The kernel deletes the routes of an interface with its last
 /// address, and a standby must have them again before it counts as unfit.
-const RECONCILE_EVERY: Duration = Duration::from_millis(250);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Floating IPs, by name and address.
 pub(crate) type AddressSet = BTreeSet<(FloatingIpName, IpAddr)>;
@@ -55,12 +55,11 @@ pub(crate) struct NetworkReconciler {
 impl NetworkReconciler {
     pub(crate) fn new(config: NodeConfig) -> Self {
         let recorded = read_record(&config.data).unwrap_or_default();
-        let (wanted, routes, served) = Default::default();
         Self {
             config,
-            wanted,
-            routes,
-            served,
+            wanted: BTreeSet::new(),
+            routes: Vec::new(),
+            served: BTreeSet::new(),
             managed: recorded.clone(),
             recorded,
             error: None,
@@ -76,14 +75,17 @@ impl NetworkReconciler {
             if let Some(spec) = &state.spec {
                 let version = (state.spec_changed(), is_removed);
                 let is_new = configured.replace(version) != Some(version);
-                if is_new {
+                if is_new && is_removed {
                     // A removed node may never receive the specification without it.
-                    self.configure(eligible_ips(spec, shared.node.me).filter(|_| !is_removed));
+                    self.configure(std::iter::empty());
+                } else if is_new {
+                    self.configure(eligible_ips(spec, shared.node.me));
                 }
                 self.remove_excluded(spec, &shared);
                 self.managed.extend(installed_rules());
 
-                if is_new && !self.managed.is_empty() || self.has_work() {
+                let is_due = (is_new && !self.managed.is_empty()) || self.has_work();
+                if is_due {
                     let work = move || {
                         self.reconcile();
                         self
@@ -95,7 +97,7 @@ impl NetworkReconciler {
                 }
             }
             record_success();
-            tokio::time::sleep(RECONCILE_EVERY).await;
+            tokio::time::sleep(RECONCILE_INTERVAL).await;
         }
     }
 
@@ -123,7 +125,9 @@ impl NetworkReconciler {
     }
 
     fn configure<'a>(&mut self, eligible: impl Iterator<Item = &'a FloatingIpSpec>) {
-        (self.wanted, self.routes) = Default::default();
+        self.wanted.clear();
+        self.routes.clear();
+
         for ip in eligible {
             let address = ip.address;
             let interface = self.config.interface(ip);
@@ -158,12 +162,16 @@ impl NetworkReconciler {
     }
 
     fn reconcile(&mut self) {
-        let error = self
-            .reconcile_kernel()
-            .and(self.write_record())
+        let reconciled = self.reconcile_kernel();
+        let recorded = self.write_record();
+
+        let error = reconciled
+            .and(recorded)
             .err()
             .map(|error| error.to_string());
-        if let Some(error) = error.as_ref().filter(|_| error != self.error) {
+        if error != self.error
+            && let Some(error) = &error
+        {
             tracing::error!(
                 %error,
                 "updating the rules and routes of floating IPs failed; retrying"
@@ -172,6 +180,8 @@ impl NetworkReconciler {
         self.error = error;
     }
 
+    /// Removes the rules of former addresses, and sets the routes. One failure stops no other
+    /// removal.
     fn reconcile_kernel(&mut self) -> io::Result<()> {
         let mut result = Ok(());
         let mut released = AddressSet::new();
@@ -181,7 +191,10 @@ impl NetworkReconciler {
             .filter(|(_, address)| !self.wanted.contains(address))
         {
             match remove_rules(name, *address) {
-                Ok(is_released) => released.extend(is_released.then(|| (name.clone(), *address))),
+                Ok(true) => {
+                    released.insert((name.clone(), *address));
+                }
+                Ok(false) => {} // the address is not released yet
                 Err(error) => result = Err(error),
             }
         }

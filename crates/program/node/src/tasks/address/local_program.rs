@@ -16,13 +16,13 @@ use twinsite_model::{FloatingIpName, Token};
 use twinsite_node_config::config::{CommandLine, ProgramConfig};
 
 /// Pause between two checks, and before `on_change` is repeated.
-const PAUSE: Duration = Duration::from_secs(1);
+const REPEAT_DELAY: Duration = Duration::from_secs(1);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which the wanted roles are compared with the delivered ones.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(50);
 /// Time within which a restarted owner has its address again.
-const START: Duration = Duration::from_secs(10);
+const RESTART_TIME: Duration = Duration::from_secs(10);
 /// Number of failures in a row that make a fault.
 const FAILURES_MAX: u32 = 3;
 
@@ -47,8 +47,10 @@ struct Streak {
 impl Streak {
     fn record(&mut self, key: &str, result: Result<(), CommandError>) {
         let Err(error) = result else {
-            return *self = Self::default();
+            *self = Self::default();
+            return;
         };
+
         if self.failures == 0 {
             tracing::warn!(key, %error, "a command of [program] failed");
         }
@@ -69,7 +71,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
         loop {
             let result = command::run(check, &[], CHECK_TIMEOUT).await;
             checks.lock().record("check", result);
-            sleep(PAUSE).await;
+            sleep(REPEAT_DELAY).await;
         }
     };
 
@@ -83,7 +85,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
         let is_reloading = || shared.node.is_reloading.load(Ordering::Relaxed);
         deliver(
             on_change,
-            || (!is_reloading()).then(|| roles(&shared, began.elapsed() < START)),
+            || (!is_reloading()).then(|| roles(&shared, began.elapsed() < RESTART_TIME)),
             &changes,
         )
         .await;
@@ -98,7 +100,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
                 .clone()
                 .or_else(|| changes.lock().fault.clone());
             shared.node.faults.set(FaultKind::Program, fault);
-            sleep(PAUSE / 5).await;
+            sleep(REPEAT_DELAY / 5).await;
         }
     };
     tokio::join!(checking, notifying, reporting);
@@ -152,7 +154,8 @@ fn roles(shared: &NodeShared, is_starting: bool) -> Roles {
             is_owner,
             token: owner.map(|owner| owner.token),
         };
-        (is_owner || !is_named || !is_starting).then(|| ((ip.name.clone(), ip.address), role))
+        let is_retaking = is_starting && is_named && !is_owner;
+        (!is_retaking).then(|| ((ip.name.clone(), ip.address), role))
     });
     roles.collect()
 }
@@ -199,11 +202,12 @@ async fn deliver(
             });
         }
 
+        // A changed role comes first, and then the oldest failure.
         let due = roles
             .into_iter()
             .filter_map(|(address, role)| match calls.get(&address) {
                 Some((known, failed_at)) if *known == role => failed_at
-                    .filter(|at| at.elapsed() >= PAUSE)
+                    .filter(|at| at.elapsed() >= REPEAT_DELAY)
                     .map(|at| (Some(at), address, role)),
                 _ => Some((None, address, role)),
             });
@@ -214,6 +218,8 @@ async fn deliver(
 
         let result = call(on_change, &address, role, CHANGE_TIMEOUT).await;
         calls.insert(address, (role, result.is_err().then(Instant::now)));
+
+        // A success ends the streak only if no other address still fails.
         if result.is_err() || calls.values().all(|(_, failed_at)| failed_at.is_none()) {
             streak.lock().record("on_change", result);
         }

@@ -52,6 +52,7 @@ impl HostNetwork for KernelNetwork {
         Some(self.config.dial.resolve(address).ip()).filter(|address| !address.is_loopback())
     }
 
+    /// Reads this host's addresses and load, and tells the proxy which addresses are no clients.
     fn survey(&mut self, spec: &ClusterSpec, has_remote_address: bool) -> HostSurvey {
         let known = self.shared.node.peers.public_addresses();
         let mut networks = Vec::new();
@@ -108,10 +109,11 @@ impl HostNetwork for KernelNetwork {
         let mut reading = NetworkReading::default();
         let read = |ip: &&FloatingIpSpec| {
             // A routed address is on an interface that carries no packets.
-            let interface = self
-                .config
-                .interface(ip)
-                .filter(|_| !ip.provider.is_routed());
+            let interface = if ip.provider.is_routed() {
+                None
+            } else {
+                self.config.interface(ip)
+            };
             reading.client_path(ip.address, interface.as_ref().map(InterfaceName::as_str))
         };
         ips.iter().map(read).collect()

@@ -16,7 +16,7 @@ use twinsite_model::{ClusterSpec, NodeId, State};
 use twinsite_node_config::config::NodeConfig;
 
 /// Interval between checks.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The obstacles that keep this node from serving its addresses.
 #[derive(Clone)]
@@ -95,11 +95,11 @@ impl Preflight {
             let (state, mut changes) = self.shared.node.raft.subscribe();
             // An interface query may block in the kernel for a long time. It must not delay other
             // tasks.
-            let looked = tokio::task::spawn_blocking(move || {
+            let checked = tokio::task::spawn_blocking(move || {
                 let found = self.check_all();
                 (self, found)
             });
-            let Ok((this, found)) = looked.await else {
+            let Ok((this, found)) = checked.await else {
                 return;
             };
 
@@ -116,7 +116,7 @@ impl Preflight {
             // A new node checks as soon as it has the specification. Otherwise it could be chosen
             // unchecked.
             tokio::select! {
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
                 Ok(_) = changes.next(), if state.spec.is_none() => {}
             }
         }
@@ -142,6 +142,7 @@ impl Preflight {
         found
     }
 
+    /// Returns why this node could not serve an address. One that it serves now has no obstacle.
     fn obstacle(&mut self, ip: &FloatingIpSpec, listeners: &HostListeners) -> Option<String> {
         let seen = self
             .shared
@@ -151,25 +152,25 @@ impl Preflight {
             .map(|ip_driver| ip_driver.observe())
             .unwrap_or_default();
 
-        let mut reasons = Vec::new();
-        if seen.attached.is_none() {
-            reasons.extend(
-                self.config
-                    .interface(ip)
-                    .and_then(|on| obstacle(ip.address, &on)),
-            );
-
-            let taken = taken_ports(ip, listeners, |listener| self.programs.of(listener));
-            let nothing_taken = taken.is_empty();
-            reasons.extend(taken);
-
-            // A routed address must be served at all times, or the provider would route clients to
-            // a closed port.
-            reasons.extend(
-                seen.error
-                    .filter(|_| ip.provider.is_routed() && nothing_taken),
-            );
+        if seen.attached.is_some() {
+            return None;
         }
+
+        let mut reasons = Vec::new();
+        if let Some(interface) = self.config.interface(ip) {
+            reasons.extend(obstacle(ip.address, &interface));
+        }
+
+        let taken = taken_ports(ip, listeners, |listener| self.programs.of(listener));
+        let nothing_taken = taken.is_empty();
+        reasons.extend(taken);
+
+        // A routed address must be served at all times, or the provider would route clients to
+        // a closed port.
+        if ip.provider.is_routed() && nothing_taken {
+            reasons.extend(seen.error);
+        }
+
         (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 }

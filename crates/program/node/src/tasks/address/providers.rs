@@ -21,7 +21,7 @@ use twinsite_providers::{NodeServer, RouteTargets, RoutedApi, RoutedError, Routi
 const RECHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// Interval for deciding whether a check is due. The first check waits as well, until the node
 /// knows the others' requests.
-const TICK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for one check.
 const CHECK_TIMEOUT: Duration = Duration::from_mins(3);
 
@@ -47,7 +47,7 @@ pub fn destination(spec: &ClusterSpec, ip: &FloatingIpSpec) -> RouteTargets {
 #[derive(Default)]
 pub(crate) struct ProviderCallRunners {
     provider_clients: ProviderClients,
-    ways: BTreeMap<FloatingIpName, Arc<SwappableRoutedApi>>,
+    apis: BTreeMap<FloatingIpName, Arc<SwappableRoutedApi>>,
 }
 
 impl ProviderCallRunners {
@@ -55,18 +55,18 @@ impl ProviderCallRunners {
     pub(crate) fn new(provider_clients: ProviderClients) -> Self {
         Self {
             provider_clients,
-            ways: BTreeMap::new(),
+            apis: BTreeMap::new(),
         }
     }
 
     /// Starts and updates the runners to match the specification.
     pub(crate) fn follow(&mut self, spec: &ClusterSpec, node: &Context) {
-        for (name, way) in &self.ways {
+        for (name, provider_api) in &self.apis {
             if spec
                 .floating_ip(name)
                 .is_none_or(|ip| !ip.provider.needs_calls())
             {
-                way.retarget(None, |_| None);
+                provider_api.retarget(None, |_| None);
                 node.provider_statuses.forget(name);
             }
         }
@@ -76,29 +76,29 @@ impl ProviderCallRunners {
             .iter()
             .filter(|ip| ip.provider.needs_calls())
         {
-            let goes = Some((ip.provider, destination(spec, ip)));
+            let target = Some((ip.provider, destination(spec, ip)));
             let make = |(provider, to)| self.provider_clients.routing_api(provider, to);
-            if let Some(way) = self.ways.get(&ip.name) {
-                way.retarget(goes, make);
+            if let Some(provider_api) = self.apis.get(&ip.name) {
+                provider_api.retarget(target, make);
                 continue;
             }
 
-            let way = Arc::new(SwappableRoutedApi::default());
-            way.retarget(goes, make);
-            if way.api().is_none() {
+            let provider_api = Arc::new(SwappableRoutedApi::default());
+            provider_api.retarget(target, make);
+            if provider_api.api().is_none() {
                 continue; // no credentials, and they do not change until a restart
             }
-            spawn_tasks(&ip.name, &way, node);
-            self.ways.insert(ip.name.clone(), way);
+            spawn_tasks(&ip.name, &provider_api, node);
+            self.apis.insert(ip.name.clone(), provider_api);
         }
     }
 }
 
-fn spawn_tasks(ip: &FloatingIpName, way: &Arc<SwappableRoutedApi>, node: &Context) {
-    tokio::spawn(node.provider_task(ip.clone(), Arc::clone(way) as Arc<dyn RoutedApi>));
+fn spawn_tasks(ip: &FloatingIpName, provider_api: &Arc<SwappableRoutedApi>, node: &Context) {
+    tokio::spawn(node.provider_task(ip.clone(), Arc::clone(provider_api) as Arc<dyn RoutedApi>));
     let checks = check_periodically(
         ip.clone(),
-        Arc::clone(way),
+        Arc::clone(provider_api),
         node.provider_statuses.clone(),
         Arc::clone(&node.report_soon),
     );
@@ -118,7 +118,7 @@ fn spawn_tasks(ip: &FloatingIpName, way: &Arc<SwappableRoutedApi>, node: &Contex
 /// until a failover.
 async fn check_periodically(
     ip: FloatingIpName,
-    way: Arc<SwappableRoutedApi>,
+    provider_api: Arc<SwappableRoutedApi>,
     statuses: ProviderStatusMap,
     report_soon: Arc<Notify>,
 ) {
@@ -126,8 +126,8 @@ async fn check_periodically(
     let mut checked_credentials = None;
 
     loop {
-        sleep(TICK).await;
-        if way.changed.notified().now_or_never().is_some() {
+        sleep(POLL_INTERVAL).await;
+        if provider_api.changed.notified().now_or_never().is_some() {
             // The findings concern other servers, and the budget may defer the next check.
             due = Instant::now();
             if statuses.set_findings(&ip, Vec::new()) {
@@ -135,17 +135,20 @@ async fn check_periodically(
             }
         }
 
-        let Some(api) = way.api() else { continue };
+        let Some(api) = provider_api.api() else {
+            continue;
+        };
         let credentials = api.credentials_modified();
         if Instant::now() < due && credentials == checked_credentials {
             continue;
         }
 
-        let late = || Some(vec!["the provider does not respond to queries".to_owned()]);
-        let Some(findings) = timeout(CHECK_TIMEOUT, api.preflight_check())
-            .await
-            .unwrap_or_else(|_| late())
-        else {
+        let checked = match timeout(CHECK_TIMEOUT, api.preflight_check()).await {
+            Ok(checked) => checked,
+            Err(_) => Some(vec!["the provider does not respond to queries".to_owned()]),
+        };
+        let Some(findings) = checked else {
+            // The request budget has deferred the check.
             sleep(RECHECK_INTERVAL / 4).await;
             continue;
         };
@@ -153,14 +156,15 @@ async fn check_periodically(
         for finding in &findings {
             tracing::warn!(%ip, "provider preflight failed: {finding}");
         }
-        due = Instant::now()
-            + if findings.is_empty() {
-                api.check_interval()
-            } else {
-                RECHECK_INTERVAL
-            };
 
+        let interval = if findings.is_empty() {
+            api.check_interval()
+        } else {
+            RECHECK_INTERVAL
+        };
+        due = Instant::now() + interval;
         checked_credentials = credentials;
+
         if findings.is_empty() {
             record_success();
         }
@@ -174,7 +178,7 @@ async fn check_periodically(
 /// runners would send the same call twice.
 #[derive(Default)]
 struct SwappableRoutedApi {
-    leads: Mutex<ProviderBinding>,
+    binding: Mutex<ProviderBinding>,
     changed: Notify,
 }
 
@@ -192,16 +196,16 @@ impl SwappableRoutedApi {
         to: Option<(ProviderKind, RouteTargets)>,
         make: impl FnOnce((ProviderKind, RouteTargets)) -> Option<Arc<dyn RoutedApi>>,
     ) {
-        let mut leads = self.leads.lock();
-        if leads.to != to {
-            leads.api = to.clone().and_then(make);
-            leads.to = to;
+        let mut binding = self.binding.lock();
+        if binding.to != to {
+            binding.api = to.clone().and_then(make);
+            binding.to = to;
             self.changed.notify_one();
         }
     }
 
     fn api(&self) -> Option<Arc<dyn RoutedApi>> {
-        self.leads.lock().api.clone()
+        self.binding.lock().api.clone()
     }
 }
 
@@ -280,8 +284,8 @@ mod tests {
         let spec = spec();
         let config = "[exec]\nprogram = \"/nothing/here\"\n";
         let provider_clients = ProviderClients::new(&toml::from_str(config).unwrap()).unwrap();
-        let way = SwappableRoutedApi::default();
-        assert!(way.api().is_none() && way.routing().await.is_err());
+        let provider_api = SwappableRoutedApi::default();
+        assert!(provider_api.api().is_none() && provider_api.routing().await.is_err());
 
         let to = || {
             Some((
@@ -290,22 +294,22 @@ mod tests {
             ))
         };
         let make = |(provider, to)| provider_clients.routing_api(provider, to);
-        way.retarget(to(), make);
+        provider_api.retarget(to(), make);
 
-        let first = way.api().unwrap();
-        way.retarget(to(), make);
+        let first = provider_api.api().unwrap();
+        provider_api.retarget(to(), make);
         assert!(
-            Arc::ptr_eq(&first, &way.api().unwrap()),
+            Arc::ptr_eq(&first, &provider_api.api().unwrap()),
             "the known state is kept"
         );
 
         let mut other = to();
         other.as_mut().unwrap().1.servers.pop();
-        way.retarget(other, make);
-        assert!(!Arc::ptr_eq(&first, &way.api().unwrap()));
+        provider_api.retarget(other, make);
+        assert!(!Arc::ptr_eq(&first, &provider_api.api().unwrap()));
 
-        way.retarget(None, make);
-        assert!(way.api().is_none());
+        provider_api.retarget(None, make);
+        assert!(provider_api.api().is_none());
         let without = ProviderClients::default();
         assert!(
             without

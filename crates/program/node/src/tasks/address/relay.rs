@@ -39,13 +39,13 @@ const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// by then.
 const IDLE_GRACE: Duration = Duration::from_secs(3);
 /// Interval at which a node without media forwarding checks whether that has changed.
-const FORWARDING_POLL: Duration = Duration::from_secs(1);
-const CHECKS_POLL: Duration = Duration::from_millis(50);
+const FORWARDING_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const ICE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for the last packets of closed connections.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for new links after a renewal. The caller waits 1.5 s for the whole installation.
 const RENEWAL_TIMEOUT: Duration = Duration::from_millis(800);
-const FLUSH_POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest time for which new clients wait for the listeners of a successor.
 const HOLD_MAX: Duration = Duration::from_secs(15);
 
@@ -72,12 +72,14 @@ pub(crate) struct HostRelay {
 
 /// Returns the addresses whose connections this host should be able to keep.
 pub fn relayed_addresses(loaded: &HostConfig) -> impl Iterator<Item = IpAddr> {
-    let ips = loaded
-        .spec
-        .floating_ips
-        .iter()
-        .filter(|_| !loaded.node.keep_connections.0.is_zero());
-    ips.filter(|ip| can_keep(ip) && may_hold(loaded, ip))
+    let is_disabled = loaded.node.keep_connections.0.is_zero();
+    let ips: &[_] = if is_disabled {
+        &[]
+    } else {
+        &loaded.spec.floating_ips
+    };
+    ips.iter()
+        .filter(|ip| can_keep(ip) && may_hold(loaded, ip))
         .map(|ip| ip.address)
 }
 
@@ -89,10 +91,9 @@ pub(in crate::tasks) fn closed_addresses(state: &State, me: NodeId) -> Vec<Float
             .owner
             .as_ref()
             .filter(|owner| owner.node != me && entry.operation.is_none());
-        owner
-            .and_then(|owner| state.move_to(ip, owner))
-            .is_some_and(|made| made.reason == Reason::OperatorClose)
-            || state.closure(ip).is_some()
+        let last_move = owner.and_then(|owner| state.move_to(ip, owner));
+        let is_closed_by_move = last_move.is_some_and(|made| made.reason == Reason::OperatorClose);
+        is_closed_by_move || state.closure(ip).is_some()
     });
     closed.map(|(ip, _)| ip.clone()).collect()
 }
@@ -181,15 +182,11 @@ impl HostRelay {
 
     /// Returns the connections and the relay, as the reconciler and the shutdown use them.
     pub(crate) fn traffic(&self) -> ClientTraffic {
-        let disabled = || {
-            self.obstacle
-                .clone()
-                .unwrap_or_else(|| "keep_connections is 0".into())
+        let relay = match &self.obstacle {
+            Some(obstacle) => Err(Arc::clone(obstacle)),
+            None if self.limit.is_zero() => Err("keep_connections is 0".into()),
+            None => Ok(self.relay.clone()),
         };
-        let relay = self
-            .is_enabled()
-            .then(|| self.relay.clone())
-            .ok_or_else(disabled);
         ClientTraffic {
             connections: Arc::new(self.clone()),
             relay,
@@ -213,22 +210,22 @@ impl HostRelay {
 
     /// Forwards for the keeper at the other end of a connection, until it is excluded.
     pub(crate) fn accept(&self, mut stream: TlsStream<AdmittedConnection>, keeper: NodeId) {
+        if !self.is_enabled() {
+            return;
+        }
+
         let (connection, session) = stream.get_ref();
         let began = connection.accepted_at;
-        let peer = credential(session.peer_certificates().unwrap_or_default());
-        let Some(peer) = peer.filter(|_| self.is_enabled()) else {
+        let Some(peer) = credential(session.peer_certificates().unwrap_or_default()) else {
             return;
         };
 
         let relay = self.relay.clone();
         let check = self.credentials.membership().clone();
         self.runtime.spawn(async move {
-            if stream
-                .get_mut()
-                .0
-                .register_here()
-                .and_then(prefer_latency)
-                .is_ok()
+            let (connection, _) = stream.get_mut();
+            let registered = connection.register_here().and_then(prefer_latency);
+            if registered.is_ok()
                 && let Ok(stream) = CheckedStream::new(stream, peer, &check)
             {
                 relay
@@ -246,7 +243,7 @@ impl HostRelay {
         self.relay.renew_links(boot_now());
         let renewed = async {
             while has_predecessors || self.relay.has_outdated_links() {
-                tokio::time::sleep(FLUSH_POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let _late = tokio::time::timeout(RENEWAL_TIMEOUT, renewed).await;
@@ -274,7 +271,7 @@ impl HostRelay {
                 tracing::warn!(
                     %error,
                     "new clients are refused until the reload ends"
-                )
+                );
             };
             *self.hold.lock() = HandshakeHold::begin(ports).inspect_err(warn).ok();
         }
@@ -288,7 +285,7 @@ impl HostRelay {
         };
         let listens = async {
             while !hold.is_over() {
-                tokio::time::sleep(FLUSH_POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let _late = tokio::time::timeout(HOLD_MAX, listens).await;
@@ -311,9 +308,11 @@ impl HostRelay {
             let is_closed = |ip: &_| closed.contains(ip);
             self.proxy
                 .close_kept(|ip, age| {
-                    ip.is_some_and(is_closed) || age > self.limit && !ip.is_some_and(is_here)
+                    let has_expired = age > self.limit && !ip.is_some_and(is_here);
+                    has_expired || ip.is_some_and(is_closed)
                 })
                 .await;
+
             shared
                 .node
                 .faults
@@ -328,7 +327,7 @@ impl HostRelay {
         let forwards =
             |spec: &ClusterSpec| spec.media.forward && spec.floating_ips.iter().any(can_keep);
         while !(self.is_enabled() && forwards(&self.spec.load())) {
-            tokio::time::sleep(FORWARDING_POLL).await;
+            tokio::time::sleep(FORWARDING_POLL_INTERVAL).await;
         }
 
         let reader = match IceCheckReader::open() {
@@ -347,7 +346,7 @@ impl HostRelay {
                 self.relay.record_ice_check(check, boot_now());
             }
             record_success();
-            tokio::time::sleep(CHECKS_POLL).await;
+            tokio::time::sleep(ICE_POLL_INTERVAL).await;
         }
     }
 
@@ -359,7 +358,7 @@ impl HostRelay {
         self.proxy.close_kept(|_, _| true).await;
         let flushed = async {
             while self.relay.carried() > 0 {
-                tokio::time::sleep(FLUSH_POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let _late = tokio::time::timeout(FLUSH_TIMEOUT, flushed).await;

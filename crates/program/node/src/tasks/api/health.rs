@@ -7,7 +7,7 @@ use std::time::Duration;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use twinsite_api::convert::{headline_to_pb, problems_to_pb, quorum_loss_to_pb};
-use twinsite_api::{ApiBackend, service_names, v1};
+use twinsite_api::{service_names, v1};
 use twinsite_cluster_tasks::record_success;
 use twinsite_consensus::MemberRole;
 use twinsite_controller::wording::{NodeNameLookup, consequence, describe_alarm};
@@ -25,6 +25,8 @@ impl NodeBackend {
             Some(Contact::Heard(report)) => Some(report),
             _ => None,
         };
+
+        // Only the leader has contacts, so a follower leaves this open.
         let is_heard = |node: &NodeId| match contacts.get(node) {
             _ if contacts.is_empty() => None,
             _ if *node == self.shared.node.me => Some(true),
@@ -45,6 +47,7 @@ impl NodeBackend {
             headline::summary(&self.shared.node.controller_task, Arc::clone(&state)).await;
         let status = self.shared.node.raft.status().borrow().clone();
         let name = |node: NodeId| state.node_name(node);
+
         let members = status.members.iter().map(|(node, member)| v1::Member {
             id: node.0,
             name: name(*node),
@@ -55,6 +58,9 @@ impl NodeBackend {
             carried_connections: report(node).map(|report| report.load.carried),
             matched: member.matched.map(|index| index.0),
         });
+
+        // The tolerated failures are the sound voters beyond a majority. They are unknown until the
+        // leader has judged every voter.
         let voters: Vec<_> = status.voters().collect();
         let knows_voters =
             !contacts.is_empty() && voters.iter().all(|voter| is_heard(voter).is_some());
@@ -66,6 +72,7 @@ impl NodeBackend {
                 .count();
             u32::try_from(alive.saturating_sub(voters.len() / 2 + 1)).unwrap_or(u32::MAX)
         });
+
         let leader = status
             .leader
             .and_then(|leader| state.spec.as_ref()?.node(leader).cloned());
@@ -80,21 +87,28 @@ impl NodeBackend {
                 round_trip_us,
             })
         };
+
         // Without a quorum, no leader can tell why the others refuse this node.
         let isolation = self
             .shared
             .readiness
             .get()
             .err()
-            .filter(|why| !why.is_empty() && !self.quorum().0);
+            .filter(|why| !why.is_empty() && !self.has_quorum());
+
         let mut health = reported_health(&state, &contacts, summary.as_ref(), &alarms);
-        if !self.quorum().0 {
+        if !self.has_quorum() {
             let (headline, problem) =
                 quorum_loss_to_pb(&headline::quorum_loss(&self.shared, &state));
             health.headline = Some(headline);
             // A node that has joined no cluster knows no voters.
-            health.problems = Vec::from_iter((!voters.is_empty()).then_some(problem));
+            health.problems = if voters.is_empty() {
+                Vec::new()
+            } else {
+                vec![problem]
+            };
         }
+
         v1::ClusterHealth {
             node: self.shared.node.me.0,
             node_name: self.shared.name.to_string(),
@@ -178,7 +192,7 @@ pub(crate) async fn report_serving_status(backend: Arc<NodeBackend>, reporter: H
     let names = service_names();
     let mut reported = None;
     loop {
-        let status = if backend.quorum().0 {
+        let status = if backend.has_quorum() {
             ServingStatus::Serving
         } else {
             ServingStatus::NotServing

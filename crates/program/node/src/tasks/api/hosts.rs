@@ -27,6 +27,8 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_secs(40);
 const ENTRIES_MAX: usize = 5_000;
 
 impl NodeBackend {
+    /// Returns the report of each host, or the reason why it has none. `wanted` is a specification
+    /// that is about to be applied.
     pub(super) async fn ask_hosts(
         &self,
         request: v1::CheckHostsRequest,
@@ -107,6 +109,7 @@ impl NodeBackend {
             .ok_or_else(|| "it has no specification yet".to_owned())
     }
 
+    /// Inspects this host, while it probes the addresses that `wanted` would add.
     async fn check_host(
         &self,
         spec: Arc<ClusterSpec>,
@@ -185,12 +188,12 @@ fn inspect(
 
     // A fault that exists already must not block a repair, or an unrelated change.
     later.retain(|ip, why| now.get(ip) != Some(why));
-    let routes = spec
-        .routes
+
+    let compares_files = shared.proxy.is_some() && wanted.is_none();
+    let routes: &[_] = if compares_files { &spec.routes } else { &[] };
+    let roots = routes
         .iter()
-        .filter(|_| shared.proxy.is_some() && wanted.is_none());
-    let roots =
-        routes.filter_map(|route| Some((route.name.as_str(), &*route.files.as_ref()?.root)));
+        .filter_map(|route| Some((route.name.as_str(), &*route.files.as_ref()?.root)));
     let heartbeat = config
         .notify
         .heartbeat
@@ -204,8 +207,8 @@ fn inspect(
         .relay
         .as_ref()
         .and_then(|host| host.obstacle.as_ref());
-
     let no_relay = no_relay.map(|why| format!("closes its connections in a planned move: {why}"));
+
     v1::HostCheck {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         notification_targets: local_targets(&config.notify)
@@ -291,18 +294,19 @@ fn missing_vote(shared: &NodeShared, spec: &ClusterSpec) -> Option<String> {
         .iter()
         .filter(|voter| !reachable.contains(voter))
         .filter_map(|voter| spec.node(*voter));
-
     let missing: Vec<_> = missing.map(|node| node.name.as_str()).collect();
-    (spec.node(shared.node.me)?.kind.votes()
-        && !voters.contains(&shared.node.me)
-        && !missing.is_empty())
-    .then(|| {
-        format!(
-            "has no vote yet, and does not reach {}; run `systemctl reload \
-             twinsite-firewall` there, or open the `peer` port",
-            missing.join(", ")
-        )
-    })
+
+    let me = spec.node(shared.node.me)?;
+    let awaits_vote = me.kind.votes() && !voters.contains(&me.id);
+    if !awaits_vote || missing.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "has no vote yet, and does not reach {}; run `systemctl reload \
+         twinsite-firewall` there, or open the `peer` port",
+        missing.join(", ")
+    ))
 }
 
 /// Returns what would keep this host from serving each address that its node may own.
@@ -314,11 +318,11 @@ fn obstacles(config: &NodeConfig, spec: &ClusterSpec, me: NodeId) -> BTreeMap<St
             CertificateFinding::Unusable(why) => Some(why),
             CertificateFinding::EndsSoon(_) => None,
         });
-
     let unusable: Vec<_> = unusable.collect();
-    let no_certificate = unusable
-        .first()
-        .filter(|_| spec.acme.is_none() && unusable.len() == spec.certificates.len());
+
+    // One usable certificate serves some clients, and ACME can still order one.
+    let lacks_certificate = spec.acme.is_none() && unusable.len() == spec.certificates.len();
+
     let found = eligible_ips(spec, me).filter_map(|ip| {
         let interface = config
             .interface(ip)
@@ -328,7 +332,13 @@ fn obstacles(config: &NodeConfig, spec: &ClusterSpec, me: NodeId) -> BTreeMap<St
                 .into_iter()
                 .next()
         };
-        let certificate = || no_certificate.filter(|_| !ip.tls_ports.is_empty()).cloned();
+        let certificate = || {
+            if lacks_certificate && !ip.tls_ports.is_empty() {
+                unusable.first().cloned()
+            } else {
+                None
+            }
+        };
         Some((
             ip.name.to_string(),
             interface.or_else(port).or_else(certificate)?,
@@ -361,7 +371,11 @@ fn digest(root: &Path) -> Option<String> {
     while let Some(folder) = folders.pop() {
         for entry in folder.read_dir().ok()?.flatten() {
             entries += 1;
-            let metadata = entry.metadata().ok().filter(|_| entries <= ENTRIES_MAX)?;
+            if entries > ENTRIES_MAX {
+                return None;
+            }
+
+            let metadata = entry.metadata().ok()?;
             if metadata.is_dir() {
                 folders.push(entry.path());
             } else {

@@ -36,10 +36,8 @@ impl NodeBackend {
                 .await?
         };
 
-        Ok((
-            revision,
-            !dry_run && self.is_gone(node, began + ANSWER_TIMEOUT).await,
-        ))
+        let has_left = !dry_run && self.is_gone(node, began + ANSWER_TIMEOUT).await;
+        Ok((revision, has_left))
     }
 
     /// Withdraws a certificate. A voter that uses it still counts for the size of the quorum, but
@@ -75,6 +73,7 @@ impl NodeBackend {
         is_own: bool,
     ) -> Result<Revision, ApiError> {
         if is_own && !mutation.dry_run {
+            // An action that would be refused must not cost a change of leader.
             let dry_run = Mutation {
                 dry_run: true,
                 ..mutation.clone()

@@ -30,26 +30,24 @@ pub(super) async fn probe(
         .iter()
         .map(|it| (&it.name, UpstreamTarget::of(it)))
         .collect();
-    let targets = wanted
-        .upstreams
-        .iter()
-        .filter(|_| shared.proxy.is_some())
-        .map(UpstreamTarget::of);
+    // A witness sends no requests, so it need not reach the upstreams.
+    let probed: &[_] = if shared.proxy.is_some() {
+        &wanted.upstreams
+    } else {
+        &[]
+    };
+    let targets = probed.iter().map(UpstreamTarget::of);
 
     let new = targets.filter(|target| {
         known.health != wanted.health || present.get(&target.name) != Some(target)
     });
     let upstreams = new.take(UPSTREAMS_MAX).map(async |target| {
         let name = target.name.to_string();
-        (
-            name,
-            shared
-                .probes
-                .probe_once(&wanted.health, target, TIMEOUT)
-                .await
-                .err()
-                .unwrap_or_default(),
-        )
+        let result = shared
+            .probes
+            .probe_once(&wanted.health, target, TIMEOUT)
+            .await;
+        (name, result.err().unwrap_or_default())
     });
 
     let connector = Connector::new(dial.clone());
@@ -61,14 +59,10 @@ pub(super) async fn probe(
     });
 
     let peers = moved.map(async |node| {
-        (
-            node.name.to_string(),
-            probe_port(&connector, node.peer, TIMEOUT)
-                .await
-                .err()
-                .unwrap_or_default(),
-        )
+        let result = probe_port(&connector, node.peer, TIMEOUT).await;
+        (node.name.to_string(), result.err().unwrap_or_default())
     });
+
     let (upstreams, peers) = join(join_all(upstreams), join_all(peers)).await;
     (upstreams.into_iter().collect(), peers.into_iter().collect())
 }

@@ -16,10 +16,10 @@ pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::Re
         .iter()
         .filter_map(|report| Some((report.node, report.redis.server?)));
     let seen: Vec<_> = seen.filter(|(node, _)| is_managed(state, *node)).collect();
-    let leads = |part| matches!(part, RedisRole::Primary { .. });
-    let ahead = seen
+    let is_primary = |part| matches!(part, RedisRole::Primary { .. });
+    let primary_offset = seen
         .iter()
-        .find(|(_, server)| leads(server.part))
+        .find(|(_, server)| is_primary(server.part))
         .map(|(_, server)| server.offset);
 
     let reports: Vec<_> = reports.iter().collect();
@@ -37,14 +37,16 @@ pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::Re
     let server = |(node, server): &(NodeId, RedisServerView)| v1::RedisServer {
         node: node.0,
         node_name: state.node_name(*node),
-        primary: leads(server.part),
+        primary: is_primary(server.part),
         linked: match server.part {
             RedisRole::Primary { replicas } => replicas > 0,
             RedisRole::Replica { linked } => linked,
         },
-        behind_bytes: ahead
-            .filter(|_| !leads(server.part))
-            .map(|ahead| ahead.saturating_sub(server.offset)),
+        behind_bytes: if is_primary(server.part) {
+            None
+        } else {
+            primary_offset.map(|offset| offset.saturating_sub(server.offset))
+        },
         silence_ms: server.silence.map(convert::millis),
         keys: server.keys,
         version: version(*node).unwrap_or_default(),
@@ -98,7 +100,8 @@ pub(super) fn refresh_upstreams(
         };
 
         if let Some(ProbeEvidence { lines, age }) = evidence.remove(&name) {
-            (upstream.evidence, upstream.evidence_age_ms) = (lines, Some(convert::millis(age)));
+            upstream.evidence = lines;
+            upstream.evidence_age_ms = Some(convert::millis(age));
         }
 
         // An instance without `/announced` reports only to the node of its own host.
@@ -106,13 +109,13 @@ pub(super) fn refresh_upstreams(
             .iter()
             .filter_map(|report| report.unannounced.get(&name))
             .max();
-        if let Some(text) = text.filter(|text| text.is_some() || !announcing.contains(&name)) {
+        if let Some(text) = text
+            && (text.is_some() || !announcing.contains(&name))
+        {
             upstream.invalid_announcement.clone_from(text);
-            (
-                upstream.announced_ip,
-                upstream.announced_token,
-                upstream.announced_since_ms,
-            ) = (String::new(), None, 0);
+            upstream.announced_ip = String::new();
+            upstream.announced_token = None;
+            upstream.announced_since_ms = 0;
         }
     }
 }
@@ -220,6 +223,17 @@ pub(super) fn truths(
             why: why.clone(),
         });
 
+        let ip_spec = state.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
+        let has_tls = ip_spec.is_some_and(|ip| !ip.tls_ports.is_empty());
+        let lacks_certificate = has_tls && summary.is_some_and(|summary| summary.lacks_certificate);
+
+        // Probes from the address's own segment do not show that clients beyond the router reach
+        // it.
+        let probers = || views().filter(|(_, view)| view.outside.is_some());
+        let segment_only = ip_spec.is_none_or(|ip| ip.probe_target.is_none())
+            && probers().next().is_some()
+            && probers().all(|(_, view)| view.observer.beyond_router == Some(false));
+
         v1::FloatingIpTruth {
             floating_ip: ip.to_string(),
             provider: provider.collect(),
@@ -229,21 +243,8 @@ pub(super) fn truths(
                 .find_map(|(_, view)| view.foreign_host)
                 .map_or_else(String::new, |hardware| hardware.to_string()),
             unable: unable.collect(),
-            lacks_certificate: summary.is_some_and(|summary| summary.lacks_certificate)
-                && state
-                    .spec
-                    .as_ref()
-                    .and_then(|spec| spec.floating_ip(ip))
-                    .is_some_and(|ip| !ip.tls_ports.is_empty()),
-            segment_only: state
-                .spec
-                .as_ref()
-                .and_then(|spec| spec.floating_ip(ip)?.probe_target)
-                .is_none()
-                && views().any(|(_, view)| view.outside.is_some())
-                && views().all(|(_, view)| {
-                    view.outside.is_none() || view.observer.beyond_router == Some(false)
-                }),
+            lacks_certificate,
+            segment_only,
             media: views()
                 .filter_map(|(report, view)| Some(media(state, report, view.media.as_ref()?)))
                 .collect(),

@@ -13,9 +13,9 @@ use twinsite_controller::{OperatorAction, OperatorAnswer, OperatorRefusal, Opera
 use twinsite_model::{Command, DrillId, NodeId, RequestId};
 
 /// Pause before retrying with the current leader.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for one call to the leader.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Starts and ends drills while this node leads.
 #[derive(Clone)]
@@ -101,17 +101,14 @@ impl DrillCoordinator {
             ));
         }
 
-        self.operate(
-            runner,
-            request,
-            OperatorAction::Propose(Command::EndDrill {
-                drill,
-                outcome,
-                summary,
-            }),
-        )
-        .await
-        .map(drop)
+        let command = Command::EndDrill {
+            drill,
+            outcome,
+            summary,
+        };
+        self.operate(runner, request, OperatorAction::Propose(command))
+            .await?;
+        Ok(())
     }
 
     async fn operate(
@@ -129,6 +126,7 @@ impl DrillCoordinator {
             action,
         };
 
+        // An isolated leader cannot commit, so limit the caller's wait.
         let timeout = 2 * timing(&self.raft).lease + Duration::from_secs(1);
         match tokio::time::timeout(timeout, self.controller_task.operator(request)).await {
             Err(_) => Err(refused(
@@ -148,7 +146,7 @@ type LeaderCall<'a, T> = BoxFuture<'a, Option<Result<T, ApiError>>>;
 #[derive(Clone)]
 pub(crate) struct DrillLeaderClient {
     /// This node's coordinator, used while this node leads.
-    pub request_handler: DrillCoordinator,
+    pub coordinator: DrillCoordinator,
     /// The other nodes.
     pub peers: PeerClient,
 }
@@ -163,18 +161,18 @@ impl DrillLeaderClient {
     ) -> Result<Option<DrillId>, ApiError> {
         let ask = |leader| -> LeaderCall<'_, u64> {
             Box::pin(async move {
-                if leader != self.request_handler.me {
+                if leader != self.coordinator.me {
                     return self
                         .peers
-                        .begin_drill(leader, start, dry_run, ANSWER_MAX)
+                        .begin_drill(leader, start, dry_run, CALL_TIMEOUT)
                         .await
                         .ok();
                 }
 
                 Some(if dry_run {
-                    self.request_handler.may_begin(start).await.map(|()| 0)
+                    self.coordinator.may_begin(start).await.map(|()| 0)
                 } else {
-                    self.request_handler.begin(start.clone()).await
+                    self.coordinator.begin(start.clone()).await
                 })
             })
         };
@@ -186,10 +184,10 @@ impl DrillLeaderClient {
     pub(crate) async fn end(&self, ended: &EndedDrill, timeout: Duration) -> Result<(), ApiError> {
         let ask = |leader| -> LeaderCall<'_, ()> {
             Box::pin(async move {
-                if leader == self.request_handler.me {
-                    return Some(self.request_handler.end(ended.clone()).await);
+                if leader == self.coordinator.me {
+                    return Some(self.coordinator.end(ended.clone()).await);
                 }
-                self.peers.end_drill(leader, ended, ANSWER_MAX).await.ok()
+                self.peers.end_drill(leader, ended, CALL_TIMEOUT).await.ok()
             })
         };
         self.call_leader(timeout, ask).await
@@ -204,7 +202,7 @@ impl DrillLeaderClient {
         let deadline = Instant::now() + timeout;
         let mut last = ApiError::new(ErrorReason::NoQuorum, "no leader answered");
         loop {
-            let leader = self.request_handler.raft.status().borrow().leader;
+            let leader = self.coordinator.raft.status().borrow().leader;
             let answer = match leader {
                 Some(leader) => ask(leader).await,
                 None => None,
@@ -218,7 +216,7 @@ impl DrillLeaderClient {
             if Instant::now() >= deadline {
                 return Err(last);
             }
-            sleep(ASK_AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -14,7 +14,7 @@ use twinsite_consensus::TokioRuntime;
 use twinsite_model::DrillId;
 
 /// Capacity of the queue to the caller. Only the newest progress matters.
-const QUEUE: usize = 4;
+const QUEUE_CAPACITY: usize = 4;
 /// Pause before the runner is called again, and between checks of the quorum.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -22,7 +22,7 @@ type Sender = mpsc::Sender<Result<v1::FollowDrillResponse, ApiError>>;
 
 /// Streams the progress of a drill that this node's state contains, and then its end.
 pub(crate) fn follow(runner: Arc<DrillRunner>, drill: DrillId) -> DrillUpdates {
-    let (sender, receiver) = mpsc::channel(QUEUE);
+    let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let stream = async move {
         let end = tokio::select! {
             biased;
@@ -43,6 +43,8 @@ pub(crate) fn follow(runner: Arc<DrillRunner>, drill: DrillId) -> DrillUpdates {
     receiver
 }
 
+/// Returns the drill's record once it has ended. Fails without a quorum, because the end would
+/// never arrive.
 async fn wait_for_end(runner: &DrillRunner, drill: DrillId) -> Result<v1::Drill, ApiError> {
     let shared = &runner.shared;
     loop {
@@ -97,15 +99,15 @@ async fn send_progress(runner: &DrillRunner, drill: DrillId, sender: &Sender) {
             .as_ref()
             .and_then(|running| state.spec.as_ref()?.node(running.runner));
 
+        // Only the node that runs the drill has its progress, so any other relays from there.
         if node.is_some_and(|node| node.id == runner.shared.node.me) {
             let mut newest = runner.progress.subscribe();
             newest.mark_changed();
             while newest.changed().await.is_ok() {
-                let progress = newest
-                    .borrow_and_update()
-                    .clone()
-                    .filter(|(id, _)| *id == drill);
-                if let Some((_, progress)) = progress {
+                let progress = newest.borrow_and_update().clone();
+                if let Some((id, progress)) = progress
+                    && id == drill
+                {
                     send(progress).await;
                 }
             }

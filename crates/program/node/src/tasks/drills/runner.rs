@@ -35,14 +35,14 @@ use twinsite_node_config::identity::server_name;
 use twinsite_node_config::live_credentials::LiveCredentials;
 
 /// Capacity of the message queue to the caller. Further progress messages are dropped.
-const QUEUE: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 /// Time allowed for the leader to accept a drill.
-const BEGIN_MAX: Duration = Duration::from_secs(10);
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time spent retrying to report a drill's end to the leader. An unreported drill is abandoned at
 /// its deadline.
-const END_MAX: Duration = Duration::from_mins(2);
+const END_TIMEOUT: Duration = Duration::from_mins(2);
 /// Time allowed for this node to apply the leader's commit.
-const APPLY_MAX: Duration = Duration::from_secs(2);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which a drill checks the access of its caller.
 const ACCESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -112,8 +112,8 @@ impl DrillRunner {
         call: DrillCall,
     ) -> Result<DrillMessages, ApiError> {
         if call.mutation.expected_revision.is_some() || !call.mutation.preconditions.is_empty() {
-            let problem = "mutation: expected revisions are not supported, because a drill starts at any \
-                 revision at which its guards hold";
+            let problem = "mutation: expected revisions are not supported, because a drill \
+                           starts at any revision at which its guards hold";
             return Err(ApiError::new(ErrorReason::InvalidArgument, problem));
         }
 
@@ -125,15 +125,15 @@ impl DrillRunner {
             runner: self.shared.node.me,
             incarnation: self.shared.node.incarnation,
             timeout: prepared.preview.lasts_at_most.0,
-            request: call
-                .mutation
-                .request
-                .clone()
-                .map_or_else(random_request, Ok)?,
+            request: match &call.mutation.request {
+                Some(request) => request.clone(),
+                None => random_request()?,
+            },
         };
 
-        let allowed = to_leader.begin(&start, true, BEGIN_MAX).await;
-        let (messages, receiver) = mpsc::channel(QUEUE);
+        // The leader first only checks, so that a failing guard leaves no registered drill.
+        let allowed = to_leader.begin(&start, true, BEGIN_TIMEOUT).await;
+        let (messages, receiver) = mpsc::channel(QUEUE_CAPACITY);
         if call.mutation.dry_run {
             prepared.preview.guards.push(cluster_allows(&allowed));
             try_send(&messages, Message::Preview(self.preview(&prepared)));
@@ -146,10 +146,12 @@ impl DrillRunner {
         }
 
         prepared.preview.guards.push(cluster_allows(&Ok(None)));
-        let begun = to_leader.begin(&start, false, BEGIN_MAX).await?;
+        let begun = to_leader.begin(&start, false, BEGIN_TIMEOUT).await?;
         let drill = begun.ok_or_else(|| {
             ApiError::new(ErrorReason::Unavailable, "the leader returned no drill id")
         })?;
+
+        // The leader gives a retried request the same id.
         let before = self.newest.lock().replace(drill);
         if before == Some(drill) {
             return Err(already_started(ErrorReason::DrillRunning, drill));
@@ -184,6 +186,7 @@ impl DrillRunner {
         Ok(receiver)
     }
 
+    /// Parses the scenario, checks that it may run on a live cluster, and computes its preview.
     async fn prepare(&self, call: &DrillCall) -> Result<PreparedDrill, ApiError> {
         let invalid = |errors: Vec<ScenarioError>| {
             ApiError::new(
@@ -259,7 +262,7 @@ impl DrillRunner {
     fn to_leader(&self) -> DrillLeaderClient {
         let shared = &self.shared;
         DrillLeaderClient {
-            request_handler: DrillCoordinator::new(
+            coordinator: DrillCoordinator::new(
                 shared.node.me,
                 shared.node.controller_task.clone(),
                 shared.node.raft.clone(),
@@ -270,29 +273,24 @@ impl DrillRunner {
 
     fn preview(&self, prepared: &PreparedDrill) -> v1::DrillPreview {
         let preview = &prepared.preview;
+        let steps = preview.steps.iter().map(|step| v1::DrillStep {
+            what: step.what.clone(),
+            moves: step.moves_to.is_some(),
+        });
+        let guards = preview.guards.iter().map(|guard| v1::DrillGuard {
+            name: guard.name.clone(),
+            holds: guard.holds,
+            detail: guard.detail.clone(),
+        });
+
         v1::DrillPreview {
             name: preview.name.clone(),
             floating_ip: prepared.ip.name.to_string(),
             runner: self.shared.name.to_string(),
             owner: preview.owner.to_string(),
             owner_site: preview.owner_site.to_string(),
-            steps: preview
-                .steps
-                .iter()
-                .map(|step| v1::DrillStep {
-                    what: step.what.clone(),
-                    moves: step.moves_to.is_some(),
-                })
-                .collect(),
-            guards: preview
-                .guards
-                .iter()
-                .map(|guard| v1::DrillGuard {
-                    name: guard.name.clone(),
-                    holds: guard.holds,
-                    detail: guard.detail.clone(),
-                })
-                .collect(),
+            steps: steps.collect(),
+            guards: guards.collect(),
             lasts_at_most_ms: millis(preview.lasts_at_most.0),
             predicted_outage_ms: millis(preview.predicted_outage),
             rooms: preview.rooms,
@@ -434,16 +432,16 @@ async fn execute_drill(
         },
         Err(error) => return drop(messages.send(Err(error)).await),
     };
-    if let Err(error) = to_leader.end(&ended, END_MAX).await {
+    if let Err(error) = to_leader.end(&ended, END_TIMEOUT).await {
         tracing::warn!(%drill, %error, "drill outcome could not be recorded");
-        return drop(messages.send_timeout(Err(error), END_MAX).await);
+        return drop(messages.send_timeout(Err(error), END_TIMEOUT).await);
     }
 
     let record = wait_for_record(&shared, &ended).await;
     let message = v1::RunDrillResponse {
         message: Some(Message::Finished(v1::DrillFinished { drill: record })),
     };
-    drop(messages.send_timeout(Ok(message), END_MAX).await);
+    drop(messages.send_timeout(Ok(message), END_TIMEOUT).await);
 }
 
 /// Waits briefly for the drill's record to appear in this node's state.
@@ -466,7 +464,10 @@ async fn wait_for_record(shared: &NodeShared, ended: &EndedDrill) -> Option<v1::
             changes.next().await.ok()?;
         }
     };
-    tokio::time::timeout(APPLY_MAX, wait).await.ok().flatten()
+    tokio::time::timeout(APPLY_TIMEOUT, wait)
+        .await
+        .ok()
+        .flatten()
 }
 
 /// Sends a message to the caller, or drops it if the caller is gone or too slow.

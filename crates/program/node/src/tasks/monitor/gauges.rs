@@ -15,6 +15,21 @@ use twinsite_rooms::StoreStatus;
 
 pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Option<&v1::Headline>) {
     let state = shared.node.raft.state();
+    write_node(page, shared, &state, headline);
+    write_floating_ips(page, shared, &state);
+    write_upstreams(page, shared, &state);
+    write_certificates(page, &state);
+    write_redis(page, shared, &state);
+    write_descriptors(page);
+}
+
+/// Adds this node's identity and role, and its view of the cluster as a whole.
+fn write_node(
+    page: &mut MetricsPage,
+    shared: &NodeShared,
+    state: &State,
+    headline: Option<&v1::Headline>,
+) {
     let leads = shared.node.raft.status().borrow().is_leader;
     if let Some(spec) = &state.spec
         && let Some(me) = spec.node(shared.node.me)
@@ -34,6 +49,7 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
         page.begin("twinsite_node_info", "gauge");
         page.line("twinsite_node_info", &labels, 1);
     }
+
     page.gauge("twinsite_leads", u64::from(leads));
     let quorum = shared
         .node
@@ -45,6 +61,7 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
         StoreStatus::Up { .. }
     );
     page.gauge("twinsite_sessions_store_up", u64::from(store));
+
     if let Some(headline) = headline {
         page.begin("twinsite_headline", "gauge");
         for severity in [
@@ -61,13 +78,16 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
             );
         }
     }
+
     page.gauge(
         "twinsite_carried_connections",
         u64::from(shared.relay.as_ref().map_or(0, HostRelay::carried)),
     );
     page.gauge("twinsite_paused", u64::from(state.pause.is_some()));
     page.gauge("twinsite_revision", state.revision.0);
+}
 
+fn write_floating_ips(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
     page.begin("twinsite_floating_ip_answers", "gauge");
     for (ip, ip_driver) in shared.node.ip_driver.lock().iter() {
         let answers = ip_driver.observe().attached.is_some();
@@ -77,6 +97,7 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
             u64::from(answers),
         );
     }
+
     page.begin("twinsite_floating_ip_owner", "gauge");
     for (ip, owned) in &state.floating_ips {
         let owner = owned
@@ -89,15 +110,20 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
             page.line("twinsite_floating_ip_owner", &labels, 1);
         }
     }
+
     page.begin("twinsite_floating_ip_epoch", "gauge");
     for (ip, owned) in &state.floating_ips {
         page.line("twinsite_floating_ip_epoch", &[("ip", ip)], owned.epoch.0);
     }
+}
+
+/// Adds the cluster's verdict on each upstream, and this node's own probe result.
+fn write_upstreams(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
     page.begin("twinsite_upstream_verdict", "gauge");
     for upstream in state.spec.iter().flat_map(|spec| &spec.upstreams) {
         // A replica has none of these verdicts, so that it raises no alert.
-        let agreed =
-            Some(state.verdict(&upstream.name)).filter(|_| !state.is_not_primary(&upstream.name));
+        let is_replica = state.is_not_primary(&upstream.name);
+        let agreed = state.verdict(&upstream.name);
         for verdict in [
             Verdict::Healthy,
             Verdict::Unhealthy,
@@ -113,10 +139,11 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
             page.line(
                 "twinsite_upstream_verdict",
                 &labels,
-                u64::from(agreed == Some(verdict)),
+                u64::from(!is_replica && agreed == verdict),
             );
         }
     }
+
     page.begin("twinsite_upstream_probe_healthy", "gauge");
     let statuses = shared.probes.opinions().borrow().clone();
     for (upstream, status) in &statuses {
@@ -126,6 +153,9 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
             u8::from(status.healthy),
         );
     }
+}
+
+fn write_certificates(page: &mut MetricsPage, state: &State) {
     page.begin("twinsite_acme_certificate_expires_seconds", "gauge");
     for hosts in state.spec.iter().flat_map(|spec| spec.acme_certificates()) {
         let current = state
@@ -140,19 +170,20 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
             expires,
         );
     }
-    redis(shared, &state, page);
+}
+
+fn write_descriptors(page: &mut MetricsPage) {
     page.gauge("process_max_fds", Descriptors::now().max());
     // Before Linux 6.2 the kernel does not report this count, and counting here would be too slow.
-    if let Some(folder) = std::fs::metadata("/proc/self/fd")
-        .ok()
-        .filter(|folder| folder.len() > 0)
+    if let Ok(folder) = std::fs::metadata("/proc/self/fd")
+        && folder.len() > 0
     {
         page.gauge("process_open_fds", folder.len());
     }
 }
 
 /// Adds the metrics of the meeting servers' Redis, if there is one.
-fn redis(shared: &NodeShared, state: &State, page: &mut MetricsPage) {
+fn write_redis(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
     if let Some(primary) = state.redis.usable()
         && let Some(node) = state.spec.as_ref().and_then(|spec| spec.node(primary.node))
     {

@@ -22,14 +22,13 @@ pub(crate) struct VoteSource {
 
 impl VoteSource {
     pub(crate) fn new(me: NodeId, latest: watch::Receiver<HealthStatuses>) -> Self {
-        let (local, local_gone) = Default::default();
         Self {
             me,
             latest,
             taken: HealthStatuses::new(),
             spec: None,
-            local,
-            local_gone,
+            local: BTreeSet::new(),
+            local_gone: BTreeSet::new(),
         }
     }
 

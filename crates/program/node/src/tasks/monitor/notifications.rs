@@ -98,6 +98,8 @@ struct Notifier {
 }
 
 impl Notifier {
+    /// Turns notices and committed events into messages. Alarms are only collected, and compared at
+    /// each tick.
     async fn run(&self, mut notices: broadcast::Receiver<Notice>) {
         let raft = &self.shared.node.raft;
         let (_, mut changes) = raft.subscribe();
@@ -109,14 +111,15 @@ impl Notifier {
         let mut moves = BegunMoves::default();
         let mut held = HeldMoves::default();
         let mut quiet_until = BootTime::default();
-
         let mut quorum_alarm = QuorumAlarm::new(TokioRuntime::boot_now());
+
         loop {
             record_success();
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
-                    self.compare_alarms(std::mem::take(&mut raised), &mut held, &mut quiet_until).await;
+                    let alarms = std::mem::take(&mut raised);
+                    self.compare_alarms(alarms, &mut held, &mut quiet_until).await;
                     self.report_quorum(&mut quorum_alarm);
                 }
                 notice = notices.recv() => match notice {
@@ -195,11 +198,10 @@ impl Notifier {
             is_announced: tracker.has_raised(notification_text::HOSTS_MISSING),
         };
         let moves = held.release(&mut active, &hosts, now);
-        for message in moves
-            .into_iter()
-            .filter_map(|it| self.message(&state, it, headline.as_deref()))
-        {
-            self.dispatcher.send(&message);
+        for notification in moves {
+            if let Some(message) = self.message(&state, notification, headline.as_deref()) {
+                self.dispatcher.send(&message);
+            }
         }
 
         for (subject, notification) in tracker.compare(&active, timing.lease, now) {
@@ -223,13 +225,9 @@ impl Notifier {
         let node = &self.shared.node;
         let state = self.shared.node.raft.state();
         let is_lost = !node.quorum.is_known::<TokioRuntime>(&timing(&node.raft));
-        if !node
-            .raft
-            .status()
-            .borrow()
-            .voters()
-            .any(|voter| voter == node.me)
-        {
+        let status = node.raft.status();
+        let is_voter = status.borrow().voters().any(|voter| voter == node.me);
+        if !is_voter {
             return;
         }
 
@@ -266,10 +264,12 @@ impl Notifier {
                 let status = status.borrow();
                 (status.leader, status.term)
             };
-            let Some(leader) = leader.filter(|leader| leader != me && !self.dispatcher.is_idle())
-            else {
+            let Some(leader) = leader else {
                 continue;
             };
+            if leader == *me || self.dispatcher.is_idle() {
+                continue;
+            }
 
             let Some(handover) = alarm_tracker.lock().handover(term) else {
                 continue;
@@ -287,12 +287,16 @@ impl Notifier {
     }
 
     async fn notice(&self, notice: &Notice) {
+        if !self.has_quorum() {
+            return;
+        }
+
         let state = self.shared.node.raft.state();
         let notification = notification_text::of_notice(notice, &|node| state.node_name(node));
-        self.send(&state, notification.filter(|_| self.has_quorum()))
-            .await;
+        self.send(&state, notification).await;
     }
 
+    /// Reports a failed trial, or the end of a move.
     async fn event(
         &self,
         event: &Event,
@@ -312,9 +316,11 @@ impl Notifier {
         match event {
             Event::TrialChanged(trial) => {
                 // The headline is still that of the undone change.
-                let message =
-                    notification_text::of_trial(trial).and_then(|it| self.message(state, it, None));
-                message.inspect(|message| self.dispatcher.send(message));
+                if let Some(notification) = notification_text::of_trial(trial)
+                    && let Some(message) = self.message(state, notification, None)
+                {
+                    self.dispatcher.send(&message);
+                }
             }
             Event::OperationEnded {
                 operation, outcome, ..
@@ -328,18 +334,14 @@ impl Notifier {
                     return;
                 };
 
-                match ended
-                    .from
-                    .as_ref()
-                    .filter(|_| *outcome == Outcome::Verified)
+                if *outcome == Outcome::Verified
+                    && let Some(former) = &ended.from
                 {
-                    Some(former) => {
-                        held.hold(former.node, Arc::clone(ended), TokioRuntime::boot_now())
-                    }
-                    None => {
-                        self.send(state, notification_text::ended(state, ended, *outcome))
-                            .await
-                    }
+                    // If the former owner is lost, one message reports both.
+                    held.hold(former.node, Arc::clone(ended), TokioRuntime::boot_now());
+                } else {
+                    let notification = notification_text::ended(state, ended, *outcome);
+                    self.send(state, notification).await;
                 }
             }
             _ => {}
@@ -347,9 +349,13 @@ impl Notifier {
     }
 
     async fn send(&self, state: &State, notification: Option<Notification>) {
-        let Some(notification) = notification.filter(|_| !self.dispatcher.is_idle()) else {
+        if self.dispatcher.is_idle() {
+            return;
+        }
+        let Some(notification) = notification else {
             return;
         };
+
         let headline = headline::of_leader(&self.shared).await;
         if let Some(message) =
             self.message(state, notification, headline.as_ref().map(|it| &*it.text))
@@ -364,9 +370,11 @@ impl Notifier {
         notification: Notification,
         headline: Option<&str>,
     ) -> Option<Message> {
-        let notification = headline
-            .into_iter()
-            .fold(notification, Notification::with_headline);
+        let notification = match headline {
+            Some(headline) => notification.with_headline(headline),
+            None => notification,
+        };
+
         Some(Message {
             version: Message::VERSION,
             cluster: state.spec.as_ref()?.cluster.clone(),
@@ -384,7 +392,7 @@ impl Notifier {
 /// the monitor.
 async fn send_heartbeats(config: HeartbeatConfig, raft: Raft, quorum: QuorumWatch) {
     let mut beats = interval(config.every.0.max(Duration::from_secs(1)));
-    let mut was_heard = true;
+    let mut was_delivered = true;
     loop {
         beats.tick().await;
         let leads = raft.status().borrow().is_leader;
@@ -392,16 +400,16 @@ async fn send_heartbeats(config: HeartbeatConfig, raft: Raft, quorum: QuorumWatc
             continue;
         }
 
-        let heard = send_heartbeat(&config).await;
-        if let Some(error) = heard.as_ref().err().filter(|_| was_heard) {
+        let result = send_heartbeat(&config).await;
+        if was_delivered && let Err(error) = &result {
             tracing::warn!(
                 %error,
                 "heartbeat failed; the external monitor does not learn that all is well"
             );
         }
 
-        was_heard = heard.is_ok();
-        if was_heard {
+        was_delivered = result.is_ok();
+        if was_delivered {
             record_success();
         }
     }

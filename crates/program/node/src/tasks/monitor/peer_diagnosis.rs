@@ -26,7 +26,7 @@ use twinsite_node_config::live_credentials::CredentialFiles;
 /// Timeout for each probe step.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of nodes probed in one round. This many are representative of all.
-const ASKED_MAX: usize = 8;
+const PROBED_NODES_MAX: usize = 8;
 
 /// Result of probing another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,13 +51,14 @@ pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
         Ok(credentials) => credentials,
         Err(error) => return Some(error.to_string()),
     };
+
     let cluster = &loaded.spec.cluster;
     let dial = &loaded.node.dial;
     let tls = credentials
         .peer_tls()
         .ok()
         .map(|tls| tls.checking(shared.node.raft.membership_check().clone()));
-    let ways = PeerProber {
+    let prober = PeerProber {
         handshake: TlsProbe::new(&credentials, cluster).ok(),
         transport: GrpcTransport::new(cluster.clone(), dial.clone(), tls),
         dial,
@@ -76,20 +77,23 @@ pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
     others.sort_by_key(|node| Some(node.id) != leader);
     let probes = others
         .into_iter()
-        .take(ASKED_MAX)
-        .map(async |node| (node, ways.probe(shared, node).await));
+        .take(PROBED_NODES_MAX)
+        .map(async |node| (node, prober.probe(shared, node).await));
 
     let answers = join_all(probes).await;
     let now = TokioRuntime::wall_now();
-    let own = CertificateStatus::of(&credentials)
-        .map_or_else(Some, |own| own.problem(cluster, shared.node.me, now))
-        .map(|problem| match problem {
-            // A clock that is years ahead looks the same.
-            CertificateProblem::Ended(_) => {
-                format!("{problem}; the clock of this host is at {}", day(now))
-            }
-            _ => problem.to_string(),
-        });
+
+    let own = match CertificateStatus::of(&credentials) {
+        Ok(status) => status.problem(cluster, shared.node.me, now),
+        Err(problem) => Some(problem),
+    };
+    let own = own.map(|problem| match problem {
+        // A clock that is years ahead looks the same.
+        CertificateProblem::Ended(_) => {
+            format!("{problem}; the clock of this host is at {}", day(now))
+        }
+        _ => problem.to_string(),
+    });
     reason(shared.name.as_str(), &answers, own, now)
 }
 
@@ -153,11 +157,11 @@ fn reason(
     if let Some(refused) = refused {
         return Some(refused);
     }
-    if answers.is_empty()
-        || answers
-            .iter()
-            .any(|(_, answer)| *answer == PeerProbeResult::Accepted)
-    {
+
+    let is_accepted = answers
+        .iter()
+        .any(|(_, answer)| *answer == PeerProbeResult::Accepted);
+    if answers.is_empty() || is_accepted {
         return None;
     }
 

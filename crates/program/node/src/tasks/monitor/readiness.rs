@@ -23,18 +23,18 @@ use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::service_manager;
 
 /// Interval between readiness checks.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time out of contact after which a node diagnoses the cause. An election or a restart of the
 /// others takes less.
-const ALONE_MAX: Duration = Duration::from_secs(5);
+const DIAGNOSIS_DELAY: Duration = Duration::from_secs(5);
 /// Interval between diagnoses while this node is out of contact.
-const ASK_EVERY: Duration = Duration::from_secs(5);
+const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between two warnings in the journal.
-const LOG_EVERY: Duration = Duration::from_mins(1);
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 /// Reason for a node whose incarnation is older than the one that the cluster has recorded.
-const RESTORED: &str = "the data directory is an old copy, such as a backup, so the cluster ignores this node: \
-     stop it, move the directory away, and give the host a new id with `twinsite members \
-     replace`";
+const RESTORED: &str = "the data directory is an old copy, such as a backup, so the cluster \
+    ignores this node: stop it, move the directory away, and give the host a new id with \
+    `twinsite members replace`";
 
 /// Whether this node should be given work. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -61,11 +61,10 @@ impl Readiness {
         if !self.0.running.load(Ordering::Relaxed) {
             return Err(String::new());
         }
-        self.0
-            .problem
-            .load()
-            .as_ref()
-            .map_or(Ok(()), |problem| Err(problem.to_string()))
+        match self.0.problem.load().as_ref() {
+            Some(problem) => Err(problem.to_string()),
+            None => Ok(()),
+        }
     }
 
     fn set_problem(&self, problem: Option<String>) {
@@ -97,16 +96,17 @@ impl ReadinessMonitor {
         .await;
     }
 
+    /// Keeps publishing the most basic reason why this node is not ready, if there is one.
     async fn check_readiness(&self) {
         let mut report = ReadinessLog::default();
-        let mut doubt = DiagnosisSchedule::new(Instant::now());
-
+        let mut schedule = DiagnosisSchedule::new(Instant::now());
         let mut isolated = None;
+
         loop {
             let now = Instant::now();
-            if doubt.is_due(self.is_in_touch(), now) {
+            if schedule.is_due(self.is_in_touch(), now) {
                 isolated = peer_diagnosis::problem(&self.shared, &self.loaded).await;
-                doubt.record_result(isolated.is_none(), Instant::now());
+                schedule.record_result(isolated.is_none(), Instant::now());
             }
 
             let state = self.shared.node.raft.state();
@@ -120,9 +120,9 @@ impl ReadinessMonitor {
                 .nodes
                 .get(&self.shared.node.me)
                 .map(|known| known.incarnation);
-
             let restored =
                 (recorded > Some(self.shared.node.incarnation)).then(|| RESTORED.to_owned());
+
             let problem = removed
                 .or_else(|| isolated.clone())
                 .or(restored)
@@ -130,7 +130,7 @@ impl ReadinessMonitor {
             self.shared.readiness.set_problem(problem.clone());
             report.publish(&self.about, problem, now);
             record_success();
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
@@ -168,8 +168,13 @@ impl DiagnosisSchedule {
         if !in_touch {
             self.since.get_or_insert(now);
         }
-        let is_due = self.asked_at.is_none_or(|at| now - at >= ASK_EVERY);
-        is_due && self.since.is_some_and(|since| now - since >= ALONE_MAX)
+        let is_due = self
+            .asked_at
+            .is_none_or(|at| now - at >= DIAGNOSIS_INTERVAL);
+        is_due
+            && self
+                .since
+                .is_some_and(|since| now - since >= DIAGNOSIS_DELAY)
     }
 
     /// Records a check's result. `accepted` means that it found no problem.
@@ -193,8 +198,9 @@ struct ReadinessLog {
 impl ReadinessLog {
     fn publish(&mut self, about: &str, problem: Option<String>, now: Instant) {
         match &problem {
-            Some(why) if self.logged_at.is_none_or(|at| now - at >= LOG_EVERY) => {
-                (self.logged_at, self.is_open) = (Some(now), true);
+            Some(why) if self.logged_at.is_none_or(|at| now - at >= LOG_INTERVAL) => {
+                self.logged_at = Some(now);
+                self.is_open = true;
                 tracing::warn!(%why, "not ready");
             }
             None if self.is_open => {
@@ -205,10 +211,10 @@ impl ReadinessLog {
         }
 
         if problem != self.last_problem {
-            let status = problem.as_ref().map_or_else(
-                || about.to_owned(),
-                |why| format!("{about}: NOT READY: {why}"),
-            );
+            let status = match &problem {
+                Some(why) => format!("{about}: NOT READY: {why}"),
+                None => about.to_owned(),
+            };
             service_manager::status(&status);
             self.last_problem = problem;
         }
@@ -236,26 +242,26 @@ mod tests {
     #[test]
     fn peers_are_probed_after_start_and_on_lost_contact() {
         let start = Instant::now();
-        let mut doubt = DiagnosisSchedule::new(start);
+        let mut schedule = DiagnosisSchedule::new(start);
         assert!(
-            !doubt.is_due(true, start),
+            !schedule.is_due(true, start),
             "the others may be starting, too"
         );
 
-        let soon = start + ALONE_MAX;
-        assert!(doubt.is_due(true, soon));
-        doubt.record_result(false, soon);
-        assert!(!doubt.is_due(true, soon));
+        let soon = start + DIAGNOSIS_DELAY;
+        assert!(schedule.is_due(true, soon));
+        schedule.record_result(false, soon);
+        assert!(!schedule.is_due(true, soon));
         assert!(
-            doubt.is_due(true, soon + ASK_EVERY),
+            schedule.is_due(true, soon + DIAGNOSIS_INTERVAL),
             "until they accept this node"
         );
 
-        doubt.record_result(true, soon + ASK_EVERY);
+        schedule.record_result(true, soon + DIAGNOSIS_INTERVAL);
         let later = start + Duration::from_hours(1);
-        assert!(!doubt.is_due(true, later));
-        assert!(!doubt.is_due(false, later));
-        assert!(doubt.is_due(false, later + ALONE_MAX));
+        assert!(!schedule.is_due(true, later));
+        assert!(!schedule.is_due(false, later));
+        assert!(schedule.is_due(false, later + DIAGNOSIS_DELAY));
     }
 
     #[test]
@@ -264,15 +270,15 @@ mod tests {
         let begin = Instant::now();
         let problem = || Some("its clock is wrong".to_owned());
         report.publish("gra-1", problem(), begin);
-        report.publish("gra-1", problem(), begin + LOG_EVERY / 2);
+        report.publish("gra-1", problem(), begin + LOG_INTERVAL / 2);
         assert_eq!(report.logged_at, Some(begin));
 
-        report.publish("gra-1", problem(), begin + LOG_EVERY);
-        assert_eq!(report.logged_at, Some(begin + LOG_EVERY));
-        report.publish("gra-1", None, begin + LOG_EVERY);
+        report.publish("gra-1", problem(), begin + LOG_INTERVAL);
+        assert_eq!(report.logged_at, Some(begin + LOG_INTERVAL));
+        report.publish("gra-1", None, begin + LOG_INTERVAL);
         assert_eq!((&report.last_problem, report.is_open), (&None, false));
 
-        report.publish("gra-1", problem(), begin + LOG_EVERY * 3 / 2);
+        report.publish("gra-1", problem(), begin + LOG_INTERVAL * 3 / 2);
         assert!(
             !report.is_open,
             "it goes to and fro, and the journal has a line already"

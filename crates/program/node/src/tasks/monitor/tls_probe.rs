@@ -28,9 +28,9 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const SMALL_SEGMENT_BYTES: u32 = 536;
 
 /// Cause and remedy for a path that silently drops large packets.
-pub const LARGE_PACKETS_LOST: &str = "small messages pass, large ones do not: a part of the path (a tunnel?) has a smaller MTU \
-     than this host, and a firewall drops its ICMP errors; set the interface's MTU to a size \
-     that passes (`ping -M do -s 1400`), or allow ICMP";
+pub const LARGE_PACKETS_LOST: &str = "small messages pass, large ones do not: a part of the path \
+    (a tunnel?) has a smaller MTU than this host, and a firewall drops its ICMP errors; set the \
+    interface's MTU to a size that passes (`ping -M do -s 1400`), or allow ICMP";
 
 /// Why the TLS handshake between two nodes fails.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -246,8 +246,8 @@ mod tests {
     /// Returns node credentials that are valid between 1 January of two years.
     fn credentials(authority: &Authority, [from, until]: [i32; 2]) -> TlsCredentials {
         let mut params = CertificateParams::new(["demo.twinsite.internal".to_owned()]).unwrap();
-        (params.not_before, params.not_after) =
-            (date_time_ymd(from, 1, 1), date_time_ymd(until, 1, 1));
+        params.not_before = date_time_ymd(from, 1, 1);
+        params.not_after = date_time_ymd(until, 1, 1);
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.signed_by(&key, authority).unwrap();
         let [ca, cert, key] =

@@ -17,8 +17,8 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which a lack of ports stays reported. Ports become free and are used again all the
 /// time.
 const SHORTAGE_HOLD: Duration = Duration::from_secs(10);
-const NO_PORTS: &str = "connections to upstreams find no free port; find the ports' users with `ss -tanp`, or \
-     widen net.ipv4.ip_local_port_range";
+const NO_PORTS: &str = "connections to upstreams find no free port; find the ports' users with \
+    `ss -tanp`, or widen net.ipv4.ip_local_port_range";
 
 /// Keeps the faults `Requests` and `Ports` up to date. Never returns.
 pub(crate) async fn run(shared: Arc<NodeShared>, proxy: Proxy) {
@@ -42,7 +42,8 @@ pub(crate) async fn run(shared: Arc<NodeShared>, proxy: Proxy) {
 
         // Probes find the shortage on a standby too.
         let count = proxy.port_shortages() + shared.probes.port_shortages();
-        if std::mem::replace(&mut shortages, count) != count {
+        if count != shortages {
+            shortages = count;
             short_until = Instant::now() + SHORTAGE_HOLD;
         }
         shared.node.faults.set(

@@ -53,6 +53,7 @@ struct History {
 }
 
 impl History {
+    /// Adds the growth since the last totals to the current point, and drops old points.
     fn add(&mut self, totals: BTreeMap<String, RequestTotals>, now_ms: u64) {
         let at_ms = now_ms - now_ms % POINT_MS;
         for (name, total) in &totals {

@@ -17,8 +17,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The PID of the stand-in, for its successors.
 pub(super) const STAND_IN_VARIABLE: &str = "TWINSITE_STAND_IN";
-const SUCCESSOR_POLL: Duration = Duration::from_millis(50);
-const STAND_IN_POLL: Duration = Duration::from_millis(250);
+const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const STAND_IN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Whether a reload that SIGHUP began is running.
 static IS_SIGNALLED: AtomicBool = AtomicBool::new(false);
@@ -58,8 +58,12 @@ fn run_reload(config_file: &Path) -> io::Result<()> {
         .arg(config_file)
         .stdin(Stdio::null())
         .output()?;
-    let problem = || io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned());
-    output.status.success().then_some(()).ok_or_else(problem)
+    if output.status.success() {
+        return Ok(());
+    }
+
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(stderr.trim().to_owned()))
 }
 
 /// Whether this process must stay as a stand-in after the running reload.
@@ -89,17 +93,23 @@ pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(
         // A reloading node lives until its successor listens.
         let has_exited = node.is_none_or(|pid| !is_running(pid));
         let Ok(mut stream) = ControlStream::connect(data).await else {
-            if has_exited {
-                let lost = NodeError::Reload("the successor has ended; see its log".to_owned());
-                return ended.is_cancelled().then_some(()).ok_or(lost);
+            if has_exited && ended.is_cancelled() {
+                return Ok(());
             }
-            tokio::time::sleep(SUCCESSOR_POLL).await;
+            if has_exited {
+                return Err(NodeError::Reload(
+                    "the successor has ended; see its log".to_owned(),
+                ));
+            }
+            tokio::time::sleep(SUCCESSOR_POLL_INTERVAL).await;
             continue;
         };
 
         node = stream
             .peer_pid()
             .and_then(|pid| Pid::from_raw(pid.cast_signed()));
+
+        // The node sends nothing unasked, so the stream only shows when it stops.
         let mut is_stopping = false;
         loop {
             let signal = tokio::select! {
@@ -120,7 +130,7 @@ pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(
 pub(super) async fn end_with_stand_in(ended: CancellationToken) -> Option<()> {
     let stand_in = running_stand_in()?;
     while is_running(stand_in) {
-        tokio::time::sleep(STAND_IN_POLL).await;
+        tokio::time::sleep(STAND_IN_POLL_INTERVAL).await;
     }
     ended.cancel();
     Some(())

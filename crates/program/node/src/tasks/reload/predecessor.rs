@@ -56,6 +56,7 @@ impl Predecessor {
             close_calls_without_media(host, &state, shared.node.me);
         }
 
+        // The runtime that accepted the caller's socket ends with the node.
         let caller = {
             let _entered = runtime.enter();
             caller.register_here().ok()
@@ -98,7 +99,9 @@ impl Predecessor {
                     host.close_all().await;
                 }
             };
-            join(start, carry).await.0
+
+            let (started, ()) = join(start, carry).await;
+            started
         }
     }
 
@@ -130,7 +133,7 @@ impl Predecessor {
         let former = PathBuf::from(format!("/proc/{}/exe", std::process::id()));
 
         loop {
-            let (response, runs) = match start(&self.program).await {
+            let (response, has_successor) = match start(&self.program).await {
                 Ok(pid) => (
                     Response::Reloaded(Reloaded {
                         pid,
@@ -139,8 +142,8 @@ impl Predecessor {
                     true,
                 ),
                 Err(error) => {
-                    let runs = start(&former).await.is_ok();
-                    let effect = if runs {
+                    let has_successor = start(&former).await.is_ok();
+                    let effect = if has_successor {
                         "the former program runs again"
                     } else {
                         "this host has no node now"
@@ -149,7 +152,7 @@ impl Predecessor {
                         "{} did not start ({error}), and {effect}; see the node's log",
                         self.program.display()
                     );
-                    (Response::Failed(why), runs)
+                    (Response::Failed(why), has_successor)
                 }
             };
 
@@ -157,10 +160,11 @@ impl Predecessor {
                 drop(caller.send(&response).await);
             }
 
-            if runs {
+            if has_successor {
                 return Ok(());
             }
 
+            // An exit would close the connections, so this process retries while it has any.
             if self.connections() == 0 {
                 return Err(NodeError::Reload(
                     "no successor has started; see the errors above".to_owned(),
@@ -184,6 +188,8 @@ impl Predecessor {
 
         while self.connections() > 0 || host.relay.is_needed() {
             host.proxy.close_kept(|_, age| age > host.limit).await;
+
+            // This process has no consensus, so it follows the specification that the node stores.
             let modified = KnownSpec::path(&self.data)
                 .metadata()
                 .and_then(|file| file.modified())
@@ -220,17 +226,14 @@ impl Predecessor {
             .into_iter()
             .map(|(place, count)| (place.into(), count))
             .collect();
-
         let silences = Some(host.proxy.upstream_silences());
-        let places = match node
-            .call(&Request::Carrying {
-                connections: self.connections(),
-                tunnels,
-                silences,
-            })
-            .await
-            .ok()?
-        {
+        let request = Request::Carrying {
+            connections: self.connections(),
+            tunnels,
+            silences,
+        };
+
+        let places = match node.call(&request).await.ok()? {
             Response::Close(places) => places,
             Response::Review {
                 close,

@@ -16,7 +16,7 @@ use tokio::net::UnixListener;
 use tokio::sync::{Mutex, mpsc};
 use twinsite_cluster_tasks::{admit_reload, timing};
 use twinsite_consensus::TokioRuntime;
-use twinsite_model::State;
+use twinsite_model::{State, UpstreamName};
 use twinsite_proxy::{AdoptedTunnel, TunnelPlace};
 
 /// Pause after a failed accept.
@@ -59,6 +59,8 @@ pub(in crate::tasks) fn serve(
     Ok(admitted)
 }
 
+/// Serves one connection to the control socket. The tunnels that it reports count until it ends.
+///
 /// `orders` is empty once a reload has been admitted.
 async fn respond(
     mut stream: ControlStream,
@@ -98,32 +100,7 @@ async fn respond(
                 let Some(host) = &shared.relay else { return };
                 host.predecessors.lock().insert(pid, connections);
 
-                // A starting node has an outdated state, in which an upstream may be missing.
-                let is_current = shared
-                    .node
-                    .quorum
-                    .is_known::<TokioRuntime>(&timing(&shared.node.raft));
-                let close = if is_current {
-                    adopt(host, &mut adopted, tunnels)
-                } else {
-                    Vec::new()
-                };
-
-                match silences.filter(|_| is_current) {
-                    None => Response::Close(close),
-                    Some(mut silences) => {
-                        silences.retain(|(upstream, silence)| {
-                            host.proxy.adopt_activity(upstream, *silence)
-                        });
-                        let lost = silences.into_iter().map(|(upstream, _)| upstream).collect();
-                        let closed = closed_addresses(&shared.node.raft.state(), shared.node.me);
-                        Response::Review {
-                            close,
-                            lost,
-                            closed,
-                        }
-                    }
-                }
+                review(&shared, host, &mut adopted, tunnels, silences)
             }
         };
 
@@ -134,6 +111,42 @@ async fn respond(
 
     if let Some(host) = &shared.relay {
         host.predecessors.lock().remove(&pid);
+    }
+}
+
+/// Adopts the report of an earlier process, and returns what that process must close.
+fn review(
+    shared: &NodeShared,
+    host: &HostRelay,
+    adopted: &mut BTreeMap<TunnelPlace, Vec<AdoptedTunnel>>,
+    tunnels: Vec<(Place, u32)>,
+    silences: Option<Vec<(UpstreamName, Duration)>>,
+) -> Response {
+    // A starting node has an outdated state, in which an upstream may be missing.
+    let node = &shared.node;
+    let is_current = node.quorum.is_known::<TokioRuntime>(&timing(&node.raft));
+    if !is_current {
+        return Response::Close(Vec::new());
+    }
+
+    let close = adopt(host, adopted, tunnels);
+    // A version that sends no silences knows only this response.
+    let Some(silences) = silences else {
+        return Response::Close(close);
+    };
+
+    let mut lost = Vec::new();
+    for (upstream, silence) in silences {
+        let is_lost = host.proxy.adopt_activity(&upstream, silence);
+        if is_lost {
+            lost.push(upstream);
+        }
+    }
+
+    Response::Review {
+        close,
+        lost,
+        closed: closed_addresses(&node.raft.state(), node.me),
     }
 }
 
@@ -149,8 +162,13 @@ fn adopt(
         let place = TunnelPlace::from(place);
         let mut tunnels = known.remove(&place).unwrap_or_default();
         tunnels.truncate(count as usize);
-        tunnels
-            .extend((tunnels.len()..count as usize).map_while(|_| host.proxy.adopt_tunnel(&place)));
+        while tunnels.len() < count as usize
+            && let Some(tunnel) = host.proxy.adopt_tunnel(&place)
+        {
+            tunnels.push(tunnel);
+        }
+
+        // No tunnel is adopted if the upstream has left the specification.
         if tunnels.first().is_none_or(AdoptedTunnel::must_close) {
             closing.push(place.clone().into());
         }

@@ -12,18 +12,18 @@ use tokio::process::Command;
 
 /// The node reads its whole database at the start.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-const READY_POLL: Duration = Duration::from_millis(20);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Starts a program and prints its PID. The shell exits immediately, so that the service manager
 /// becomes the parent and notices the program's exit. A background job would otherwise lose the
 /// standard input.
-const DETACH: &str = r#"exec 3<&0; "$@" <&3 3<&- >&2 & echo $!"#;
+const DETACH_SCRIPT: &str = r#"exec 3<&0; "$@" <&3 3<&- >&2 & echo $!"#;
 
 /// Starts `program` with this process's arguments, and returns its PID once it is ready. After an
 /// error it has exited.
 pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io::Result<u32> {
     let mut shell = Command::new("/bin/sh");
     shell
-        .args(["-c", DETACH, "sh"])
+        .args(["-c", DETACH_SCRIPT, "sh"])
         .arg(program)
         .args(std::env::args_os().skip(1));
     shell.envs(is_stand_in.then(|| (STAND_IN_VARIABLE, std::process::id().to_string())));
@@ -44,17 +44,16 @@ pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io:
         Pid::from_raw(pid.cast_signed()).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
     let process = process.ok_or_else(exited)?;
 
+    // The successor is ready once it listens on the control socket.
     let began = Instant::now();
     while !ControlStream::connect(data)
         .await
         .is_ok_and(|stream| stream.peer_pid() == Some(pid))
     {
         let is_late = began.elapsed() > START_TIMEOUT;
-        if poll(
-            &mut [PollFd::new(&process, PollFlags::IN)],
-            Some(&Timespec::default()),
-        ) == Ok(1)
-        {
+        let mut watched = [PollFd::new(&process, PollFlags::IN)];
+        let has_exited = poll(&mut watched, Some(&Timespec::default())) == Ok(1);
+        if has_exited {
             let late = || {
                 io::Error::other(format!(
                     "it was not ready within {} s",
@@ -67,7 +66,7 @@ pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io:
         if is_late {
             pidfd_send_signal(&process, Signal::KILL).ok(); // the next poll shows the exit
         }
-        tokio::time::sleep(READY_POLL).await;
+        tokio::time::sleep(READY_POLL_INTERVAL).await;
     }
 
     Ok(pid)

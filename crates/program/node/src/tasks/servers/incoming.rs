@@ -20,14 +20,14 @@ use twinsite_model::BootTime;
 
 /// Pause after a failed accept. The likely cause is a lack of descriptors, and queued connections
 /// are not lost.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Minimum interval between warnings about failed accepts.
-const WARN_EVERY: Duration = Duration::from_secs(30);
+const WARN_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum concurrent connections per source address. A node needs a few to each peer, an operator
 /// one.
-const OF_ONE_MAX: usize = 64;
+const PER_SOURCE_MAX: usize = 64;
 /// Maximum concurrent connections in total.
-const OF_ALL_MAX: usize = 512;
+const TOTAL_MAX: usize = 512;
 
 /// The newest failure of any listener of this process, as one line with cause and remedy.
 static FAILURE: Mutex<Option<String>> = Mutex::new(None);
@@ -47,55 +47,86 @@ pub(crate) fn incoming(
     listener: TcpListener,
     at: &'static str,
 ) -> impl Stream<Item = io::Result<AdmittedConnection>> + Send {
-    unfold(
-        (listener, ConnectionLimiter::default(), None::<Instant>),
-        move |(listener, places, mut warned)| async move {
-            loop {
-                match listener.accept().await {
-                    Ok((stream, from)) => {
-                        let Some(place) = places.try_acquire(from.ip()) else {
-                            metrics::counter!("twinsite_guests_refused_total", "at" => at)
-                                .increment(1);
-                            if places.is_full() {
-                                record_failure(format!(
-                                    "the {at} port has {OF_ALL_MAX} connections, and rejects \
-                                     more: find their sources (`ss -tn`), and block them"
-                                ));
-                            }
-                            continue; // dropping the stream closes it
-                        };
+    let acceptor = Acceptor {
+        listener,
+        at,
+        limiter: ConnectionLimiter::default(),
+        warned_at: None,
+    };
+    unfold(acceptor, |mut acceptor| async move {
+        let connection = acceptor.next().await;
+        Some((Ok(connection), acceptor))
+    })
+}
 
-                        stream.set_nodelay(true).ok(); // only an optimisation
-                        return Some((
-                            Ok(AdmittedConnection {
-                                stream,
-                                accepted_at: boot_now(),
-                                _place: place,
-                            }),
-                            (listener, places, warned),
-                        ));
-                    }
-                    Err(error) => {
-                        metrics::counter!("twinsite_accept_failures_total", "at" => at)
-                            .increment(1);
-                        record_failure(format!(
-                            "the {at} port cannot accept connections ({error}): raise \
-                             LimitNOFILE, or restart the node"
-                        ));
-                        if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-                            warned = Some(Instant::now());
-                            tracing::warn!(
-                                %error,
-                                at,
-                                "cannot accept; if too many files are open, raise LimitNOFILE"
-                            );
-                        }
-                        tokio::time::sleep(PAUSE).await;
-                    }
+/// A listener with its limits.
+struct Acceptor {
+    listener: TcpListener,
+    /// The name of the port, for metrics and messages.
+    at: &'static str,
+    limiter: ConnectionLimiter,
+    warned_at: Option<Instant>,
+}
+
+impl Acceptor {
+    /// Waits for a connection within the limits. Any other is closed.
+    async fn next(&mut self) -> AdmittedConnection {
+        loop {
+            let (stream, from) = match self.listener.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    self.record_error(&error);
+                    tokio::time::sleep(RETRY_DELAY).await;
+                    continue;
                 }
-            }
-        },
-    )
+            };
+            let Some(slot) = self.limiter.try_acquire(from.ip()) else {
+                self.record_rejection();
+                continue;
+            };
+
+            stream.set_nodelay(true).ok(); // only an optimisation
+            return AdmittedConnection {
+                stream,
+                accepted_at: boot_now(),
+                _slot: slot,
+            };
+        }
+    }
+
+    fn record_rejection(&self) {
+        let at = self.at;
+        metrics::counter!("twinsite_guests_refused_total", "at" => at).increment(1);
+
+        // One source at its own limit locks nobody else out, so that is no fault.
+        if self.limiter.is_full() {
+            record_failure(format!(
+                "the {at} port has {TOTAL_MAX} connections, and rejects more: find their sources \
+                 (`ss -tn`), and block them"
+            ));
+        }
+    }
+
+    fn record_error(&mut self, error: &io::Error) {
+        let at = self.at;
+        metrics::counter!("twinsite_accept_failures_total", "at" => at).increment(1);
+        record_failure(format!(
+            "the {at} port cannot accept connections ({error}): raise LimitNOFILE, or restart \
+             the node"
+        ));
+
+        if self
+            .warned_at
+            .is_none_or(|last| last.elapsed() >= WARN_INTERVAL)
+        {
+            self.warned_at = Some(Instant::now());
+            tracing::warn!(
+                %error,
+                at,
+                "cannot accept; if too many files are open, raise LimitNOFILE"
+            );
+        }
+    }
 }
 
 /// Counts and limits the connections of each source address.
@@ -108,20 +139,20 @@ impl ConnectionLimiter {
     }
 
     fn is_full(&self) -> bool {
-        self.counts().values().sum::<usize>() >= OF_ALL_MAX
+        self.counts().values().sum::<usize>() >= TOTAL_MAX
     }
 
-    fn try_acquire(&self, of: IpAddr) -> Option<ConnectionSlot> {
+    fn try_acquire(&self, source: IpAddr) -> Option<ConnectionSlot> {
         let mut taken = self.counts();
         let all: usize = taken.values().sum();
-        let own = taken.get(&of).copied().unwrap_or_default();
-        if own >= OF_ONE_MAX || all >= OF_ALL_MAX {
+        let own = taken.get(&source).copied().unwrap_or_default();
+        if own >= PER_SOURCE_MAX || all >= TOTAL_MAX {
             return None;
         }
-        taken.insert(of, own + 1);
+        taken.insert(source, own + 1);
         Some(ConnectionSlot {
-            places: self.clone(),
-            of,
+            limiter: self.clone(),
+            source,
         })
     }
 }
@@ -129,17 +160,17 @@ impl ConnectionLimiter {
 /// One connection's slot, released on drop.
 #[derive(Debug)]
 struct ConnectionSlot {
-    places: ConnectionLimiter,
-    of: IpAddr,
+    limiter: ConnectionLimiter,
+    source: IpAddr,
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut taken = self.places.counts();
-        if let Some(own) = taken.get_mut(&self.of) {
+        let mut taken = self.limiter.counts();
+        if let Some(own) = taken.get_mut(&self.source) {
             *own -= 1;
             if *own == 0 {
-                taken.remove(&self.of);
+                taken.remove(&self.source);
             }
         }
     }
@@ -150,7 +181,7 @@ impl Drop for ConnectionSlot {
 pub(crate) struct AdmittedConnection {
     stream: TcpStream,
     pub(crate) accepted_at: BootTime,
-    _place: ConnectionSlot,
+    _slot: ConnectionSlot,
 }
 
 impl AdmittedConnection {
@@ -216,26 +247,29 @@ mod tests {
 
     #[test]
     fn one_address_cannot_take_all_slots() {
-        let places = ConnectionLimiter::default();
+        let limiter = ConnectionLimiter::default();
         let address = |last: u8| IpAddr::from([10, 0, 0, last]);
-        let mut held: Vec<_> = (0..OF_ONE_MAX)
-            .map(|_| places.try_acquire(address(1)).unwrap())
+        let mut held: Vec<_> = (0..PER_SOURCE_MAX)
+            .map(|_| limiter.try_acquire(address(1)).unwrap())
             .collect();
-        assert!(places.try_acquire(address(1)).is_none());
-        assert!(!places.is_full(), "one address causes no fault of the node");
+        assert!(limiter.try_acquire(address(1)).is_none());
+        assert!(
+            !limiter.is_full(),
+            "one address causes no fault of the node"
+        );
 
-        held.push(places.try_acquire(address(2)).unwrap());
+        held.push(limiter.try_acquire(address(2)).unwrap());
         held.remove(0);
-        held.push(places.try_acquire(address(1)).unwrap());
+        held.push(limiter.try_acquire(address(1)).unwrap());
         for other in 3..=200 {
-            held.extend((0..OF_ONE_MAX).map_while(|_| places.try_acquire(address(other))));
+            held.extend((0..PER_SOURCE_MAX).map_while(|_| limiter.try_acquire(address(other))));
         }
-        assert_eq!(held.len(), OF_ALL_MAX);
-        assert!(places.is_full());
+        assert_eq!(held.len(), TOTAL_MAX);
+        assert!(limiter.is_full());
 
         held.clear();
         assert!(
-            places.counts().is_empty(),
+            limiter.counts().is_empty(),
             "a closed connection takes no memory"
         );
     }

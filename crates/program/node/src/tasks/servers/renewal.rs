@@ -48,11 +48,11 @@ impl Transport for RenewableTransport {
     async fn exchange(
         &self,
         to: &RaftDestination,
-        lane: RaftTrafficClass,
+        class: RaftTrafficClass,
         message: pb::ExchangeRequest,
         ttl: Duration,
     ) -> Result<pb::ExchangeResponse, TransportError> {
-        self.now.load_full().exchange(to, lane, message, ttl).await
+        self.now.load_full().exchange(to, class, message, ttl).await
     }
 
     async fn install_snapshot(
@@ -83,8 +83,8 @@ pub(crate) fn start(
         stop.clone(),
     );
     tokio::spawn(supervisor.permanent("the renewal of peer connections", following));
-    let looking = credentials.clone().follow_files(stop.clone());
-    tokio::spawn(supervisor.permanent("the watch of the certificate files", looking));
+    let watching = credentials.clone().follow_files(stop.clone());
+    tokio::spawn(supervisor.permanent("the watch of the certificate files", watching));
 }
 
 /// Returns the peer client of a process without the consensus. It follows the certificate and the

@@ -53,6 +53,7 @@ pub(crate) fn report(events: &[Event]) {
     }
 }
 
+/// While this node leads, keeps a reachable serving node appointed as the issuer.
 async fn appoint_issuer(shared: Arc<NodeShared>) {
     loop {
         record_success();
@@ -68,8 +69,8 @@ async fn appoint_issuer(shared: Arc<NodeShared>) {
             .intersection(&shared.node.reachable_nodes())
             .copied()
             .collect();
-        if let Some(node) =
-            choose_issuer(&state.acme, &reachable).filter(|node| Some(*node) != state.acme.issuer)
+        if let Some(node) = choose_issuer(&state.acme, &reachable)
+            && Some(node) != state.acme.issuer
         {
             let command = Command::Acme(AcmeCommand::AppointIssuer { node });
             if let Ok(Ok(_)) = timeout(4 * CHECK_INTERVAL, proposer::commit(&shared, command)).await
@@ -83,10 +84,11 @@ async fn appoint_issuer(shared: Arc<NodeShared>) {
 /// Returns the issuer's work, if this node is the issuer.
 fn assignment(shared: &NodeShared) -> Option<(AcmeSpec, BTreeSet<HostNames>)> {
     let state = shared.node.raft.state();
-    let spec = state
-        .spec
-        .as_ref()
-        .filter(|_| state.acme.issuer == Some(shared.node.me))?;
+    if state.acme.issuer != Some(shared.node.me) {
+        return None;
+    }
+
+    let spec = state.spec.as_ref()?;
     Some((spec.acme.clone()?, spec.acme_certificates()))
 }
 

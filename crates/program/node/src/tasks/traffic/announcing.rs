@@ -127,11 +127,9 @@ impl AnnouncementView {
         let parse = |text: String| self.names.address(&text).ok_or(Some(text));
         let mut all = BTreeMap::new();
         for (upstream, report) in self.reports.borrow().iter() {
-            all.extend(
-                report
-                    .announces()
-                    .map(|text| (upstream.clone(), parse(text.escape_debug().to_string()))),
-            );
+            if let Some(text) = report.announces() {
+                all.insert(upstream.clone(), parse(text.escape_debug().to_string()));
+            }
         }
 
         for (upstream, page) in self.read_back.borrow().iter() {
@@ -171,6 +169,7 @@ impl InstanceClient for AnnouncementFiles {
         });
         let (writer, done) = written.await.ok()?; // fails only during process shutdown
         self.announcer = Some(writer);
+
         for delivered in done.iter().filter(|delivered| delivered.result.is_ok()) {
             self.announced.endpoint.publish(&delivered.upstream, &text);
         }

@@ -11,7 +11,7 @@ use twinsite_model::state::shared_map::changed_keys;
 use twinsite_proxy::Proxy;
 
 /// The age of an acknowledgement that needs no second connection as a witness.
-const FRESH: Duration = Duration::from_secs(1);
+const FRESH_ACK_AGE: Duration = Duration::from_secs(1);
 
 /// The upstreams whose probes cannot connect.
 #[derive(Default)]
@@ -44,12 +44,11 @@ impl Doubts {
         let watched: Vec<_> = watched
             .filter(|(_, connections)| !connections.is_empty())
             .collect();
-        if watched.is_empty()
-            || self
-                .reading
-                .as_ref()
-                .is_some_and(|reading| !reading.is_finished())
-        {
+        let is_reading = self
+            .reading
+            .as_ref()
+            .is_some_and(|reading| !reading.is_finished());
+        if watched.is_empty() || is_reading {
             return;
         }
 
@@ -64,7 +63,7 @@ impl Doubts {
                 };
                 for age in connections.into_iter().filter_map(age) {
                     probes.record_acknowledgement(&name, age);
-                    if age < FRESH {
+                    if age < FRESH_ACK_AGE {
                         break;
                     }
                 }

@@ -39,8 +39,11 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
             _ = ticks.tick() => {
                 mine = assigned(&shared.node.raft.state(), &shared);
                 misses.retain(|name, _| mine.contains_key(name));
-                let due = mine.iter().filter(|(name, _)| running.insert((*name).clone()));
-                lookups.extend(due.map(|(name, address)| look_up(name.clone(), address.clone())));
+                for (name, address) in &mine {
+                    if running.insert(name.clone()) {
+                        lookups.push(look_up(name.clone(), address.clone()));
+                    }
+                }
             }
             Some((upstream, address, found)) = lookups.next() => {
                 running.remove(&upstream);
@@ -56,10 +59,10 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
 
 /// Returns the dynamic upstreams that this node resolves, each with its `host:port`.
 fn assigned(state: &State, shared: &NodeShared) -> BTreeMap<UpstreamName, String> {
-    let Some(spec) = state
-        .spec_as_written()
-        .filter(|_| state.format >= Format::WEB)
-    else {
+    if state.format < Format::WEB {
+        return BTreeMap::new();
+    }
+    let Some(spec) = state.spec_as_written() else {
         return BTreeMap::new();
     };
 

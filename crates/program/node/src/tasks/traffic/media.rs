@@ -26,7 +26,7 @@ use twinsite_model::{ClusterSpec, FloatingIpName, SiteName, State, UpstreamName}
 use twinsite_proxy::Proxy;
 
 /// Interval at which this host's forwarding rules are reconciled.
-const COMPARE_EVERY: Duration = Duration::from_secs(1);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 /// Period over which rooms are reconnected, one at a time.
 const REJOIN_PERIOD: Duration = Duration::from_secs(2);
 /// Time by which a tunnel may be newer than its participant's address, because Socket.IO can begin
@@ -39,7 +39,7 @@ pub(crate) struct MediaForwarder {
     /// This node's site, if the node may hold addresses.
     site: Option<SiteName>,
     wanted: Arc<Mutex<DesiredMediaRules>>,
-    again: Arc<Notify>,
+    reconfigured: Arc<Notify>,
     probes: Arc<MediaProbes>,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct MediaForwarder {
 struct DesiredMediaRules {
     rules: Vec<ForwardedAddress>,
     /// Whether our rules may exist, including leftovers of an earlier incarnation.
-    may_be_there: bool,
+    may_exist: bool,
     /// The last error, kept so that it is logged only once.
     failure: Option<String>,
 }
@@ -57,13 +57,13 @@ impl MediaForwarder {
     pub(crate) fn new(me: &NodeSpec, probes: MediaProbes) -> Self {
         let site = me.kind.may_own().then(|| me.site.clone());
         let wanted = DesiredMediaRules {
-            may_be_there: site.is_some(),
+            may_exist: site.is_some(),
             ..DesiredMediaRules::default()
         };
         Self {
             site,
             wanted: Arc::new(Mutex::new(wanted)),
-            again: Arc::default(),
+            reconfigured: Arc::default(),
             probes: Arc::new(probes),
         }
     }
@@ -91,7 +91,7 @@ impl MediaForwarder {
             .filter(|forwarded| !forwarded.routes.is_empty())
             .collect();
         self.wanted.lock().rules = rules;
-        self.again.notify_one();
+        self.reconfigured.notify_one();
     }
 
     /// Chooses the targets of the probes, which depend on the specification and the owners.
@@ -118,7 +118,7 @@ impl MediaForwarder {
 
             // Without forwarding, media reaches only the instances on the owner's host.
             let receives = |upstream: &&UpstreamSpec| {
-                spec.media.forward || host.is_some() && address_of(upstream) == host
+                spec.media.forward || (host.is_some() && address_of(upstream) == host)
             };
             targets.extend(
                 spec.upstreams
@@ -159,7 +159,8 @@ impl MediaForwarder {
             if self.wanted.lock().failure.is_none() {
                 record_success();
             }
-            let _elapsed = tokio::time::timeout(COMPARE_EVERY, self.again.notified()).await;
+            let _elapsed =
+                tokio::time::timeout(RECONCILE_INTERVAL, self.reconfigured.notified()).await;
         }
     }
 
@@ -178,14 +179,15 @@ impl MediaForwarder {
 }
 
 impl DesiredMediaRules {
+    /// Writes the rules to the kernel, and records why forwarding does not work. It blocks.
     fn reconcile(&mut self) {
-        if self.rules.is_empty() && !self.may_be_there {
+        if self.rules.is_empty() && !self.may_exist {
             return;
         }
 
         let failure = match forward_media(&self.rules) {
             Ok(changed) => {
-                self.may_be_there = !self.rules.is_empty();
+                self.may_exist = !self.rules.is_empty();
                 if changed {
                     tracing::info!(
                         addresses = self.rules.len(),
@@ -202,23 +204,17 @@ impl DesiredMediaRules {
             }
             // Without permission to create rules, there are none to remove.
             Err(ForwardingError::NotAllowed) if self.rules.is_empty() => {
-                self.may_be_there = false;
+                self.may_exist = false;
                 None
             }
             Err(error) => Some(error.to_string()),
         };
 
-        metrics::gauge!("twinsite_media_forwarding").set(
-            if failure.is_none() && !self.rules.is_empty() {
-                1.0
-            } else {
-                0.0
-            },
-        );
+        let is_forwarding = failure.is_none() && !self.rules.is_empty();
+        metrics::gauge!("twinsite_media_forwarding").set(u8::from(is_forwarding));
 
-        if let Some(failure) = failure
-            .as_ref()
-            .filter(|failure| self.failure.as_ref() != Some(failure))
+        if failure != self.failure
+            && let Some(failure) = &failure
         {
             tracing::error!("{failure}");
         }
@@ -255,7 +251,9 @@ pub(crate) fn view(answers: &MediaAnswers, ip: &FloatingIpName) -> Option<MediaV
 
 /// Returns the gauge that is 1 while an instance announces an address.
 pub(crate) fn announced_gauge(upstream: &UpstreamName, address: IpAddr) -> metrics::Gauge {
-    metrics::gauge!("twinsite_announced", "upstream" => upstream.to_string(), "address" => address.to_string())
+    let upstream = upstream.to_string();
+    let address = address.to_string();
+    metrics::gauge!("twinsite_announced", "upstream" => upstream, "address" => address)
 }
 
 /// Reconnects rooms whose instance announces a new address, because participants keep the old
@@ -350,7 +348,10 @@ impl RoomReconnector {
             .and_then(|before| self.moving.get(before))
             .cloned();
         let is_stale = self.is_stale(state, upstream, address);
-        let Some(proxy) = proxy.filter(|_| is_stale) else {
+        if !is_stale {
+            return;
+        }
+        let Some(proxy) = proxy else {
             return;
         };
 

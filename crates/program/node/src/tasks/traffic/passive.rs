@@ -17,7 +17,7 @@ use twinsite_proxy::{Proxy, Reachability};
 use twinsite_rooms::{NodeConnections, PinEvent, Sessions};
 
 /// Interval at which live tunnels are reported to the session service.
-const LIVE_EVERY: Duration = Duration::from_secs(1);
+const LIVE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two reviews of the unhealthy upstreams.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -28,7 +28,7 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
     let mut silent_sites = SilentSites::default();
     let mut rooms = sessions.subscribe();
     let mut failures = proxy.upstream_failures();
-    let mut live = tokio::time::interval(LIVE_EVERY);
+    let mut live = tokio::time::interval(LIVE_REPORT_INTERVAL);
     let opinions = probes.opinions();
     let mut reviews = tokio::time::interval(REVIEW_INTERVAL);
     reviews.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -92,15 +92,12 @@ pub fn credentials(node: &NodeConfig) -> RedisCredentials {
 /// Returns the connection settings for the managed server at an address.
 pub fn managed(node: &NodeConfig, at: SocketAddr) -> Option<RedisServer> {
     let mut server = RedisServer::new(&format!("redis://{at}"), None).ok()?;
-    (server.credentials, server.dial) = (credentials(node), node.dial.clone());
+    server.credentials = credentials(node);
+    server.dial = node.dial.clone();
+
     let is_configured =
         node.sessions.password_file.is_some() || std::env::var_os(PASSWORD_VARIABLE).is_some();
-    if let Some(file) = node
-        .sessions
-        .default_password_file
-        .clone()
-        .filter(|_| !is_configured)
-    {
+    if !is_configured && let Some(file) = node.sessions.default_password_file.clone() {
         server.credentials.password = SecretSource::File(file);
     }
     Some(server)
@@ -124,17 +121,17 @@ pub fn failure(why: StoreDownReason) -> String {
 /// Inspects and controls the local Redis server, and probes all servers.
 pub(crate) struct LocalRedisDriver {
     config: NodeConfig,
-    here: HostRedisStatus,
+    status: HostRedisStatus,
     admin: Mutex<Option<(SocketAddr, Arc<RedisAdmin>)>>,
     /// The clients for probes, with the time of their last use.
     probes: Mutex<BTreeMap<SocketAddr, (Instant, Arc<RedisAdmin>)>>,
 }
 
 impl LocalRedisDriver {
-    pub(crate) fn new(config: NodeConfig, here: HostRedisStatus) -> Self {
+    pub(crate) fn new(config: NodeConfig, status: HostRedisStatus) -> Self {
         Self {
             config,
-            here,
+            status,
             admin: Mutex::default(),
             probes: Mutex::default(),
         }
@@ -170,27 +167,29 @@ impl LocalRedisDriver {
 impl RedisControl for LocalRedisDriver {
     async fn inspect(&self, at: SocketAddr) -> Option<RedisObservation> {
         let seen = self.admin(at)?.examine().await;
-        let error = seen.as_ref().map_or_else(
-            |why| Some(*why),
-            |seen| seen.partial.then_some(StoreDownReason::Loading),
-        );
-        let before = std::mem::replace(&mut *self.here.error.lock(), error);
-        if let Some(why) = error.filter(|_| error != before) {
+        let error = match &seen {
+            Err(why) => Some(*why),
+            Ok(seen) if seen.partial => Some(StoreDownReason::Loading),
+            Ok(_) => None,
+        };
+        let before = std::mem::replace(&mut *self.status.error.lock(), error);
+        if error != before
+            && let Some(why) = error
+        {
             tracing::warn!(%at, why = %failure(why), "this node cannot use its local Redis");
         }
 
         let seen = seen.ok()?;
-        self.here.version.lock().clone_from(&seen.version);
+        self.status.version.lock().clone_from(&seen.version);
         (!seen.partial).then(|| observation(&seen))
     }
 
     async fn probe(&self, at: SocketAddr) -> Result<RedisPosition, RedisAccessFailure> {
-        match self
+        let client = self
             .probe_client(at)
-            .ok_or(RedisAccessFailure::Connection)?
-            .inspect()
-            .await
-        {
+            .ok_or(RedisAccessFailure::Connection)?;
+
+        match client.inspect().await {
             Ok(RedisServerInfo {
                 incarnation,
                 leads,
@@ -209,7 +208,7 @@ impl RedisControl for LocalRedisDriver {
     }
 
     fn endpoint(&self) -> RedisEndpointStatus {
-        match self.here.endpoint() {
+        match self.status.endpoint() {
             Some(counts) if counts.away_ms > 0 => RedisEndpointStatus::Waiting,
             Some(_) => RedisEndpointStatus::Connected,
             None if self.config.redis.is_some() => RedisEndpointStatus::Silent,
@@ -280,7 +279,7 @@ fn observation(seen: &RedisServerInfo) -> RedisObservation {
 pub(crate) async fn serve_endpoint(
     data: &Path,
     permits: PermitIssuer,
-    here: HostRedisStatus,
+    status: HostRedisStatus,
     stop: CancellationToken,
 ) -> io::Result<()> {
     let path = socket(data);
@@ -303,13 +302,13 @@ pub(crate) async fn serve_endpoint(
         };
 
         let permits = permits.clone();
-        let here = here.clone();
+        let status = status.clone();
         let stop = stop.clone();
         tokio::spawn(
             async move {
                 tracing::info!("Redis endpoint connected");
                 let end = stop
-                    .run_until_cancelled(serve_connection(stream, permits, &here))
+                    .run_until_cancelled(serve_connection(stream, permits, &status))
                     .await;
                 tracing::info!(?end, "Redis endpoint is gone");
             }
@@ -318,17 +317,18 @@ pub(crate) async fn serve_endpoint(
     }
 }
 
+/// Sends each route update to the endpoint, and receives its confirmations and counters.
 async fn serve_connection(
     stream: UnixStream,
     permits: PermitIssuer,
-    here: &HostRedisStatus,
+    status: &HostRedisStatus,
 ) -> io::Result<()> {
     let (read, mut write) = stream.into_split();
     let mut route_update = permits.subscribe();
-    let telling = async {
+    let sending = async {
         loop {
-            let guide = RedisRouteMessage::from(&*route_update.borrow_and_update());
-            let mut line = serde_json::to_vec(&guide)?;
+            let message = RedisRouteMessage::from(&*route_update.borrow_and_update());
+            let mut line = serde_json::to_vec(&message)?;
             line.push(b'\n');
             write.write_all(&line).await?;
             if route_update.changed().await.is_err() {
@@ -337,7 +337,7 @@ async fn serve_connection(
         }
     };
 
-    let hearing = async {
+    let receiving = async {
         let mut read = BufReader::new(read);
         loop {
             let mut line = Vec::new();
@@ -355,13 +355,13 @@ async fn serve_connection(
                 permits.confirm_stopped(upto.into());
             }
             if let Some(counts) = message.counts {
-                here.record_counts(counts);
+                status.record_counts(counts);
             }
         }
     };
 
     tokio::select! {
-        result = telling => result,
-        heard = hearing => heard,
+        result = sending => result,
+        result = receiving => result,
     }
 }

@@ -20,16 +20,16 @@ use twinsite_node_config::config::{CommandLine, InstanceConfig};
 use twinsite_rooms::Sessions;
 
 /// Interval for checking whether a restart is due.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time that an instance must be next in line before its restart. Updates from other nodes take a
 /// moment, and addresses may move back.
-const SETTLED: Duration = Duration::from_secs(10);
+const RESTART_DELAY: Duration = Duration::from_secs(10);
 /// Time after which an instance that no node has restarted is skipped in favour of the next one.
-const TURN_MAX: Duration = Duration::from_mins(3);
+const TURN_TIMEOUT: Duration = Duration::from_mins(3);
 /// Timeout for the restart command, and for the instance to respond afterwards.
 const RESTART_TIMEOUT: Duration = Duration::from_mins(1);
 /// Pause after a failed restart.
-const AFTER_FAILURE: Duration = Duration::from_mins(1);
+const RETRY_DELAY: Duration = Duration::from_mins(1);
 
 /// Maximum size of the file with an instance's start address, in bytes.
 const STARTED_BYTES_MAX: usize = 4_096;
@@ -103,17 +103,19 @@ impl InstanceRestarter {
             return stop.cancelled().await;
         }
 
-        let mut looks = interval(LOOK_EVERY);
-        let mut turn: Option<(UpstreamName, Instant)> = None;
+        let mut ticks = interval(CHECK_INTERVAL);
 
+        // The instance that is next in line at this site, and since when.
+        let mut turn: Option<(UpstreamName, Instant)> = None;
         let mut passed_over = BTreeSet::new();
-        while stop.run_until_cancelled(looks.tick()).await.is_some() {
-            let Some(wrong) = stop.run_until_cancelled(self.outdated_instances()).await else {
+
+        while stop.run_until_cancelled(ticks.tick()).await.is_some() {
+            let Some(outdated) = stop.run_until_cancelled(self.outdated_instances()).await else {
                 return;
             };
 
             record_success();
-            let next = self.next(&self.raft.state(), &wrong, &passed_over);
+            let next = self.next(&self.raft.state(), &outdated, &passed_over);
             if turn.as_ref().map(|(upstream, _)| upstream) != next.as_ref() {
                 turn = next.map(|upstream| (upstream, Instant::now()));
                 if turn.is_none() {
@@ -126,18 +128,22 @@ impl InstanceRestarter {
                 continue;
             };
 
+            // Another host's instance is restarted by its own node, which may be down.
             let mine = self
                 .instances
                 .iter()
                 .find(|instance| instance.upstream == *upstream);
             let Some(instance) = mine else {
-                if since.elapsed() > TURN_MAX {
+                if since.elapsed() > TURN_TIMEOUT {
                     passed_over.insert(upstream.clone());
                 }
                 continue;
             };
 
-            let Some(address) = wrong.get(upstream).filter(|_| since.elapsed() >= SETTLED) else {
+            if since.elapsed() < RESTART_DELAY {
+                continue;
+            }
+            let Some(address) = outdated.get(upstream) else {
                 continue;
             };
 
@@ -164,11 +170,7 @@ impl InstanceRestarter {
                 .increment(1);
             if let Err(error) = done {
                 tracing::error!(%upstream, %error, "meeting instance restart failed");
-                if stop
-                    .run_until_cancelled(sleep(AFTER_FAILURE))
-                    .await
-                    .is_none()
-                {
+                if stop.run_until_cancelled(sleep(RETRY_DELAY)).await.is_none() {
                     return;
                 }
             }
@@ -180,21 +182,23 @@ impl InstanceRestarter {
     /// correct one. Also reports each instance's address to the endpoint, because the instance
     /// cannot.
     async fn outdated_instances(&self) -> BTreeMap<UpstreamName, String> {
-        let mut wrong = BTreeMap::new();
+        let mut outdated = BTreeMap::new();
         for instance in &self.instances {
             let Some(wanted) = self.endpoint.published(&instance.upstream) else {
                 continue;
             };
             let started = instance.start_address(&wanted).await;
             self.endpoint
-                .record_report(&instance.upstream, started.clone(), 10 * LOOK_EVERY);
+                .record_report(&instance.upstream, started.clone(), 10 * CHECK_INTERVAL);
             if started != wanted {
-                wrong.insert(instance.upstream.clone(), wanted);
+                outdated.insert(instance.upstream.clone(), wanted);
             }
         }
-        wrong
+        outdated
     }
 
+    /// Returns the instance of this site that must restart next, on whichever host. `mine` has the
+    /// outdated instances of this host.
     fn next(
         &self,
         state: &State,
@@ -249,7 +253,7 @@ impl InstanceRestarter {
     /// Completes when the instance accepts connections.
     async fn wait_until_listening(&self, upstream: &UpstreamName) {
         loop {
-            sleep(LOOK_EVERY / 2).await;
+            sleep(CHECK_INTERVAL / 2).await;
             let state = self.raft.state();
             let Some(upstream) = state.spec.as_ref().and_then(|spec| spec.upstream(upstream))
             else {

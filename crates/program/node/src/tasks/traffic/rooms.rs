@@ -26,9 +26,9 @@ use twinsite_rooms::{
 
 /// Maximum messages in flight to one peer, enough for all pins of a full cache. Excess messages are
 /// dropped; pins still in use are resent at the next refresh.
-const SPREADING_MAX: usize = 512;
+const IN_FLIGHT_MAX: usize = 512;
 /// Timeout for one message to one node.
-const SPREAD_TIMEOUT: Duration = Duration::from_millis(500);
+const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Creates the store that the specification names.
 pub(crate) fn store(
@@ -100,7 +100,7 @@ impl Proposer for LogProposer {
 
             let result = self
                 .peers
-                .propose_session(leader, &proposal, SPREAD_TIMEOUT)
+                .propose_session(leader, &proposal, CALL_TIMEOUT)
                 .await;
             result.map_err(|_| PinProposalError::NoLeader)
         })
@@ -115,7 +115,7 @@ impl Proposer for LogProposer {
 pub(crate) struct GrpcPeerGossip {
     peers: PeerClient,
     /// One limit per node, so that a silent node cannot starve the others.
-    room_for: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
+    slots: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
 }
 
 impl GrpcPeerGossip {
@@ -123,21 +123,21 @@ impl GrpcPeerGossip {
     pub(crate) fn new(peers: PeerClient) -> Self {
         Self {
             peers,
-            room_for: Mutex::default(),
+            slots: Mutex::default(),
         }
     }
 }
 
 /// Acquires an in-flight slot for each of these nodes. Skips the nodes that have none left.
 fn acquire_slots(
-    room_for: &mut BTreeMap<NodeId, Arc<Semaphore>>,
+    slots: &mut BTreeMap<NodeId, Arc<Semaphore>>,
     nodes: &[NodeId],
 ) -> Vec<(NodeId, OwnedSemaphorePermit)> {
-    room_for.retain(|node, _| nodes.contains(node));
+    slots.retain(|node, _| nodes.contains(node));
     let mut place = |node: NodeId| {
-        let room = room_for
+        let room = slots
             .entry(node)
-            .or_insert_with(|| Arc::new(Semaphore::new(SPREADING_MAX)));
+            .or_insert_with(|| Arc::new(Semaphore::new(IN_FLIGHT_MAX)));
         Some((node, Arc::clone(room).try_acquire_owned().ok()?))
     };
     nodes.iter().filter_map(|node| place(*node)).collect()
@@ -155,7 +155,7 @@ async fn gather_answers<E>(
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(Some(pin)) if all.pin.as_ref().is_none_or(|best| pin.outranks(best)) => {
-                all.pin = Some(pin)
+                all.pin = Some(pin);
             }
             Ok(_) => {}
             Err(_) => all.complete = false,
@@ -167,14 +167,14 @@ async fn gather_answers<E>(
 impl PeerGossip for GrpcPeerGossip {
     fn broadcast(&self, gossip: Gossip) {
         let gossip = Arc::new(gossip);
-        let mut room_for = self.room_for.lock();
-        for (node, place) in acquire_slots(&mut room_for, &self.peers.others()) {
+        let mut slots = self.slots.lock();
+        for (node, place) in acquire_slots(&mut slots, &self.peers.others()) {
             let peers = self.peers.clone();
             let gossip = Arc::clone(&gossip);
             tokio::spawn(
                 async move {
                     // resent while the room is in use
-                    drop(peers.send_gossip(node, &gossip, SPREAD_TIMEOUT).await);
+                    drop(peers.send_gossip(node, &gossip, CALL_TIMEOUT).await);
                     drop(place);
                 }
                 .boxed(),
@@ -219,7 +219,7 @@ impl RoomDirectory for ProxyRooms {
         let search = self.runtime.spawn(async move {
             let mut calls: FuturesUnordered<_> = heard
                 .into_iter()
-                .map(|node| peers.find_upstream(node, key, SPREAD_TIMEOUT))
+                .map(|node| peers.find_upstream(node, key, CALL_TIMEOUT))
                 .collect();
             loop {
                 if let Ok(Some(upstream)) = calls.next().await? {
@@ -326,16 +326,16 @@ mod tests {
     fn a_silent_node_takes_no_slots_from_the_others() {
         let silent = NodeId(1);
         let healthy = NodeId(2);
-        let mut room_for = BTreeMap::new();
+        let mut slots = BTreeMap::new();
         let mut held = Vec::new();
-        for _ in 0..=SPREADING_MAX {
-            let reached = acquire_slots(&mut room_for, &[silent, healthy]);
+        for _ in 0..=IN_FLIGHT_MAX {
+            let reached = acquire_slots(&mut slots, &[silent, healthy]);
             assert!(reached.iter().any(|(node, _)| *node == healthy));
             held.extend(reached.into_iter().filter(|(node, _)| *node == silent));
         }
-        assert_eq!(held.len(), SPREADING_MAX, "bounded for each");
+        assert_eq!(held.len(), IN_FLIGHT_MAX, "bounded for each");
         assert!(
-            acquire_slots(&mut room_for, &[healthy]).len() == 1 && room_for.len() == 1,
+            acquire_slots(&mut slots, &[healthy]).len() == 1 && slots.len() == 1,
             "a removed node is forgotten"
         );
     }

@@ -19,8 +19,12 @@ pub(super) struct SilentSites(BTreeSet<NodeId>);
 impl SilentSites {
     pub(super) fn review(&mut self, shared: &NodeShared) {
         let before = std::mem::replace(&mut self.0, shared.node.reachable_nodes());
+        if before == self.0 {
+            return;
+        }
+
         let state = shared.node.raft.state();
-        let Some(spec) = state.spec.as_ref().filter(|_| before != self.0) else {
+        let Some(spec) = &state.spec else {
             return;
         };
 

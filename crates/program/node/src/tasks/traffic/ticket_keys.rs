@@ -10,9 +10,9 @@ use twinsite_model::state::ticket_keys;
 use twinsite_model::{Command, Effect, Format, Proposal, State, TicketSecret, WallTime};
 
 /// Interval for checking whether a rotation is due.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Rotates the key whenever it is due,. Never returns.
+/// Rotates the key whenever it is due. Never returns.
 pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>) {
     let Context {
         raft,
@@ -21,11 +21,11 @@ pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>) {
     } = &*shared.node;
 
     let credentials = &shared.credentials;
-    let mut looks = tokio::time::interval(LOOK_EVERY);
+    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
 
     loop {
         record_success();
-        looks.tick().await;
+        ticks.tick().await;
         if !raft.status().borrow().is_leader {
             continue;
         }
@@ -64,7 +64,7 @@ pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>) {
             Ok(Ok(Effect::Done)) => tracing::info!("session ticket key rotated"),
             Ok(Ok(_)) => tracing::debug!("session ticket key needed no rotation"),
             Ok(Err(refusal)) => {
-                tracing::warn!(%refusal, "session ticket key rotation was rejected")
+                tracing::warn!(%refusal, "session ticket key rotation was rejected");
             }
             Err(error) => {
                 tracing::debug!(%error, "session ticket key rotation failed; retrying");

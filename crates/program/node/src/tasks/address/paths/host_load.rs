@@ -46,22 +46,27 @@ impl HostLoad {
     }
 
     fn record(&mut self, now: Counters, speed: impl Fn(&str) -> Option<u32>) {
-        self.is_busy = self.last.as_ref().is_some_and(|last| {
-            let seconds = (now.at - last.at).as_secs_f64();
-            let is_congested = |(name, bytes): (&String, &[u64; 2])| {
-                let pairs = bytes.iter().zip(last.bytes.get(name).unwrap_or(bytes));
-                let most = pairs
-                    .map(|(now, last)| now.saturating_sub(*last))
-                    .max()
-                    .unwrap_or_default();
-                let megabits = most as f64 / MEGABIT / seconds;
-                megabits >= 1.0
-                    && megabits >= LINK_SHARE_MIN * f64::from(speed(name).unwrap_or(SPEED_DEFAULT))
-            };
-            now.bytes.iter().any(is_congested)
-                || now.processor.saturating_sub(last.processor).as_secs_f64()
-                    >= CORE_SHARE_MIN * seconds
-        });
+        let Some(last) = &self.last else {
+            self.is_busy = false;
+            self.last = Some(now);
+            return;
+        };
+
+        let seconds = (now.at - last.at).as_secs_f64();
+        let is_congested = |(name, bytes): (&String, &[u64; 2])| {
+            let pairs = bytes.iter().zip(last.bytes.get(name).unwrap_or(bytes));
+            let most = pairs
+                .map(|(now, last)| now.saturating_sub(*last))
+                .max()
+                .unwrap_or_default();
+            let megabits = most as f64 / MEGABIT / seconds;
+            megabits >= 1.0
+                && megabits >= LINK_SHARE_MIN * f64::from(speed(name).unwrap_or(SPEED_DEFAULT))
+        };
+        let processor_time = now.processor.saturating_sub(last.processor);
+        let is_core_busy = processor_time.as_secs_f64() >= CORE_SHARE_MIN * seconds;
+
+        self.is_busy = now.bytes.iter().any(is_congested) || is_core_busy;
         self.last = Some(now);
     }
 
@@ -137,7 +142,9 @@ mod tests {
 
         #[test]
         fn fuzz_interface_table(bytes in twinsite_fuzz::mutated(vec![table(1, 2).into_bytes()])) {
-            proptest::prop_assert!(!interface_bytes(&String::from_utf8_lossy(&bytes)).contains_key("lo"));
+            proptest::prop_assert!(
+                !interface_bytes(&String::from_utf8_lossy(&bytes)).contains_key("lo")
+            );
         }
     }
 }

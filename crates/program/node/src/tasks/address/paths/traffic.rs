@@ -54,10 +54,8 @@ impl TrafficMeter {
             self.previous = None;
             return;
         }
-        if self
-            .previous
-            .as_ref()
-            .is_some_and(|(at, _)| now < *at + self.pause)
+        if let Some((read_at, _)) = &self.previous
+            && now < *read_at + self.pause
         {
             return;
         }
@@ -81,6 +79,7 @@ impl TrafficMeter {
         self.pause = PAUSE_MIN.max(processor_time().saturating_sub(before) * PAUSE_FACTOR);
     }
 
+    /// Notes the ports with new acknowledgements. Those came at some time after the former reading.
     fn record(&mut self, now: Instant, counts: Counts) {
         if let Some((since, before)) = &self.previous {
             let grown = counts

@@ -12,17 +12,16 @@ impl HostRelay {
     /// Returns the tunnels that must close if the selected addresses move.
     pub(crate) fn stranded_tunnels(&self, moves: impl Fn(IpAddr) -> bool) -> Vec<RoomTunnel> {
         let spec = self.spec.load();
-        let Some(plan) = spec
-            .media
-            .forward
-            .then(|| MediaPlan::of(&spec).ok())
-            .flatten()
-        else {
+        if !spec.media.forward {
+            return Vec::new();
+        }
+        let Ok(plan) = MediaPlan::of(&spec) else {
             return Vec::new();
         };
 
         let mut checks = self.relay.ice_checks(boot_now());
         checks.retain(|check| moves(check.flow.address));
+
         let mut by_upstream = BTreeMap::<_, Vec<_>>::new();
         for tunnel in self.proxy.room_tunnels() {
             by_upstream
@@ -32,8 +31,12 @@ impl HostRelay {
         }
 
         let stranded = by_upstream.into_iter().filter_map(|(upstream, tunnels)| {
-            spec.site(&spec.upstream(&upstream)?.site)
-                .filter(|site| site.announce == AnnounceMode::Floating)?;
+            // Only the media of a site that announces a floating IP depends on the move.
+            let site = spec.site(&spec.upstream(&upstream)?.site)?;
+            if site.announce != AnnounceMode::Floating {
+                return None;
+            }
+
             let ports = plan.ports(&upstream)?.all();
             let clients = CallClients::of(
                 checks

@@ -18,9 +18,9 @@ impl ClientConnections for HostRelay {
 
     fn set_draining(&self, ip: &FloatingIpName, is_draining: bool) {
         if is_draining {
-            self.proxy.drain_floating(ip)
+            self.proxy.drain_floating(ip);
         } else {
-            self.proxy.undrain_floating(ip)
+            self.proxy.undrain_floating(ip);
         }
     }
 

@@ -35,12 +35,17 @@ impl HostKernel {
         if let Some(device) = self.device.get() {
             return Ok(device);
         }
+
+        // Another thread may open the device while this one waits for the lock.
         let _opening = self.opening.lock();
         let _entered = self.runtime.enter();
-        let device = self.device.get().map_or_else(
-            || RelayDevice::open().map(|new| self.device.get_or_init(|| new)),
-            Ok,
-        )?;
+        let device = match self.device.get() {
+            Some(device) => device,
+            None => {
+                let new = RelayDevice::open()?;
+                self.device.get_or_init(|| new)
+            }
+        };
         self.opened.notify_one();
         Ok(device)
     }
@@ -48,10 +53,11 @@ impl HostKernel {
     /// Passes the device's packets to the relay.
     pub(super) async fn read_packets(self: Arc<Self>, relay: Relay) {
         self.opened.notified().await;
-        let (Some(device), mut buffer) = (self.device.get(), vec![0; usize::from(u16::MAX)]) else {
+        let Some(device) = self.device.get() else {
             return;
         };
 
+        let mut buffer = vec![0; usize::from(u16::MAX)];
         loop {
             match device.receive(&mut buffer).await {
                 Ok(length) => relay.dispatch(&buffer[..length], boot_now()),
@@ -70,7 +76,9 @@ impl RelayKernel for HostKernel {
     }
 
     fn release(&self) {
-        self.device.get().into_iter().for_each(RelayDevice::release);
+        if let Some(device) = self.device.get() {
+            device.release();
+        }
     }
 
     fn divert(&self, flows: &[Flow], is_diverted: bool) -> io::Result<()> {
@@ -80,10 +88,9 @@ impl RelayKernel for HostKernel {
     }
 
     fn deliver(&self, packet: &[u8]) {
-        self.device
-            .get()
-            .into_iter()
-            .for_each(|device| device.deliver(packet));
+        if let Some(device) = self.device.get() {
+            device.deliver(packet);
+        }
     }
 
     fn diverted_packets(&self) -> u64 {

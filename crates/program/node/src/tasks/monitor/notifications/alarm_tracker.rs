@@ -93,7 +93,8 @@ impl AlarmTracker {
             self.copy = self.open_alarms();
             self.records.clear();
         }
-        (self.leading, self.copy_term) = (term.map(|term| (term, now)), None);
+        self.leading = term.map(|term| (term, now));
+        self.copy_term = None;
         if let Some(term) = term {
             let copy = std::mem::take(&mut self.copy);
             self.exchange(term, copy);
@@ -131,8 +132,8 @@ impl AlarmTracker {
                 && !active.contains_key(*subject)
                 && (record.observed.is_some() || now < record.changed + 2 * absence)
         });
-
         let ending: BTreeSet<_> = ending.map(|(_, record)| record.name.clone()).collect();
+
         let mut messages = Vec::new();
         for (subject, record) in &mut self.records {
             let alarm = active.get(subject);
@@ -152,6 +153,7 @@ impl AlarmTracker {
             messages.extend(message.map(|message| (subject.clone(), message)));
         }
 
+        // A closed record stays for a while, so that a return of its alarm counts as flapping.
         self.records
             .retain(|_, record| record.is_open() || now < record.changed + FLAPPING_WINDOW);
         messages
@@ -176,14 +178,15 @@ impl AlarmTracker {
     /// Returns the alarms to hand to the leader of this term; `None` until the end of this node's
     /// own term is set.
     pub(super) fn handover(&self, term: u64) -> Option<Vec<OpenAlarm>> {
-        let is_known = self.copy_term == Some(term);
-        self.leading.is_none().then(|| {
-            if is_known {
-                Vec::new()
-            } else {
-                self.copy.clone()
-            }
-        })
+        if self.leading.is_some() {
+            return None;
+        }
+
+        // A copy from this term's leader has nothing that it lacks.
+        if self.copy_term == Some(term) {
+            return Some(Vec::new());
+        }
+        Some(self.copy.clone())
     }
 
     /// Takes over a follower's alarms, and returns all open ones. `None` unless this node leads in
@@ -212,7 +215,8 @@ impl AlarmTracker {
     /// Stores the response of the leader of this term.
     pub(super) fn store_copy(&mut self, term: u64, alarms: Vec<OpenAlarm>) {
         if self.leading.is_none() {
-            (self.copy, self.copy_term) = (alarms, Some(term));
+            self.copy = alarms;
+            self.copy_term = Some(term);
         }
     }
 
@@ -248,11 +252,13 @@ impl AlarmRecord {
 
     fn observe(&mut self, title: Option<&String>, now: BootTime) {
         if self.observed.as_ref() != title {
-            (self.observed, self.changed) = (title.cloned(), now);
+            self.observed = title.cloned();
+            self.changed = now;
             self.changes = self.changes.saturating_add(1);
         }
     }
 
+    /// Returns the message that is due for an active alarm, if any, and records it as sent.
     fn while_active(&mut self, alarm: &Notification, now: BootTime) -> Option<Notification> {
         let earlier = || self.sent.iter().filter(|(_, title)| *title == alarm.title);
         let may_update = self
@@ -266,6 +272,7 @@ impl AlarmRecord {
             >= 2;
 
         let next = match self.last {
+            // No other message covers the alarm any more, so people must get its own.
             LastMessage::Raised | LastMessage::Flapping
                 if self.part_of.is_some() && alarm.part_of.is_none() =>
             {
@@ -284,7 +291,7 @@ impl AlarmRecord {
         // People who know of an alarm also get its updates and its end.
         let is_known = self.part_of.is_none()
             && matches!(self.last, LastMessage::Raised | LastMessage::Flapping);
-        self.part_of = alarm.part_of.filter(|_| !is_known);
+        self.part_of = if is_known { None } else { alarm.part_of };
 
         let mut message = alarm.clone().part_of(self.part_of);
         if next == LastMessage::Flapping {
@@ -300,10 +307,13 @@ impl AlarmRecord {
             self.sent.pop_front();
         }
         self.sent.push_back((now, alarm.title.clone()));
-        (self.last, self.title, self.changes) = (next, alarm.title.clone(), 0);
+        self.last = next;
+        self.title.clone_from(&alarm.title);
+        self.changes = 0;
         Some(message)
     }
 
+    /// Returns the message about the alarm's end, once it has been absent for long enough.
     fn while_absent(&mut self, absence: Duration, now: BootTime) -> Option<Notification> {
         let wait = match self.last {
             LastMessage::Over { .. } => return None,

@@ -49,7 +49,8 @@ impl HeldMoves {
         };
         let is_due = |(node, since, _): &mut (NodeId, BootTime, _)| {
             let has_no_alarm = hosts.is_announced || hosts.heard.contains(node);
-            lead(node).is_some() || now >= *since + if has_no_alarm { HOLD_MIN } else { HOLD_MAX }
+            let hold = if has_no_alarm { HOLD_MIN } else { HOLD_MAX };
+            lead(node).is_some() || now >= *since + hold
         };
 
         let mut messages = Vec::new();
@@ -60,9 +61,14 @@ impl HeldMoves {
                 continue;
             };
 
-            let lead = lead(&node).filter(|_| !hosts.is_announced);
-            if let Some(whole) =
-                lead.and_then(|lead| active.get_mut(&notification_text::subject(lead)))
+            // A message that people have already got cannot cover this move.
+            let lead = if hosts.is_announced {
+                None
+            } else {
+                lead(&node)
+            };
+            if let Some(lead) = lead
+                && let Some(whole) = active.get_mut(&notification_text::subject(lead))
             {
                 whole.text += &format!("\n{}.", message.title);
             }

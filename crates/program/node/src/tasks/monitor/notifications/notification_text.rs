@@ -100,26 +100,25 @@ pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notificati
             reason,
             rules,
             unfit,
-        } => Some(Notification::new(
-            NotificationUrgency::Alarm,
-            "blocked-failover",
-            format!(
-                "{ip} should move, but the move is blocked: {}",
-                reason.as_str()
-            ),
-            ["Users may have no service until it moves."]
-                .into_iter()
-                .chain(
-                    rules
-                        .iter()
-                        .filter(|rule| !rule.satisfied && !rule.overridden)
-                        .map(|rule| &*rule.detail),
-                )
-                .chain(unfit.iter().map(String::as_str))
-                .map(|line| format!("{line}\n"))
-                .chain(["`twinsite explain` shows what can be done.".to_owned()])
-                .collect::<String>(),
-        )),
+        } => {
+            let failed = rules
+                .iter()
+                .filter(|rule| !rule.satisfied && !rule.overridden);
+            let mut lines = vec!["Users may have no service until it moves."];
+            lines.extend(failed.map(|rule| &*rule.detail));
+            lines.extend(unfit.iter().map(String::as_str));
+            lines.push("`twinsite explain` shows what can be done.");
+
+            Some(Notification::new(
+                NotificationUrgency::Alarm,
+                "blocked-failover",
+                format!(
+                    "{ip} should move, but the move is blocked: {}",
+                    reason.as_str()
+                ),
+                lines.join("\n"),
+            ))
+        }
         Notice::AlarmRaised(alarm) => Some(raised(alarm, name)),
         Notice::AlarmCleared(alarm) => {
             Some(cleared(alarm.as_str(), &describe_alarm(alarm, name).0))
@@ -199,18 +198,17 @@ pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<N
         .as_ref()
         .map_or_else(|| "no node".to_owned(), |owner| name(owner.node));
 
-    let outage = state
+    let outage = match state
         .outage_of(operation)
         .map(|outage| outage_to_pb(&outage))
-        .filter(|it| it.length_ms(0) > 0);
-    let outage = outage.map(|it| {
-        format!(
-            ", after an outage of {}",
-            outage_length(it.length_ms(0), it.at_least)
-        )
-    });
+    {
+        Some(outage) if outage.length_ms(0) > 0 => {
+            let length = outage_length(outage.length_ms(0), outage.at_least);
+            format!(", after an outage of {length}")
+        }
+        _ => String::new(),
+    };
 
-    let outage = outage.unwrap_or_default();
     match outcome {
         Outcome::Verified if is_automatic(operation.kind, operation.reason) => {
             Some(Notification::new(

@@ -18,18 +18,15 @@ pub fn of_alarms(
 ) -> BTreeMap<String, Notification> {
     let message = |alarm: &Alarm| {
         let alone = notification_text::raised(alarm, &|node| state.node_name(node));
-        let Some((summary, problem)) = summary.and_then(|summary| {
-            Some((
-                summary,
-                summary
-                    .problems
-                    .iter()
-                    .find(|problem| problem.conditions.contains(alarm))?,
-            ))
-        }) else {
+        let Some(summary) = summary else {
+            return alone;
+        };
+        let mut problems = summary.problems.iter();
+        let Some(problem) = problems.find(|problem| problem.conditions.contains(alarm)) else {
             return alone;
         };
 
+        // The leading alarm describes the whole problem, and covers the others.
         match problem.lead.as_ref().or(problem.conditions.first()) {
             Some(lead) if lead != alarm => alone.part_of(Some(lead.as_str())),
             _ => of_problem(

@@ -37,6 +37,8 @@ impl QuorumAlarm {
         }
     }
 
+    /// Returns the message that is due, if any.
+    ///
     /// `loss` is `None` while there is a quorum. `had_quorum`: this process has known one before.
     pub(super) fn next(
         &mut self,
@@ -69,10 +71,13 @@ impl QuorumAlarm {
             Some((at, title)) => *title != alarm.title && now >= *at + UPDATE_INTERVAL,
             None => had_quorum || now >= self.started + START_DELAY,
         };
-        is_due.then(|| {
-            self.is_update = self.sent.replace((now, alarm.title.clone())).is_some();
-            QuorumMessage::Send(alarm)
-        })
+        if !is_due {
+            return None;
+        }
+
+        self.is_update = self.sent.is_some();
+        self.sent = Some((now, alarm.title.clone()));
+        Some(QuorumMessage::Send(alarm))
     }
 }
 

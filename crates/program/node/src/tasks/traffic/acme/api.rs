@@ -29,6 +29,7 @@ fn ordered(state: &State) -> Result<BTreeSet<HostNames>, ApiError> {
 }
 
 impl NodeBackend {
+    /// Lists the certificates from files and from ACME, each with the serving nodes that lack it.
     pub(in crate::tasks) async fn list_server_certificates(
         &self,
         state: &State,
@@ -47,6 +48,7 @@ impl NodeBackend {
         };
 
         let files = spec.certificates.iter().map(|file| {
+            // Each host has its own copy of the file, so the earliest expiry counts.
             let copies = statuses
                 .values()
                 .filter_map(|status| status.files.get(file.name.as_str()));
@@ -70,7 +72,11 @@ impl NodeBackend {
             let record = state.managed_certificate(hosts);
             let current = record.current.as_ref();
 
-            let acme = spec.acme.as_ref().filter(|_| ordered.contains(hosts));
+            let acme = if ordered.contains(hosts) {
+                spec.acme.as_ref()
+            } else {
+                None
+            };
             v1::ServerCertificate {
                 hosts: hosts.to_vec(),
                 source: current
@@ -112,6 +118,7 @@ impl NodeBackend {
         }
     }
 
+    /// Requests new certificates for these hosts, or all of them if no host is named.
     pub(in crate::tasks) async fn request_renewal(
         &self,
         caller: &str,
@@ -140,6 +147,7 @@ impl NodeBackend {
         .await
     }
 
+    /// Takes over an existing certificate for host names that the cluster manages.
     pub(in crate::tasks) async fn import(
         &self,
         caller: &str,
@@ -167,6 +175,7 @@ impl NodeBackend {
             return Err(invalid(Refusal::UnknownCertificate(hosts).to_string()));
         }
 
+        // The command has no private key, so the nodes must get it before the commit.
         if !mutation.dry_run {
             let shared = keys::share(&self.shared, &key).await;
             shared.map_err(|error| ApiError::new(ErrorReason::Unavailable, error))?;

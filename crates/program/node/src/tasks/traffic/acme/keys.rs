@@ -94,20 +94,20 @@ pub(super) async fn find(shared: &NodeShared, id: &KeyId, wait: Duration) -> Opt
 pub(super) async fn replicate(shared: Arc<NodeShared>) {
     let Some(store) = &shared.keys else { return };
     let mut verified = BTreeSet::new();
-
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
+
     loop {
         record_success();
         sleep(CHECK_INTERVAL).await;
         for id in shared.node.raft.state().acme.keys() {
             if !verified.contains(id) && find(&shared, id, Duration::ZERO).await.is_some() {
-                let stored = id.clone();
-                verified.extend(
-                    on_store(store, move |store| Ok(store.get(&stored).map(|_| stored)))
-                        .await
-                        .ok()
-                        .flatten(),
-                );
+                // `find` also returns a key that it could not store.
+                let wanted = id.clone();
+                let is_stored =
+                    on_store(store, move |store| Ok(store.get(&wanted).is_some())).await;
+                if is_stored == Ok(true) {
+                    verified.insert(id.clone());
+                }
             }
         }
 
@@ -123,7 +123,8 @@ pub(super) async fn replicate(shared: Arc<NodeShared>) {
                 Ok(())
             });
             drop(sweep.await);
-            (verified, next_sweep) = (BTreeSet::new(), Instant::now() + SWEEP_INTERVAL);
+            verified = BTreeSet::new();
+            next_sweep = Instant::now() + SWEEP_INTERVAL;
         }
     }
 }

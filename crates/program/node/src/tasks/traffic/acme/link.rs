@@ -51,6 +51,8 @@ pub(super) async fn statuses(shared: &NodeShared) -> BTreeMap<NodeId, Certificat
 }
 
 impl NodeLink {
+    /// Waits until every floating IP has an owner that serves the challenges of this revision.
+    /// After the timeout, one such address is enough.
     async fn wait_for_owners(&self, revision: Revision) -> Result<(), String> {
         let deadline = Instant::now() + OWNERS_TIMEOUT;
         loop {
@@ -80,14 +82,16 @@ impl NodeLink {
 
             if Instant::now() >= deadline {
                 // The host names may point to one of the addresses that are served.
-                return match waiting.first().filter(|_| ready.is_empty()) {
-                    Some(ip) => Err(format!(
+                if ready.is_empty()
+                    && let Some(ip) = waiting.first()
+                {
+                    return Err(format!(
                         "no node serves floating IP `{}` for the validation: see `twinsite \
                          explain`",
                         ip.name
-                    )),
-                    None => Ok(()),
-                };
+                    ));
+                }
+                return Ok(());
             }
             sleep(OWNERS_INTERVAL).await;
         }

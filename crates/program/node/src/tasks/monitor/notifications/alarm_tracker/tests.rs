@@ -50,13 +50,16 @@ impl Cluster {
         if after_crash {
             self.nodes[self.leader] = AlarmTracker::default();
         }
-        (self.leader, self.term, self.elected, self.waiting) =
-            (node, self.term + 1, self.now, None);
+        self.leader = node;
+        self.term += 1;
+        self.elected = self.now;
+        self.waiting = None;
     }
 
     fn run(&mut self, alarm: Option<&'static str>, seconds: u64) {
         if self.alarm != alarm {
-            (self.alarm, self.changed) = (alarm, self.now);
+            self.alarm = alarm;
+            self.changed = self.now;
         }
         for _ in 0..seconds / TICK {
             self.tick();
@@ -73,7 +76,8 @@ impl Cluster {
             node.set_term((index == leader).then_some(term), now);
         }
 
-        let active = active(self.alarm.filter(|_| now >= self.elected + BLIND));
+        let has_evidence = now >= self.elected + BLIND;
+        let active = active(if has_evidence { self.alarm } else { None });
         for (_, message) in self.nodes[leader].compare(&active, LEASE, now) {
             assert_eq!(
                 message.urgency == NotificationUrgency::Over,

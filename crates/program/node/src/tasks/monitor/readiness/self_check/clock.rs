@@ -13,7 +13,7 @@ use twinsite_model::WallTime;
 const OFFSET_MAX: Duration = Duration::from_secs(30);
 /// Time after a step in which a voter's last reading may still be from before its own step. Such a
 /// reading would make renewed certificates look too new, and no further reading could then arrive.
-const STEP_SETTLES: Duration = Duration::from_secs(5);
+const STEP_SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Result of the comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,17 +51,16 @@ pub(super) struct StepDetector {
 }
 
 impl StepDetector {
-    /// Whether the clock has made a step within [`STEP_SETTLES`].
+    /// Whether the clock has made a step within [`STEP_SETTLE_TIME`].
     fn has_stepped(&mut self, now: WallTime) -> bool {
-        if self
-            .last
-            .replace(now)
-            .is_some_and(|last| now.since(last).max(last.since(now)) > OFFSET_MAX)
+        let last = self.last.replace(now);
+        if let Some(last) = last
+            && now.since(last).max(last.since(now)) > OFFSET_MAX
         {
             self.stepped_at = Some(now);
         }
         self.stepped_at
-            .is_some_and(|at| now.since(at) < STEP_SETTLES)
+            .is_some_and(|at| now.since(at) < STEP_SETTLE_TIME)
     }
 }
 

@@ -46,6 +46,7 @@ impl DiskCheck {
         })
     }
 
+    /// Starts the thread that repeats `write`, and records the duration and the error of each call.
     fn start_with(
         directory: &Path,
         interval: Duration,
@@ -60,6 +61,8 @@ impl DiskCheck {
             loop {
                 let start = Instant::now();
                 progress().writing_since = Some(start);
+
+                // A lack of descriptors is no fault of the disk, and has its own check.
                 let error = write().err().filter(|error| !is_exhaustion(error));
                 *progress() = Progress {
                     writing_since: None,

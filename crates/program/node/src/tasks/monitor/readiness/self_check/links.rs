@@ -83,7 +83,7 @@ fn describe(errors: &[(&str, TlsProbeError)], has_quorum: bool) -> Option<String
 
     let out_of_time =
         names(|error| matches!(error, OursOutOfTime | TheirsBeginsLater | TheirsHasEnded));
-    if let Some(names) = out_of_time.filter(|_| !has_quorum) {
+    if !has_quorum && let Some(names) = out_of_time {
         return Some(format!(
             "no connection to {names}, because a certificate is not valid by one host's clock: \
              compare the clocks (`timedatectl`); if they are right, renew the certificates"
