@@ -267,8 +267,6 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
 
     let mut registration = context.incarnations.register(incarnation);
     let mut watched = registration.inherit().await;
-    watched.alive(boot_now());
-    watched.reconnected();
 
     // Once recorded, the process is known to any later guardian and may acquire addresses.
     let is_new = !context.record.has(incarnation);
@@ -294,8 +292,14 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
         ));
     }
 
-    reader.acknowledge()?;
-    tracing::info!(%incarnation, "a node is guarded");
+    // The process may have given up this connection. Its earlier watch has ended, so this watch
+    // must continue with the inherited deadlines even then.
+    if reader.acknowledge().is_ok() {
+        watched.alive(boot_now());
+        watched.reconnected();
+        tracing::info!(%incarnation, "a node is guarded");
+    }
+
     Watch {
         incarnation,
         registration,

@@ -3,7 +3,7 @@
 
 use super::*;
 use parking_lot::Mutex;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -70,7 +70,7 @@ fn child_that_holds() {
 
         let (lease, slack) = match mode {
             "lasting" => (Duration::from_hours(1), SLACK),
-            "long" | "again" => (LONG_LEASE, LONG_SLACK),
+            "long" | "again" | "abandons" => (LONG_LEASE, LONG_SLACK),
             _ => (LEASE, SLACK),
         };
         let until = boot_now() + lease;
@@ -91,6 +91,21 @@ fn child_that_holds() {
                     let line =
                         connected(|| GuardianClient::dial(Path::new(data), Incarnation(7))).await;
                     let _new = line.begin(held).unwrap();
+                    println!("hangs");
+                    std::thread::sleep(Duration::from_secs(60));
+                    return;
+                }
+                "abandons" => {
+                    // The process connects again, but hangs before it takes the acknowledgement.
+                    drop(client);
+                    let path = socket_path(Path::new(data));
+                    let mut stream = std::os::unix::net::UnixStream::connect(path).unwrap();
+                    stream.shutdown(std::net::Shutdown::Read).unwrap();
+                    let hello = protocol::Frame::Hello {
+                        incarnation: Incarnation(7),
+                    };
+                    stream.write_all(&protocol::encode(&hello)).unwrap();
+
                     println!("hangs");
                     std::thread::sleep(Duration::from_secs(60));
                     return;
@@ -361,12 +376,17 @@ async fn a_restarted_guardian_reports_a_missed_exit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_connection_inherits_the_held_addresses() {
+    is_killed_after_reconnecting("127.44.7.7:8180", "again").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_abandoned_connection_does_not_end_the_watch() {
+    is_killed_after_reconnecting("127.44.7.17:8180", "abandons").await;
+}
+
+async fn is_killed_after_reconnecting(address: &str, mode: &str) {
     let guarded = GuardianFixture::start().await;
-    let mut holder = HolderProcess::start(
-        guarded.data.path(),
-        "127.44.7.7:8180".parse().unwrap(),
-        "again",
-    );
+    let mut holder = HolderProcess::start(guarded.data.path(), address.parse().unwrap(), mode);
     holder.expect_line("hangs");
 
     let (ended, at) = guarded.ended(SOON).await;
