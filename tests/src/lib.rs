@@ -10,6 +10,7 @@ mod lab_support;
 mod lone;
 mod machine;
 mod managed_redis;
+mod ordinary_user;
 mod persistent_lab;
 mod probe;
 mod scripts;
@@ -20,6 +21,7 @@ pub use lab_support::{in_namespace, lab_is_possible, lab_namespaces, metric};
 pub use lone::LoneNode;
 pub use machine::DebianContainer;
 pub use managed_redis::{REDIS_COMMAND_TIMEOUT, RedisClient, admitted};
+pub use ordinary_user::OrdinaryUser;
 pub use persistent_lab::PersistentLab;
 pub use probe::{http_get, http_ok, retry, wait_until};
 pub use scripts::installed_scripts;
@@ -379,7 +381,7 @@ impl TestCluster {
     /// Starts every process that the test has ended.
     ///
     /// # Panics
-    /// If a process cannot be started, or has exited by itself.
+    /// If a process cannot be started, or has exited unexpectedly.
     pub fn start_missing(&mut self) {
         self.assert_no_unordered_exit();
         for process in self.cluster.processes() {
@@ -433,7 +435,7 @@ impl TestCluster {
     /// Kills all processes, and waits for them.
     ///
     /// # Panics
-    /// If a process has exited by itself.
+    /// If a process has exited unexpectedly.
     pub async fn stop(mut self) {
         let all = self.cluster.processes();
         self.cluster

@@ -36,9 +36,12 @@ impl Demo {
     }
 
     fn as_typed(arguments: &[&str], log_filter: &str) -> Self {
-        let temporary = tempfile::tempdir().unwrap();
         let mut command = Command::new(program());
         command.args(arguments);
+        Self::spawn(command, tempfile::tempdir().unwrap(), log_filter)
+    }
+
+    fn spawn(mut command: Command, temporary: tempfile::TempDir, log_filter: &str) -> Self {
         command
             .env("TMPDIR", temporary.path())
             .env_remove("TWINSITE_CLIENT");
@@ -611,64 +614,53 @@ fn listening_in(block: u8) -> usize {
 mod sample {
     use super::*;
 
-    #[test]
-    fn the_commands_of_the_readme_work_as_typed() {
-        let lines = twinsite_tests::shell_lines(include_str!("../../../README.md"));
-        let aliases: toml::Table = include_str!("../../../.cargo/config.toml").parse().unwrap();
+    /// A demo and a drill together need both cores of a small machine.
+    mod alone {
+        use super::*;
 
-        // Expands the aliases that run the program.
-        let arguments = |line: &str| {
-            let line = line.strip_prefix("cargo ")?;
-            let (alias, rest) = line.split_once(' ').unwrap_or((line, ""));
-            let expanded = format!("{} {rest}", aliases["alias"].get(alias)?.as_str().unwrap());
-            Some(
-                expanded
-                    .split_once("--features testing -- ")?
-                    .1
-                    .trim()
-                    .to_owned(),
-            )
-        };
+        /// Returns the program's arguments for each line of the README that runs the program
+        /// through an alias of cargo.
+        fn readme_commands() -> Vec<String> {
+            let lines = twinsite_tests::shell_lines(include_str!("../../../README.md"));
+            let aliases: toml::Table = include_str!("../../../.cargo/config.toml").parse().unwrap();
 
-        let commands: Vec<_> = lines.filter_map(arguments).collect();
-        let mut commands = commands.iter().map(String::as_str);
-        let demo = Demo::with(
-            &commands.next().unwrap().split(' ').collect::<Vec<_>>(),
-            "info",
-        );
-
-        let run_line = |line: &str, temporary: &Path| {
-            let mut command = Command::new(program());
-            command
-                .args(line.split(' '))
-                .env("TMPDIR", temporary)
-                .env("TWINSITE_REPORTS", temporary);
-            command.env_remove("TWINSITE_CLIENT");
-            twinsite_tests::run_command(command)
-        };
-        let (drills, queries): (Vec<_>, Vec<_>) =
-            commands.partition(|line| line.starts_with("drill run"));
-        assert!(!drills.is_empty() && !queries.is_empty());
-
-        for line in queries {
-            assert_ne!(
-                run_line(line, demo.temporary.path()).assert_success().out,
-                "",
-                "{line}"
-            );
+            let arguments = |line: &str| {
+                let line = line.strip_prefix("cargo ")?;
+                let (alias, rest) = line.split_once(' ').unwrap_or((line, ""));
+                let expanded = format!("{} {rest}", aliases["alias"].get(alias)?.as_str().unwrap());
+                Some(
+                    expanded
+                        .split_once("--features testing -- ")?
+                        .1
+                        .trim()
+                        .to_owned(),
+                )
+            };
+            lines.filter_map(arguments).collect()
         }
 
-        assert_eq!(demo.owner_site(), "sbg");
-        drop(demo);
-        let temporary = tempfile::tempdir().unwrap();
-        for line in drills {
-            assert_drill_holds(
-                &run_line(
-                    &format!("{line} --json --profile {}", profile()),
-                    temporary.path(),
-                )
-                .json(),
-            );
+        #[test]
+        fn the_commands_of_the_readme_work_without_root() {
+            let commands = readme_commands();
+            assert!(commands.iter().any(|line| line.starts_with("drill run")));
+
+            let temporary = tempfile::tempdir().unwrap();
+            let user = twinsite_tests::OrdinaryUser::in_folder(temporary.path()).unwrap();
+            let command = |line: &str| user.command(&line.split(' ').collect::<Vec<_>>());
+            let run_line = |line: &str| twinsite_tests::run_command(command(line));
+            let demo = Demo::spawn(command(&commands[0]), temporary, "info");
+
+            for line in &commands[1..] {
+                if line.starts_with("drill run") {
+                    assert_drill_holds(&run_line(&format!("{line} --json")).json());
+                } else {
+                    assert_ne!(run_line(line).assert_success().out, "", "{line}");
+                }
+            }
+
+            // The drill has neither disturbed the demo, nor taken its place as the default cluster.
+            assert_eq!(demo.owner_site(), "sbg");
+            run_line("explain").assert_success();
         }
     }
 

@@ -3,8 +3,6 @@
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -483,7 +481,7 @@ fn ctrl_c_aborts_cleanly_and_a_second_one_exits() {
     let reports = Reports::new();
     let scenario = slow_scenario(reports.path(), "");
     let interrupt = |running: &DrillProcess| {
-        kill_process(Pid::from_child(&running.child), Signal::INT).unwrap()
+        kill_process(Pid::from_child(&running.child), Signal::INT).unwrap();
     };
     let mut running = reports.begin(&[scenario.to_str().unwrap(), "--no-lab", "--embedded"]);
     running.wait_for("kill -9");
@@ -516,23 +514,9 @@ mod alone {
     #[test]
     fn without_root_the_error_gives_the_remedy() {
         let folder = tempfile::tempdir().unwrap();
-        let own = folder.path().join("twinsite");
-        fs::copy(program(), &own).unwrap();
-        for path in [folder.path(), &own] {
-            fs::set_permissions(path, fs::Permissions::from_mode(0o777)).unwrap();
-        }
-
+        let user = twinsite_tests::OrdinaryUser::in_folder(folder.path()).unwrap();
         let without_root = |arguments: &[&str]| {
-            let mut command = Command::new(&own);
-            command
-                .args(["drill", "run"])
-                .args(arguments)
-                .current_dir("/")
-                .env("TWINSITE_REPORTS", folder.path());
-            if rustix::process::geteuid().is_root() {
-                command.uid(65_534).gid(65_534);
-            }
-            run_command(command)
+            run_command(user.command(&[&["drill", "run"], arguments].concat()))
         };
 
         without_root(&["host-cut"]).assert_one_line(&[

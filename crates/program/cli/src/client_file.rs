@@ -156,6 +156,29 @@ fn is_mine(path: &Path) -> bool {
         && fs::metadata(path).is_ok_and(|found| found.uid() == user)
 }
 
+/// Returns the client file of the demo that commands find by default, if there is one.
+pub fn current_demo() -> Option<PathBuf> {
+    let link = demo_path();
+    if !is_mine(&link) {
+        return None;
+    }
+    fs::read_link(link).ok()
+}
+
+/// Whether a demo runs on loopback addresses. A killed demo leaves its files, so this also connects
+/// to its API.
+pub fn is_demo_running() -> bool {
+    const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(100);
+
+    let Some(file) = current_demo().and_then(|path| ClientFile::read(&path).ok()) else {
+        return false;
+    };
+    file.endpoints
+        .iter()
+        .filter(|endpoint| endpoint.ip().is_loopback())
+        .any(|endpoint| std::net::TcpStream::connect_timeout(endpoint, CONNECT_TIMEOUT).is_ok())
+}
+
 /// Makes this demo the default cluster for commands. The newest demo wins.
 pub fn point_demo_at(file: &Path) -> Result<(), CliError> {
     let link = demo_path();

@@ -3,7 +3,7 @@
 use crate::client_file::{self, ClientFile};
 use crate::error::CliError;
 use crate::progress::ProgressLine;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -80,6 +80,17 @@ pub fn profile(wanted: Option<Profile>, scenario: Option<&Scenario>) -> Profile 
     wanted.or(of_scenario).unwrap_or(Profile::Lan)
 }
 
+/// Whether this machine can run two clusters with the timings `lan`, such as a demo and a drill.
+///
+/// The heartbeats of one such cluster take about one processor. Only root can give them priority
+/// over other work.
+pub fn has_room_for_two_clusters() -> bool {
+    const PROCESSORS_MIN: usize = 4;
+
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    processors >= PROCESSORS_MIN || rustix::process::geteuid().is_root()
+}
+
 /// Creates a lab for a cluster of this shape and moves this thread into its client namespace. Only
 /// threads started later inherit the namespace, so call this before creating a runtime.
 pub fn enter_lab(shape: &ClusterShape) -> Result<Arc<LabNetwork>, CliError> {
@@ -105,6 +116,37 @@ pub struct LocalCluster {
     pub api: DrillApi,
     /// The settings of that client.
     pub file: ClientFile,
+    default_cluster: DefaultCluster,
+}
+
+/// Makes a cluster the default for commands. When dropped, it restores the former default, such as
+/// the demo beside a drill.
+struct DefaultCluster {
+    own: PathBuf,
+    former: Option<PathBuf>,
+}
+
+impl DefaultCluster {
+    fn set(own: PathBuf) -> Result<Self, CliError> {
+        let former = client_file::current_demo().filter(|former| *former != own);
+        client_file::point_demo_at(&own)?;
+        Ok(Self { own, former })
+    }
+}
+
+impl Drop for DefaultCluster {
+    fn drop(&mut self) {
+        client_file::forget_demo(&self.own);
+
+        let has_newer_default = client_file::current_demo().is_some();
+        if !has_newer_default
+            && let Some(former) = &self.former
+            && former.exists()
+        {
+            // Without the link, commands still reach that cluster with `--client`.
+            client_file::point_demo_at(former).ok();
+        }
+    }
 }
 
 impl LocalCluster {
@@ -115,15 +157,20 @@ impl LocalCluster {
             |at: process::StartupProgress| progress.starting(at.stage, at.done, at.of);
         let cluster = Cluster::start(options, &mut on_progress).await?;
         let file = write_client_file(cluster.directory(), cluster.layout(), namespace)?;
-        client_file::point_demo_at(&cluster.directory().join(CLIENT_FILE))?;
+        let default_cluster = DefaultCluster::set(cluster.directory().join(CLIENT_FILE))?;
         let api = DrillApi::local(client_file::client(&file)?, &cluster.layout().spec());
         wait_until_healthy(&api).await?;
-        Ok(Self { cluster, api, file })
+        Ok(Self {
+            cluster,
+            api,
+            file,
+            default_cluster,
+        })
     }
 
     /// Stops the cluster gracefully.
     pub async fn stop(self) {
-        client_file::forget_demo(&self.cluster.directory().join(CLIENT_FILE));
+        drop(self.default_cluster);
         self.cluster.stop().await;
     }
 }

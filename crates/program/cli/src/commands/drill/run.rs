@@ -145,7 +145,7 @@ pub(super) fn run_plan(
         store: plan.store,
         launcher: plan.launcher,
         directory: cluster.keep.clone().or_else(|| folder.map(Path::to_owned)),
-        profile: local_cluster::profile(cluster.profile.map(Profile::from), Some(scenario)),
+        profile: choose_profile(cluster, scenario),
         shape,
         lab: lab.clone(),
     };
@@ -174,6 +174,26 @@ pub(super) fn run_plan(
     print(&report, outcome.json)?;
     reports.print_location();
     Ok(report.verdict.into())
+}
+
+/// Returns the timings of the drill's cluster. Prints a notice if a running demo forces slower
+/// timings than the default.
+fn choose_profile(cluster: &ClusterArguments, scenario: &Scenario) -> Profile {
+    let requested = cluster.profile.map(Profile::from);
+    let is_unspecified = requested.is_none() && scenario.topology.profile.is_none();
+
+    if is_unspecified
+        && !local_cluster::has_room_for_two_clusters()
+        && crate::client_file::is_demo_running()
+    {
+        anstream::eprintln!(
+            "a demo shares this machine's few processors, so the drill uses the slower timings \
+             `wan`; `--profile lan` prevents that"
+        );
+        return Profile::Wan;
+    }
+
+    local_cluster::profile(requested, Some(scenario))
 }
 
 /// Creates the temporary folder for the cluster's files, in memory if there is room and `TMPDIR` is

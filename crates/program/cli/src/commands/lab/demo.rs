@@ -101,7 +101,10 @@ async fn run_cluster(
         shape: shape(arguments, scenario.as_ref()),
         lab,
     };
-    if may_slow_down(arguments) && is_machine_busy() {
+    if may_slow_down(arguments) && !local_cluster::has_room_for_two_clusters() {
+        anstream::eprintln!("this machine has few processors, {SLOWER}");
+        options.profile = Profile::Wan;
+    } else if may_slow_down(arguments) && is_machine_busy() {
         anstream::eprintln!("this machine is busy, {SLOWER}");
         options.profile = Profile::Wan;
     }
@@ -144,8 +147,15 @@ async fn run_cluster(
     };
     let welcome = introduction(&local.cluster, &as_client, &console.url());
     let file = local.file.clone();
+    let running = run_or_follow(
+        arguments,
+        scenario.as_ref(),
+        &mut local,
+        &progress,
+        &welcome,
+    );
     let outcome = tokio::select! {
-        outcome = run_or_follow(arguments, scenario.as_ref(), &mut local, &progress, &welcome) => outcome,
+        outcome = running => outcome,
         error = console::serve(console, &file) => Err(error),
         () = interrupts.next() => Ok(Exit::Done),
     };
@@ -237,12 +247,13 @@ async fn follow(
     progress.end();
     output::line(welcome)?;
 
+    let lost = || CliError::Unreachable("lost the connection to the cluster's API".to_owned());
     let mut restarts = tokio::time::interval(RESTART_INTERVAL);
     loop {
         tokio::select! {
             change = changes.recv() => {
-                let lost = || CliError::Unreachable("lost the connection to the cluster's API".to_owned());
-                output::line(&crate::commands::inspect::events::line(&names, &change.ok_or_else(lost)?))?;
+                let change = change.ok_or_else(lost)?;
+                output::line(&crate::commands::inspect::events::line(&names, &change))?;
             }
             _ = restarts.tick() => {
                 for process in cluster.tend()? {
