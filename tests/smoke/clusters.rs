@@ -125,7 +125,7 @@ fn the_other_site_takes_over_from_a_lost_host() {
         let (owner, standby) = owner_and_standby(lab);
         wait_until_served_by(lab, &owner);
 
-        // Without the guardian nobody reports the loss, so the standby must wait for the lease.
+        // No guardian reports the loss, so the standby must wait for the lease.
         let host = [
             ProcessName::Guardian(owner.clone()),
             ProcessName::Node(owner),

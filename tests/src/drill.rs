@@ -89,8 +89,8 @@ pub fn assert_drill_holds(report: &Value) {
     }
 }
 
-/// Returns whether a process has exited by itself. After a forced recovery, the old generation must
-/// refuse to run.
+/// Returns whether a process has exited unexpectedly. After a forced recovery, the old generation
+/// must refuse to run.
 fn has_unexpected_exit(timeline: &[String]) -> bool {
     let recovery = timeline
         .iter()

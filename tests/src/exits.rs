@@ -4,9 +4,9 @@
 use std::fs;
 use std::path::Path;
 
-/// What a guardian logs when it kills its node.
+/// The log message of a guardian that kills its node.
 const GUARDIAN_KILL: &str = "killing it";
-/// What a process logs when it crashes.
+/// The log messages of a crash.
 const CRASHES: [&str; 3] = ["panicked at", "essential task ended", "fatal runtime error"];
 /// The start of the last line of a process that exits with an error.
 const FATAL_ERROR: &str = "twinsite: ";

@@ -395,7 +395,7 @@ fn meetings_survive_redis_outages_upgrades_and_short_freezes() {
             let sessions = service.sessions();
             service
                 .survives("instance frozen for 5 s", async |service| {
-                    service.freeze_instance()
+                    service.freeze_instance();
                 })
                 .await;
             assert_eq!(

@@ -28,7 +28,10 @@ fn start(is_ipv6: bool, is_routed: bool, sockets: usize) -> Option<Fixture> {
 }
 
 fn start_without_clients(is_ipv6: bool, is_routed: bool) -> Option<Fixture> {
-    require("nft").filter(|_| lab_is_possible())?;
+    require("nft")?;
+    if !lab_is_possible() {
+        return None;
+    }
     Some(Fixture::start(is_ipv6, is_routed)).inspect(|fixture| fixture.switch_to("gra-1"))
 }
 
@@ -182,7 +185,7 @@ fn requests_that_begin_during_a_move_are_answered() {
         ["sbg-1", "gra-1"]
             .repeat(5)
             .into_iter()
-            .for_each(|node| fixture.switch_to(node))
+            .for_each(|node| fixture.switch_to(node));
     };
 
     let outcomes = [Delay::Handshake, Delay::Response].map(|delay| {

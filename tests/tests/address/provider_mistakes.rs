@@ -84,12 +84,11 @@ fn apply(lab: &PersistentLab, provider: ProviderKind, servers: &str) {
     spec.floating_ips.truncate(1);
 
     let mut ip = spec.floating_ips[0].clone();
-    (ip.name, ip.address, ip.ports) = (
-        "routed".parse().unwrap(),
-        "198.51.100.7".parse().unwrap(),
-        vec![8080],
-    );
-    (ip.provider, ip.interface) = (provider, Some("lo".to_owned().try_into().unwrap()));
+    ip.name = "routed".parse().unwrap();
+    ip.address = "198.51.100.7".parse().unwrap();
+    ip.ports = vec![8080];
+    ip.provider = provider;
+    ip.interface = Some("lo".to_owned().try_into().unwrap());
     spec.floating_ips.push(ip);
     lab.apply(&spec);
 }

@@ -135,8 +135,8 @@ impl Environment {
                 .parse()
                 .unwrap();
             let address = format!("{ip}:{}", if port == 80 { HTTP_PORT } else { port });
-            (server["listen"], server["automatic_https"]) =
-                (json!([address]), json!({ "disable": true }));
+            server["listen"] = json!([address]);
+            server["automatic_https"] = json!({ "disable": true });
             addresses.push(address);
         }
 

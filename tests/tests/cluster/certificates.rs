@@ -211,11 +211,13 @@ impl FakeClockCluster {
 impl Drop for FakeClockCluster {
     #[allow(clippy::print_stdout, reason = "the logs explain a failed test")]
     fn drop(&mut self) {
-        for (name, _) in self.processes.iter().filter(|_| std::thread::panicking()) {
-            println!(
-                "--- {name}\n{}",
-                exits::last_lines(&self.path(&format!("{name}.log")))
-            );
+        if std::thread::panicking() {
+            for (name, _) in &self.processes {
+                println!(
+                    "--- {name}\n{}",
+                    exits::last_lines(&self.path(&format!("{name}.log")))
+                );
+            }
         }
 
         for (_, process) in &mut self.processes {

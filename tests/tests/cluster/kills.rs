@@ -154,27 +154,32 @@ fn victims(lab: &TestCluster, all: bool, random: &mut fastrand::Rng) -> Vec<Proc
 /// and effects of a kill.
 fn lasting(state: &v1::State) -> v1::State {
     let mut lasting = state.clone();
-    (lasting.revision, lasting.wall_ms) = (0, 0);
+    lasting.revision = 0;
+    lasting.wall_ms = 0;
     for node in &mut lasting.nodes {
-        (node.incarnation, node.since_ms) = (String::new(), 0);
+        node.incarnation = String::new();
+        node.since_ms = 0;
         node.version.clear();
     }
 
     for upstream in &mut lasting.upstreams {
-        (
-            upstream.verdict,
-            upstream.since_ms,
-            upstream.announced_since_ms,
-        ) = (0, 0, 0);
+        upstream.verdict = 0;
+        upstream.since_ms = 0;
+        upstream.announced_since_ms = 0;
         upstream.evidence.clear();
-        (upstream.evidence_age_ms, upstream.invalid_announcement) = (None, None);
+        upstream.evidence_age_ms = None;
+        upstream.invalid_announcement = None;
         upstream.announced_ip.clear();
         upstream.expected_ip.clear();
-        (upstream.announced_token, upstream.revision) = (None, 0);
+        upstream.announced_token = None;
+        upstream.revision = 0;
     }
 
     for ip in &mut lasting.floating_ips {
-        (ip.owner, ip.operation, ip.availability, ip.revision) = (None, None, None, 0);
+        ip.owner = None;
+        ip.operation = None;
+        ip.availability = None;
+        ip.revision = 0;
     }
     lasting.automatic_failovers_ms.clear();
     lasting.history.clear();

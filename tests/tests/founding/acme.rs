@@ -434,7 +434,7 @@ fn changes_between_files_import_and_acme_fail_no_request() {
     });
     lab.edit(|_| automatic.clone());
     lab.authority.stop_at(Step::AfterOrder, || {
-        drop(lab.run("apply meet/cluster.toml"))
+        drop(lab.run("apply meet/cluster.toml"));
     });
     wait_for(&own);
     lab.authority.release(true);

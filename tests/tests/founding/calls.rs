@@ -51,7 +51,10 @@ impl Call {
     ) -> Option<Self> {
         let program = require(program)?;
         let scripts = installed_scripts("media")?;
-        require_file(scripts.join("mediasoup-worker").to_str()?).filter(|_| are_possible())?;
+        require_file(scripts.join("mediasoup-worker").to_str()?)?;
+        if !are_possible() {
+            return None;
+        }
         let sites = TwoSites::new(|spec| {
             spec.sites
                 .iter_mut()

@@ -104,8 +104,8 @@ fn a_tightened_firewall_keeps_the_standby() {
         return;
     };
 
-    let rules = "iifname != eth1 accept; ct state established,related accept; ip daddr 203.0.113.10 tcp \
-         dport 80 accept; drop";
+    let rules = "iifname != eth1 accept; ct state established,related accept; ip daddr \
+         203.0.113.10 tcp dport 80 accept; drop";
     for host in [GRA, SBG] {
         situation.sites.filter(host, "input", rules);
     }
@@ -158,8 +158,8 @@ fn a_rate_limit_causes_one_move_at_most() {
     };
 
     let _client = situation.resident();
-    let limit = "tcp dport 80 tcp flags syn meter each { ip saddr limit rate over 60/minute burst 20 \
-         packets } counter drop";
+    let limit = "tcp dport 80 tcp flags syn meter each { ip saddr limit rate over 60/minute \
+         burst 20 packets } counter drop";
     for host in [GRA, SBG] {
         situation.sites.filter(host, "input", limit);
     }

@@ -31,7 +31,7 @@ impl TwoSites {
                 listener
                     .incoming()
                     .flatten()
-                    .for_each(|stream| drop(spawn(|| serve(stream))))
+                    .for_each(|stream| drop(spawn(|| serve(stream))));
             });
         }
         self.start();

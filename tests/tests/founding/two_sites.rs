@@ -91,7 +91,9 @@ impl TwoSites {
                 ),
             );
             // The former owner learns of a new route from the others, and so later than they do.
-            if let Some(provider) = this.1.as_ref().filter(|_| *host == WITNESS) {
+            if *host == WITNESS
+                && let Some(provider) = this.1.as_ref()
+            {
                 provider.add_to(&this.0.of(host).join("etc/twinsite/node.toml"));
             }
         }
@@ -215,10 +217,8 @@ impl TwoSites {
 /// network.
 pub(super) fn use_provider(spec: &mut ClusterSpec) {
     let ip = &mut spec.floating_ips[0];
-    (ip.provider, ip.interface) = (
-        ProviderKind::Exec,
-        Some("lo".to_owned().try_into().unwrap()),
-    );
+    ip.provider = ProviderKind::Exec;
+    ip.interface = Some("lo".to_owned().try_into().unwrap());
     for (node, number) in spec
         .nodes
         .iter_mut()

@@ -65,9 +65,9 @@ key = "credentials/node.key"
 "#;
 
 /// Starts the demo, waits until it serves, moves its address, and ends it.
-const DEMO: &str = "twinsite demo --profile wan > /tmp/demo.log & until grep --silent 'All healthy' \
-     /tmp/demo.log; do kill -0 $! || exit 1; sleep 0.1; done; twinsite switchover --to sbg; \
-     moved=$?; kill $!; wait; exit $moved";
+const DEMO: &str = "twinsite demo --profile wan > /tmp/demo.log & until grep --silent 'All \
+     healthy' /tmp/demo.log; do kill -0 $! || exit 1; sleep 0.1; done; twinsite switchover --to \
+     sbg; moved=$?; kill $!; wait; exit $moved";
 
 const SERVICES: [&str; 2] = ["twinsite-guardian", "twinsite-node"];
 /// The service for clusters with a managed Redis.
@@ -75,8 +75,8 @@ const REDIS_ENDPOINT: &str = "twinsite-redis-endpoint";
 /// Limit for `systemd-analyze security`, in tenths.
 const EXPOSURE_MAX: &str = "30";
 /// Lists all files, except those recreated at each boot.
-const FILES: &str = "find / -xdev \\( -path /proc -o -path /run -o -path /tmp -o -path /mnt -o -path /sys -o \
-     -path /dev -o -path /var/log/journal \\) -prune -o -print | sort";
+const FILES: &str = "find / -xdev \\( -path /proc -o -path /run -o -path /tmp -o -path /mnt -o \
+     -path /sys -o -path /dev -o -path /var/log/journal \\) -prune -o -print | sort";
 
 /// Packages the program under test, once per test run, and copies the package to a folder.
 pub(crate) fn pack(to: &Path) -> PathBuf {
@@ -174,9 +174,8 @@ fn the_package_installs_runs_upgrades_and_purges_cleanly() {
 
 #[test]
 fn the_image_runs_the_demo() {
-    let Some(root) = DebianContainer::root()
-        .filter(|_| Command::new("buildah").arg("--version").output().is_ok())
-    else {
+    let buildah = Command::new("buildah").arg("--version").output();
+    let (Some(root), Ok(_)) = (DebianContainer::root(), buildah) else {
         return skip(
             "it needs buildah and a Debian root; `cargo xtask accept packages` provides both, \
              as root",

@@ -46,7 +46,7 @@ async fn a_bad_change_is_undone_and_a_good_one_outlasts_a_dead_node() {
     );
 
     let good = changed(&lab, |spec| {
-        spec.health.interval.0 += Duration::from_millis(100)
+        spec.health.interval.0 += Duration::from_millis(100);
     });
     lab.ask(&["apply", &good, "--yes", "--trial", "8s", "--no-wait"])
         .assert_success();

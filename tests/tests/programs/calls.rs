@@ -159,7 +159,11 @@ fn a_dry_run_changes_nothing(api: &JsonClient<'_>) {
     viewer.ok(PAUSE, json!({ "mutation": mutation }));
     viewer.ok(
         DRAIN,
-        json!({ "mutation": mutation, "upstream": before["upstreams"][0]["name"], "draining": true }),
+        json!({
+            "mutation": mutation,
+            "upstream": before["upstreams"][0]["name"],
+            "draining": true,
+        }),
     );
 
     let leader = api.ok("ClusterService/GetState", json!({}))["health"]["leader"].take();

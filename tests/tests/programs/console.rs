@@ -88,7 +88,15 @@ mod sample {
                 .map(|node| (node.name.to_string(), pid(&node.name)))
                 .collect();
             let shown_within = time_limit(Duration::from_millis(500));
-            let setup = json!({ "program": program(), "chromium": chromium, "folder": folder, "floating": lab.cluster.layout().floating, "pids": pids, "pictures": packages.join("pictures"), "failoverShownWithinMs": shown_within.as_millis() });
+            let setup = json!({
+                "program": program(),
+                "chromium": chromium,
+                "folder": folder,
+                "floating": lab.cluster.layout().floating,
+                "pids": pids,
+                "pictures": packages.join("pictures"),
+                "failoverShownWithinMs": shown_within.as_millis(),
+            });
             let mut node = Command::new("node");
             node.arg(packages.join("console.mjs"))
                 .arg(setup.to_string());

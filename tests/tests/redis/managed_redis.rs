@@ -161,9 +161,9 @@ impl Clients {
                 }
             };
             if found {
-                kept.push(write)
+                kept.push(write);
             } else {
-                lost.push(write)
+                lost.push(write);
             }
         }
 

@@ -314,7 +314,7 @@ fn an_invalid_announcement_is_shown_verbatim() {
         site.files.write(
             "page.json",
             &serde_json::json!({ "announcedIp": text }).to_string(),
-        )
+        );
     };
     announce(&floating);
     site.until("the address is recorded", || site.recorded(&floating));

@@ -443,8 +443,13 @@ mod alone {
         let grown = node.memory("VmHWM") - before;
         let ms = |time: Duration| time.as_secs_f64() * 1e3;
         let numbers = json!({
-            "seconds": seconds, "clients": all.len(), "served": good, "told": rejected, "grown_kb": grown,
-            "served_ms": [ms(good_50), ms(good_99)], "told_ms": [ms(rejected_50), ms(rejected_99)],
+            "seconds": seconds,
+            "clients": all.len(),
+            "served": good,
+            "told": rejected,
+            "grown_kb": grown,
+            "served_ms": [ms(good_50), ms(good_99)],
+            "told_ms": [ms(rejected_50), ms(rejected_99)],
         });
         note(&numbers);
         assert!(

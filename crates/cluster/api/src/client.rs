@@ -203,7 +203,8 @@ impl Client {
     /// without a quorum. `None` if the address is not among the endpoints.
     pub fn local(&self, address: SocketAddr) -> Option<Self> {
         let local = |inner: &mut Inner| {
-            (inner.only, inner.consistency) = (Some(address), Consistency::Local)
+            inner.only = Some(address);
+            inner.consistency = Consistency::Local;
         };
         self.knows(address).then(|| self.derived(local))
     }

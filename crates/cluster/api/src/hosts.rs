@@ -2,6 +2,7 @@
 
 use crate::v1;
 use std::collections::{BTreeMap, BTreeSet};
+use twinsite_model::released_text;
 use twinsite_model::spec::{NodeSpec, RouteSpec, UpstreamSpec};
 use twinsite_model::{ClusterSpec, NodeId, State, Verdict};
 
@@ -126,9 +127,12 @@ fn failure<'c>(
         .iter()
         .filter_map(|check| Some((check.node_name.as_str(), result(check)?)))
         .collect();
-    let (_, error) = results
-        .first()
-        .filter(|_| results.iter().all(|(_, error)| !error.is_empty()))?;
+    let has_success = results.iter().any(|(_, error)| error.is_empty());
+    if has_success {
+        return None;
+    }
+
+    let (_, error) = results.first()?;
     let nodes: Vec<_> = results.iter().map(|(node, _)| *node).collect();
     Some(format!("from {}: {error}", nodes.join(", ")))
 }
@@ -140,8 +144,15 @@ pub(crate) fn failed_probes(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> V
         .iter()
         .filter_map(|UpstreamSpec { name, address, .. }| {
             let failure = failure(checks, |check| check.upstream_probes.get(name.as_str()))?;
+
             // A replica responds, and says that it is not the primary.
-            if wanted.may_be_replica(name) && failure.contains(": sick, ") {
+            let mut errors = checks
+                .iter()
+                .filter_map(|check| check.upstream_probes.get(name.as_str()));
+            let has_responded = errors
+                .next()
+                .is_some_and(|error| released_text::is_negative_response(error));
+            if wanted.may_be_replica(name) && has_responded {
                 return None;
             }
             Some(format!(

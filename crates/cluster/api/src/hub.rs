@@ -226,7 +226,8 @@ impl WatchSubscription {
 
             // Skips changes that the backlog already held, or that precede the starting revision.
             if item.revision > self.after {
-                (self.after, self.generation) = (item.revision, item.generation);
+                self.after = item.revision;
+                self.generation = item.generation;
                 return Some(Ok(item));
             }
         }

@@ -86,11 +86,11 @@ pub(crate) fn assess(checks: &[v1::HostCheck]) -> Vec<v1::ProfileAssessment> {
         }
     };
 
-    Profile::ALL
-        .into_iter()
-        .filter(|_| round_trip.is_some() || delay.is_some())
-        .map(of)
-        .collect()
+    if round_trip.is_none() && delay.is_none() {
+        return Vec::new();
+    }
+
+    Profile::ALL.into_iter().map(of).collect()
 }
 
 /// Returns the refusal of a shorter heartbeat with which no node could lead.

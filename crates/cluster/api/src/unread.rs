@@ -73,8 +73,8 @@ impl UnreadBytes {
             .is_some_and(|own| *own >= CALLER_BYTES_MAX)
             || all.values().sum::<usize>() >= NODE_BYTES_MAX
         {
-            let problem = "too many responses are unread at this node: read or cancel your open calls, \
-                 and retry";
+            let problem = "too many responses are unread at this node: read or cancel your open \
+                 calls, and retry";
             return Err(ApiError::new(ErrorReason::Busy, problem));
         }
 

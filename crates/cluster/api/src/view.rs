@@ -2,6 +2,7 @@
 //! show these facts.
 
 use crate::{convert, v1};
+use twinsite_model::released_text::{self, NodeFaultSubject};
 
 /// One node's own view. Only the leader has explanations and connections.
 #[derive(Debug, Clone, Default)]
@@ -190,11 +191,11 @@ impl<'a> ClusterView<'a> {
 
         // A problem about upstreams has the error of a probe, and a node's own line only refers to
         // that.
-        let is_about_upstreams = reason.contains("`twinsite upstream list`");
+        let is_about_upstreams = NodeFaultSubject::of(reason) == NodeFaultSubject::Upstreams;
         let is_known = known.any(|text| {
             text.rsplit_once(": ")
                 .is_some_and(|(_, end)| reason.ends_with(end))
-                || (is_about_upstreams && text.starts_with("No upstream is healthy"))
+                || (is_about_upstreams && released_text::is_about_all_upstreams(text))
         });
         if is_known { head } else { line }
     }

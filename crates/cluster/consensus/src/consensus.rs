@@ -124,8 +124,14 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let machine = StateMachine::new(Arc::clone(&published), Arc::clone(&disk), seen, reads)?;
         let network = Network::<RT, T>::new(Arc::clone(&local), transport);
         // A node without members asks the nodes with which it would found the cluster.
-        let plan = options.founding.iter().filter(|_| members.is_empty());
-        let planned = plan.flat_map(|plan| plan.voters.iter().chain(&plan.others));
+        let plan = if members.is_empty() {
+            options.founding.as_slice()
+        } else {
+            &[]
+        };
+        let planned = plan
+            .iter()
+            .flat_map(|plan| plan.voters.iter().chain(&plan.others));
         let planned: Vec<_> = planned
             .map(|(node, address)| (node.0, Address(address.clone())))
             .collect();
@@ -191,12 +197,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         // Twice the lease. A peer that has not responded by then counts as down and is checked on
         // later contact.
         let timeout = 2 * self.options().timing.election_max;
-        let greetings = join_all(
-            peers
-                .iter()
-                .filter(|_| !founds)
-                .map(|peer| peer.handshake(timeout)),
-        );
+        let greeted = if founds { &[] } else { &peers[..] };
+        let greetings = join_all(greeted.iter().map(|peer| peer.handshake(timeout)));
         join(RT::sleep(self.options().start_delay), greetings).await;
 
         let mut ready = self.shared.ready.subscribe();
@@ -206,7 +208,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             self.raft().run();
             self.shared.started.send_replace(true);
             self.refresh_status();
-            if let Some(plan) = self.options().founding.as_ref().filter(|_| founds) {
+            if founds && let Some(plan) = self.options().founding.as_ref() {
                 RT::select2(self.stopped(), self.found(plan, &peers)).await;
             }
         }

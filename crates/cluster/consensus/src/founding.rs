@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 use std::collections::BTreeMap;
-use twinsite_model::{DisabledRule, DisabledRules, NodeId};
+use twinsite_model::{DisabledRule, NodeId};
 
 impl<RT: AsyncRuntime> Consensus<RT> {
     /// Returns the founding from which this node's log descends.
@@ -28,11 +28,9 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
     /// Founds the cluster, unless this node or a peer has a history.
     pub(crate) async fn found<T: Transport>(&self, plan: &FoundingPlan, peers: &[Peer<RT, T>]) {
-        let queries_peers = !DisabledRules::for_thread().has(DisabledRule::FoundsWithoutAsking);
-        if self.history() == LogHistory::Empty
-            && queries_peers
-            && !self.wait_for_empty_majority(plan, peers).await
-        {
+        let must_ask_peers = self.history() == LogHistory::Empty;
+        let must_ask_peers = DisabledRule::FoundsWithoutAsking.hook(must_ask_peers, false);
+        if must_ask_peers && !self.wait_for_empty_majority(plan, peers).await {
             tracing::info!("bootstrap skipped: a peer has a history");
             return;
         }
@@ -104,7 +102,6 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     /// no quorum, so no set of stray nodes can stop a cluster that works. The stop is not recorded,
     /// because an operator may choose this history.
     pub(crate) async fn stop_if_outnumbered(self) {
-        let rules = DisabledRules::for_thread();
         let mut excluding = self.shared.local.excluding.subscribe();
         while let Select2::Second(Ok(())) = RT::select2(self.stopped(), excluding.changed()).await {
             let voters: Vec<_> = self.status().borrow().voters().collect();
@@ -115,12 +112,11 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 .filter(|peer| voters.contains(peer))
                 .collect();
 
-            let needed = if rules.has(DisabledRule::StrayNodeStopsOthers) {
-                1
-            } else {
-                voters.len() / 2 + 1
-            };
-            if peers.len() >= needed && !rules.has(DisabledRule::MinorityHistoryContinues) {
+            let is_outnumbered = peers.len() > voters.len() / 2;
+            let is_outnumbered =
+                DisabledRule::StrayNodeStopsOthers.hook(is_outnumbered, !peers.is_empty());
+            let is_outnumbered = DisabledRule::MinorityHistoryContinues.hook(is_outnumbered, false);
+            if is_outnumbered {
                 self.shared
                     .published
                     .stop(RaftStopReason::OtherHistory { peers });

@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
-use twinsite_model::{ClusterName, DisabledRule, DisabledRules, Format, Generation, NodeId};
+use twinsite_model::released_text::PeerRefusal;
+use twinsite_model::{ClusterName, DisabledRule, Format, Generation, NodeId};
 
 /// Version of the protocol between nodes.
 pub(crate) const PROTOCOL: u32 = 1;
@@ -49,10 +50,16 @@ pub enum MessageRejection {
         ours: Generation,
     },
     /// The sender was removed from the cluster.
-    #[error("node {0} was removed from the cluster: it must join again under a new node id")]
+    #[error(
+        "node {0} {words} from the cluster: it must join again under a new node id",
+        words = PeerRefusal::NodeRemoved.words()
+    )]
     Retired(NodeId),
     /// The sender's disk ID differs from the one at first contact.
-    #[error("node {0} has another disk than before: it must join again under a new node id")]
+    #[error(
+        "node {0} {words} than before: it must join again under a new node id",
+        words = PeerRefusal::AnotherDisk.words()
+    )]
     OtherDisk(NodeId),
     /// Sender and receiver belong to different foundings, or the sender knows the receiver by a
     /// former disk.
@@ -336,16 +343,18 @@ impl LocalIdentity {
         record: &HistoryRecord,
         theirs: Option<LogHistory>,
     ) -> Option<LogHistory> {
-        match (record.history, theirs) {
+        let common = match (record.history, theirs) {
             (ours, None | Some(LogHistory::Empty)) => Some(ours),
-            (LogHistory::Empty, theirs) => theirs,
+            (LogHistory::Empty, theirs) => return theirs,
             (ours, theirs) if Some(ours) == theirs => theirs,
-            (ours, _) if DisabledRules::for_thread().has(DisabledRule::HistoriesMix) => Some(ours),
-            (LogHistory::Unnamed, Some(LogHistory::Founded(founding))) => {
-                theirs.filter(|_| self.may_descend_from(record, founding))
+            (LogHistory::Unnamed, Some(LogHistory::Founded(founding)))
+                if self.may_descend_from(record, founding) =>
+            {
+                theirs
             }
             _ => None,
-        }
+        };
+        DisabledRule::HistoriesMix.hook(common, Some(record.history))
     }
 
     /// Whether an unnamed history may have begun with this founding. An older program drops the
@@ -355,16 +364,17 @@ impl LocalIdentity {
         let own = (founding.node == self.node).then_some(self.number);
         let known = own.or_else(|| record.disks.get(&founding.node).copied());
         let may_lack_name = self.published.state().format < Format::FOUNDING;
-        known.map_or(may_lack_name, |disk| disk == founding.disk)
-            || DisabledRules::for_thread().has(DisabledRule::UnnamedHistoryAdoptsAny)
+        let may_descend = known.map_or(may_lack_name, |disk| disk == founding.disk);
+        DisabledRule::UnnamedHistoryAdoptsAny.hook(may_descend, true)
     }
 
     /// Stops this node, because a peer knows it with another disk. The stop survives a restart,
     /// because a founder that then reaches only empty nodes would found again.
     pub(crate) fn stop_for_lost_disk(&self, peer: NodeId) {
-        if self.published.stopped().is_some()
-            || DisabledRules::for_thread().has(DisabledRule::LostDiskContinues)
-        {
+        if self.published.stopped().is_some() {
+            return;
+        }
+        if DisabledRule::LostDiskContinues.is_seeded() {
             return;
         }
         let mut record = self.record();

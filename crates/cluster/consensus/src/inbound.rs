@@ -18,7 +18,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest, VoteRespons
 use openraft::{AsyncRuntime, Raft};
 use std::sync::Arc;
 use tokio::sync::watch;
-use twinsite_model::{DisabledRule, DisabledRules, NodeId};
+use twinsite_model::{DisabledRule, NodeId};
 
 /// Handler for messages from peers. Cheap to clone.
 pub struct InboundHandler<RT: AsyncRuntime> {
@@ -163,8 +163,9 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
     /// must have authenticated the sender as the node in the header. Generations are left to Raft's
     /// own messages.
     pub fn admit_caller(&self, header: &pb::Header) -> Result<(), MessageRejection> {
-        let compares = !DisabledRules::for_thread().has(DisabledRule::CallersNotCompared);
-        if compares && header.generation == self.local.generation().0 {
+        let must_compare = header.generation == self.local.generation().0;
+        let must_compare = DisabledRule::CallersNotCompared.hook(must_compare, false);
+        if must_compare {
             self.local.admit(Some(header))?;
         }
         Ok(())

@@ -23,6 +23,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::NodeId;
+use twinsite_model::released_text::PeerRefusal;
 
 /// Maximum bytes of entries in one message, unless a single entry is larger.
 const APPEND_BYTES: usize = 1 << 20;
@@ -172,7 +173,7 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
             },
             Err(RaftCallError::Transport(TransportError::Refused(why))) => {
                 // An older program gives this reason only as text.
-                if why.contains("has another disk") {
+                if PeerRefusal::of(&why) == Some(PeerRefusal::AnotherDisk) {
                     self.local.stop_for_lost_disk(self.to.node);
                 }
                 tracing::warn!(peer = %self.to.node, %why, "bootstrap rejected");

@@ -123,13 +123,13 @@ impl<'s> Parser<'s> {
 
         loop {
             let Some(word) = self.words.front() else {
-                return match addresses.last().filter(|_| another) {
-                    Some(last) => Err(SyntaxErrorKind::AddressMissing.at(&last.place)),
-                    None => Ok(Site {
-                        addresses,
-                        directives: Vec::new(),
-                    }),
-                };
+                if another && let Some(last) = addresses.last() {
+                    return Err(SyntaxErrorKind::AddressMissing.at(&last.place));
+                }
+                return Ok(Site {
+                    addresses,
+                    directives: Vec::new(),
+                });
             };
 
             if word.begins_line && !another {
@@ -141,7 +141,7 @@ impl<'s> Parser<'s> {
             }
 
             if word.is_begin() {
-                if let Some(last) = addresses.last().filter(|_| another) {
+                if another && let Some(last) = addresses.last() {
                     return Err(SyntaxErrorKind::AddressMissing.at(&last.place));
                 }
                 let Some(begin) = self.words.pop_front() else {

@@ -21,7 +21,7 @@ use crate::feedback::notice::Notice;
 use crate::feedback::plan::{self, Plan};
 use crate::held_requests::HeldRequest;
 use crate::input::{CallId, ControllerEffect, Input, ProposalId, QuorumRoundError, RoundId};
-use crate::lease::manager::{GrantOutcome, LeaseManager, NearFailover};
+use crate::lease::manager::{GrantOutcome, LeaseManager};
 use crate::lease::messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 use crate::moves::{difference, provider_calls};
 use crate::operator::OperatorRefusal;
@@ -29,8 +29,7 @@ use crate::report::{HealthDigest, NodeReport};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::{
-    BootTime, DisabledRules, FloatingIpName, MoveRequest, NodeId, Profile, State, Timing,
-    UpstreamName, WallTime,
+    BootTime, FloatingIpName, MoveRequest, NodeId, Profile, State, Timing, UpstreamName, WallTime,
 };
 
 /// Makes the cluster's decisions while its node is the leader. It runs on every node and holds no
@@ -38,7 +37,6 @@ use twinsite_model::{
 #[derive(Debug, Clone)]
 pub struct Controller {
     pub(crate) me: NodeId,
-    pub(crate) faults: DisabledRules,
     /// The term in which this node is the leader, and the election time. Evidence is collected once
     /// there is a specification.
     leading: Option<(u64, BootTime)>,
@@ -83,7 +81,6 @@ impl Controller {
     pub fn new(me: NodeId) -> Self {
         Self {
             me,
-            faults: DisabledRules::for_thread(),
             leading: None,
             leader_term: None,
             index: Index::default(),
@@ -104,12 +101,19 @@ impl Controller {
     /// lease:
     ///
     /// ```
-    /// use twinsite_controller::{CallId, Controller, ControllerEffect, Input, Renewal, RenewalAnswer, RenewalRefusal};
+    /// use twinsite_controller::{CallId, Controller, ControllerEffect, Input};
+    /// use twinsite_controller::{Renewal, RenewalAnswer, RenewalRefusal};
     /// use twinsite_model::{BootTime, Incarnation, NodeId, State, Token, WallTime};
     ///
     /// let mut controller = Controller::new(NodeId(1));
-    /// let (ip, token) = ("public".parse()?, Token::new(1, 1));
-    /// let renewal = Renewal { ip, node: NodeId(2), incarnation: Incarnation(1), token, seq: 7, holding: true };
+    /// let renewal = Renewal {
+    ///     ip: "public".parse()?,
+    ///     node: NodeId(2),
+    ///     incarnation: Incarnation(1),
+    ///     token: Token::new(1, 1),
+    ///     seq: 7,
+    ///     holding: true,
+    /// };
     /// let input = Input::Renew { call: CallId(1), renewal };
     ///
     /// let effects = controller.step(BootTime::default(), WallTime(0), &State::default(), input);
@@ -142,6 +146,7 @@ impl Controller {
         self.clock
             .observe(now, wall, state, self.me, self.leading.is_some());
 
+        // Decisions use the cluster's time. Only its correction needs this node's own wall clock.
         let own_wall = wall;
         let wall = self.clock.time(now, wall);
         let mut affected = EvaluationScope::Nothing;
@@ -150,7 +155,7 @@ impl Controller {
             self.begin_leader_term(state);
             if let Some(leader_term) = &mut self.leader_term {
                 leader_term.observe_state(now, state);
-                leader_term.note_revision(now, state, &self.timing);
+                leader_term.timeline.note_revision(now, state, &self.timing);
             }
             affected = affected.union(self.apply_input(now, wall, state, input, &mut effects));
         }
@@ -220,20 +225,11 @@ impl Controller {
         wall: WallTime,
         state: &State,
     ) -> crate::ProviderDigest {
-        let (Some(spec), Some(leader_term)) = (&state.spec, &self.leader_term) else {
-            return crate::ProviderDigest::default();
-        };
-
         let wall = self.clock.time(now, wall);
-        provider_calls::digest(&View {
-            leader_term,
-            index: &self.index,
-            state,
-            spec,
-            timing: &self.timing,
-            now,
-            wall,
-        })
+        match self.leader_view(now, wall, state) {
+            Some(view) => provider_calls::digest(&view),
+            None => crate::ProviderDigest::default(),
+        }
     }
 
     /// Plans a move without executing it.
@@ -292,7 +288,7 @@ impl Controller {
     pub fn alarms(&self) -> Vec<Alarm> {
         self.leader_term
             .iter()
-            .flat_map(|leader_term| leader_term.alarms.iter().cloned())
+            .flat_map(|leader_term| leader_term.alarms.raised.iter().cloned())
             .collect()
     }
 
@@ -313,17 +309,17 @@ impl Controller {
             return HealthDigest::default();
         };
         let mut alarms = self.inherited_alarms.clone();
-        for alarm in &leader_term.alarms {
+        for alarm in &leader_term.alarms.raised {
             *alarms.entry(alarm.as_str()).or_default() += 1;
         }
         HealthDigest {
-            unreached: leader_term.unreached.clone(),
+            unreached: leader_term.placement.unreached.clone(),
             alarms,
         }
     }
 
-    /// Returns the reports of the nodes that are heard. Nothing follows from a missing report: see
-    /// [`Self::contacts`].
+    /// Returns the reports of the nodes that are heard. A missing report does not prove a failure:
+    /// see [`Self::contacts`].
     pub fn reports(&self, now: BootTime, wall: WallTime, state: &State) -> Vec<NodeReport> {
         self.with_view(now, wall, state, |view, _| {
             view.heard_reports().cloned().collect()
@@ -340,13 +336,32 @@ impl Controller {
     ) -> BTreeMap<UpstreamName, ProbeEvidence> {
         self.with_view(now, wall, state, |view, _| {
             view.leader_term
-                .opinions
+                .health_votes
                 .evidence(now, &view.observers(), |node| view.name(node))
         })
         .unwrap_or_default()
     }
 
-    /// Runs a closure on a read-only view. On a follower the view has no evidence.
+    /// Returns the inputs of a decision. Returns `None` on a follower, and without a specification.
+    pub(crate) fn leader_view<'a>(
+        &'a self,
+        now: BootTime,
+        wall: WallTime,
+        state: &'a State,
+    ) -> Option<View<'a>> {
+        Some(View {
+            leader_term: self.leader_term.as_ref()?,
+            index: &self.index,
+            state,
+            spec: state.spec.as_ref()?,
+            timing: &self.timing,
+            now,
+            wall,
+        })
+    }
+
+    /// Runs a closure on a read-only view. The closure also learns whether this node leads. On a
+    /// follower the view has no evidence.
     fn with_view<T>(
         &self,
         now: BootTime,
@@ -357,6 +372,8 @@ impl Controller {
         let spec = state.spec.as_ref()?;
         let timing = spec.timing();
         let wall = self.clock.time(now, wall);
+
+        // The caller's state may be newer than that of the last input.
         let mut index = self.index.clone();
         index.refresh(state);
 
@@ -364,11 +381,7 @@ impl Controller {
         let (leader_term, leads) = if let Some(leader_term) = &self.leader_term {
             (leader_term, true)
         } else {
-            nothing = LeaderTerm::new(
-                0,
-                now,
-                LeaseManager::new(now, state.lease_bound(), self.faults.clone()),
-            );
+            nothing = LeaderTerm::new(0, now, LeaseManager::new(now, state.lease_bound()));
             (&nothing, false)
         };
 
@@ -387,10 +400,13 @@ impl Controller {
     fn sync_with_state(&mut self, state: &State) {
         let changes = self.index.refresh(state);
         if let Some(leader_term) = &mut self.leader_term {
-            leader_term.opinions.count_again(changes.verdicts);
+            leader_term.health_votes.count_again(changes.verdicts);
         }
 
-        let Some(spec) = state.spec.as_ref().filter(|_| changes.spec) else {
+        if !changes.spec {
+            return;
+        }
+        let Some(spec) = &state.spec else {
             return;
         };
 
@@ -398,9 +414,9 @@ impl Controller {
         if let Some(leader_term) = &mut self.leader_term {
             leader_term.lease_manager.extend_wait(state.lease_bound());
             leader_term
-                .opinions
+                .health_votes
                 .retain_nodes(|node| self.index.node(spec, node).is_some());
-            leader_term.opinions.count_all_again();
+            leader_term.health_votes.count_all_again();
         }
     }
 
@@ -411,8 +427,7 @@ impl Controller {
             return;
         }
         if let Some((term, elected_at)) = self.leading {
-            let lease_manager =
-                LeaseManager::new(elected_at, state.lease_bound(), self.faults.clone());
+            let lease_manager = LeaseManager::new(elected_at, state.lease_bound());
             self.leader_term = Some(LeaderTerm::new(term, elected_at, lease_manager));
         }
     }
@@ -424,8 +439,8 @@ impl Controller {
         let Some(mut leader_term) = self.leader_term.take() else {
             return;
         };
-        grant(leader_term.lease_manager.end(), &self.timing, effects);
-        let waiting = leader_term.waiting_calls();
+        push_lease_effects(leader_term.lease_manager.end(), &self.timing, effects);
+        let waiting = leader_term.proposals.waiting_calls();
         effects.extend(waiting.map(|call| ControllerEffect::AnswerOperator {
             call,
             answer: Err(OperatorRefusal::OutcomeUnknown),
@@ -512,39 +527,35 @@ impl Controller {
             return;
         };
 
-        let owned = state
-            .floating_ips
-            .iter()
-            .filter_map(|(ip, entry)| Some((ip, entry.owner.as_ref()?)));
+        let Some((_, report)) = leader_term.reports.latest(node) else {
+            return;
+        };
+        let leases = &leader_term.lease_manager;
+        let unattached = &mut leader_term.placement.unattached;
 
-        let owned: Vec<_> = owned.filter(|(_, owner)| owner.node == node).collect();
-        for (ip, owner) in owned {
-            let Some((_, report)) = leader_term.report(node) else {
-                return;
+        for (ip, entry) in &state.floating_ips {
+            let Some(owner) = entry.owner.as_ref().filter(|owner| owner.node == node) else {
+                continue;
             };
 
             let holds = report.floating_ips.get(ip).and_then(|view| view.held) == Some(owner.token);
-            let granted = leader_term
-                .lease_manager
-                .last_grant(ip, owner.token)
-                .is_some();
-
-            let same_incarnation = report.incarnation == owner.incarnation;
-            if holds || owner.revoked || !granted || !same_incarnation {
-                leader_term.unattached.remove(ip);
-            } else if leader_term
-                .unattached
+            let should_hold = !owner.revoked
+                && report.incarnation == owner.incarnation
+                && leases.last_grant(ip, owner.token).is_some();
+            let is_timed = unattached
                 .get(ip)
-                .is_none_or(|(token, _)| *token != owner.token)
-            {
-                leader_term
-                    .unattached
-                    .insert(ip.clone(), (owner.token, now));
+                .is_some_and(|(token, _)| *token == owner.token);
+
+            if holds || !should_hold {
+                unattached.remove(ip);
+            } else if !is_timed {
+                unattached.insert(ip.clone(), (owner.token, now));
             }
         }
     }
 
-    /// Records since when the owner of an address has been worse than another candidate.
+    /// Records since when the owner of an address has been worse than another candidate, and
+    /// whether the owner should announce the address again.
     fn note_differences(
         &mut self,
         now: BootTime,
@@ -553,39 +564,30 @@ impl Controller {
         seen: &BTreeSet<FloatingIpName>,
     ) {
         let Some(spec) = &state.spec else { return };
-        for ip in spec
-            .floating_ips
-            .iter()
-            .filter(|ip| seen.contains(&ip.name))
-        {
-            let timing = &self.timing;
-            let index = &self.index;
-            let Some(leader_term) = &self.leader_term else {
-                return;
-            };
 
-            let view = View {
-                leader_term,
-                index,
-                state,
-                spec,
-                timing,
-                now,
-                wall,
+        for ip in &spec.floating_ips {
+            if !seen.contains(&ip.name) {
+                continue;
+            }
+
+            let Some(view) = self.leader_view(now, wall, state) else {
+                return;
             };
             let timers = difference::timers(&view, ip);
             let needs_announcement = Outside::of(&view, ip).needs_announcement();
-            let Some(leader_term) = &mut self.leader_term else {
+
+            let Some(LeaderTerm { placement, .. }) = &mut self.leader_term else {
                 return;
             };
-
-            leader_term.unreached.remove(&ip.name);
-            leader_term
-                .unreached
-                .extend(needs_announcement.then(|| ip.name.clone()));
-            match timers {
-                Some(timers) => drop(leader_term.differences.insert(ip.name.clone(), timers)),
-                None => drop(leader_term.differences.remove(&ip.name)),
+            if needs_announcement {
+                placement.unreached.insert(ip.name.clone());
+            } else {
+                placement.unreached.remove(&ip.name);
+            }
+            if let Some(timers) = timers {
+                placement.differences.insert(ip.name.clone(), timers);
+            } else {
+                placement.differences.remove(&ip.name);
             }
         }
     }
@@ -600,6 +602,7 @@ impl Controller {
     ) {
         let round = self.next_round();
         let Some(leader_term) = &mut self.leader_term else {
+            // A leader without a specification cannot grant yet, but no other node could either.
             let why = if self.leading.is_some() {
                 RenewalRefusal::Busy
             } else {
@@ -613,13 +616,9 @@ impl Controller {
             return;
         };
 
-        grant(
-            leader_term
-                .lease_manager
-                .renew(now, &self.timing, state, round, (call, renewal)),
-            &self.timing,
-            effects,
-        );
+        let leases = &mut leader_term.lease_manager;
+        let outcome = leases.renew(now, &self.timing, state, round, (call, renewal));
+        push_lease_effects(outcome, &self.timing, effects);
     }
 
     fn round_done(
@@ -635,14 +634,12 @@ impl Controller {
             return;
         };
 
+        // A successful round has applied every entry that was committed before the round began.
         leader_term.caught_up |= outcome.is_ok();
-        grant(
-            leader_term
-                .lease_manager
-                .round_done(now, &self.timing, state, (round, outcome), next),
-            &self.timing,
-            effects,
-        );
+
+        let leases = &mut leader_term.lease_manager;
+        let outcome = leases.round_done(now, &self.timing, state, (round, outcome), next);
+        push_lease_effects(outcome, &self.timing, effects);
     }
 
     fn give_up_round(&mut self, now: BootTime, effects: &mut Vec<ControllerEffect>) {
@@ -650,22 +647,22 @@ impl Controller {
         let Some(leader_term) = &mut self.leader_term else {
             return;
         };
-        grant(
-            leader_term
-                .lease_manager
-                .give_up_round(now, &self.timing, next),
-            &self.timing,
-            effects,
-        );
+
+        let leases = &mut leader_term.lease_manager;
+        let outcome = leases.give_up_round(now, &self.timing, next);
+        push_lease_effects(outcome, &self.timing, effects);
     }
 
     fn released(&mut self, state: &State, release: &Release) -> EvaluationScope {
         let Some(leader_term) = &mut self.leader_term else {
             return EvaluationScope::Nothing;
         };
-        if !state.floating_ips.contains_key(&release.ip)
-            || !leader_term.lease_manager.released(release)
-        {
+        if !state.floating_ips.contains_key(&release.ip) {
+            return EvaluationScope::Nothing;
+        }
+
+        let is_new = leader_term.lease_manager.released(release);
+        if !is_new {
             return EvaluationScope::Nothing;
         }
 
@@ -674,7 +671,9 @@ impl Controller {
                 EvaluationScope::Addresses(BTreeSet::from([release.ip.clone()]))
             }
             ReleaseSource::Guardian => {
-                leader_term.record_exit(release.node, release.incarnation);
+                leader_term
+                    .reports
+                    .record_exit(release.node, release.incarnation);
                 EvaluationScope::Everything
             }
         }
@@ -691,30 +690,26 @@ impl Controller {
     }
 }
 
-fn grant(grant_outcome: GrantOutcome, timing: &Timing, effects: &mut Vec<ControllerEffect>) {
-    let near_failover = grant_outcome.near_failover.into_iter().map(
-        |NearFailover {
-             ip,
-             owner,
-             token,
-             silent_for,
-         }| {
-            ControllerEffect::Notice(Notice::NearlyMoved {
-                ip,
-                owner,
-                token,
-                silent_for,
-                lease: timing.lease,
-            })
-        },
-    );
-    effects.extend(near_failover);
+fn push_lease_effects(
+    grant_outcome: GrantOutcome,
+    timing: &Timing,
+    effects: &mut Vec<ControllerEffect>,
+) {
+    for near in grant_outcome.near_failover {
+        effects.push(ControllerEffect::Notice(Notice::NearlyMoved {
+            ip: near.ip,
+            owner: near.owner,
+            token: near.token,
+            silent_for: near.silent_for,
+            lease: timing.lease,
+        }));
+    }
 
-    let answers = grant_outcome.answers.into_iter();
-    effects.extend(answers.map(|(call, answer)| ControllerEffect::AnswerRenewal { call, answer }));
-    effects.extend(
-        grant_outcome
-            .start
-            .map(|round| ControllerEffect::StartRound { round }),
-    );
+    for (call, answer) in grant_outcome.answers {
+        effects.push(ControllerEffect::AnswerRenewal { call, answer });
+    }
+
+    if let Some(round) = grant_outcome.start {
+        effects.push(ControllerEffect::StartRound { round });
+    }
 }

@@ -2,6 +2,7 @@
 //! schedules a wake-up for decisions that are not due yet.
 
 use crate::controller::{Controller, EvaluationScope};
+use crate::duties::leadership::TransferDecision;
 use crate::duties::{drills, format, longer_leases, pause, rooms};
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
@@ -13,7 +14,6 @@ use crate::moves::placement::{self, PlacementDecision};
 use crate::moves::{journal, provider_calls, withdrawal};
 use crate::redis;
 use crate::report::report_freshness;
-use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{BootTime, ClusterSpec, Command, State, Verdict, WallTime};
@@ -32,7 +32,7 @@ impl Controller {
             return;
         };
 
-        let mut round = EvaluationPass {
+        let mut pass = EvaluationPass {
             controller: self,
             now,
             wall,
@@ -43,7 +43,7 @@ impl Controller {
         };
         if !matches!(affected, EvaluationScope::Nothing) {
             // The end of an outage enters the log before the end of its move.
-            round.outages();
+            pass.outages();
         }
 
         match affected {
@@ -55,32 +55,32 @@ impl Controller {
                         .get(&ip.name)
                         .is_some_and(|ip| ip.operation.is_some());
                     if moving || seen.contains(&ip.name) {
-                        round.address(ip);
-                        round.routing(ip);
+                        pass.address(ip);
+                        pass.routing(ip);
                     }
                 }
 
-                round.withdrawals();
-                round.redis();
-                round.verdicts();
+                pass.withdrawals();
+                pass.redis();
+                pass.verdicts();
             }
             EvaluationScope::Everything => {
                 for ip in &spec.floating_ips {
-                    round.address(ip);
-                    round.routing(ip);
+                    pass.address(ip);
+                    pass.routing(ip);
                 }
-                round.withdrawals();
-                round.redis();
-                round.verdicts();
-                round.entrances();
-                round.maintenance();
-                round.alarms();
-                round.trial();
-                round.leadership();
+                pass.withdrawals();
+                pass.redis();
+                pass.verdicts();
+                pass.entrances();
+                pass.maintenance();
+                pass.alarms();
+                pass.trial();
+                pass.leadership();
             }
         }
 
-        let wake = round.wake;
+        let wake = pass.wake;
         self.note_wake(now, matches!(affected, EvaluationScope::Everything), wake);
     }
 
@@ -93,20 +93,25 @@ impl Controller {
             return;
         };
         if !everything {
-            leader_term.wake = earliest([leader_term.wake, wake, leader_term.next_retry(now)]);
+            leader_term.wake = earliest([
+                leader_term.wake,
+                wake,
+                leader_term.proposals.next_retry(now),
+            ]);
             return;
         }
 
         // Also wake up when a report goes stale, and in time to abandon a stuck quorum round.
         let stale = leader_term
-            .reports()
+            .reports
+            .all()
             .map(|(at, _)| at + freshness)
             .filter(|at| *at > now)
             .min();
         leader_term.wake = earliest([
             wake,
             stale,
-            leader_term.next_retry(now),
+            leader_term.proposals.next_retry(now),
             Some(now + lost_round),
         ]);
     }
@@ -129,16 +134,14 @@ struct EvaluationPass<'a> {
 
 impl EvaluationPass<'_> {
     fn view(&self) -> Option<View<'_>> {
-        let controller = &*self.controller;
-        Some(View {
-            leader_term: controller.leader_term.as_ref()?,
-            index: &controller.index,
-            state: self.state,
-            spec: self.spec,
-            timing: &controller.timing,
-            now: self.now,
-            wall: self.wall,
-        })
+        self.controller.leader_view(self.now, self.wall, self.state)
+    }
+
+    /// Returns the view, unless a proposal on this subject is pending. The outcome of that proposal
+    /// causes the next evaluation.
+    fn view_unless_busy(&self, subject: &Subject) -> Option<View<'_>> {
+        self.view()
+            .filter(|view| !view.leader_term.proposals.is_busy(subject))
     }
 
     fn wake_at(&mut self, at: Option<BootTime>) {
@@ -153,16 +156,9 @@ impl EvaluationPass<'_> {
     /// Advances the running move of an address, or decides whether to begin one.
     fn address(&mut self, ip: &FloatingIpSpec) {
         let subject = Subject::Journal(ip.name.clone());
-        if self
-            .controller
-            .leader_term
-            .as_ref()
-            .is_none_or(|leader_term| leader_term.is_busy(&subject))
-        {
-            return; // The address is evaluated again when the pending proposal completes.
-        }
-
-        let Some(view) = self.view() else { return };
+        let Some(view) = self.view_unless_busy(&subject) else {
+            return;
+        };
         if withdrawal::concerns(&view, &ip.name) {
             return; // `withdrawals` first takes the address from its owner.
         }
@@ -184,14 +180,11 @@ impl EvaluationPass<'_> {
         }
 
         let subject = Subject::Routing(ip.name.clone());
-        let Some(view) = self
-            .view()
-            .filter(|view| !view.leader_term.is_busy(&subject))
-        else {
+        let Some(view) = self.view_unless_busy(&subject) else {
             return;
         };
 
-        let next = provider_calls::next(&view, ip, &self.controller.faults);
+        let next = provider_calls::next(&view, ip);
         self.wake_at(next.wake);
         if !next.commands.is_empty() {
             self.propose(&subject, next.commands);
@@ -200,18 +193,14 @@ impl EvaluationPass<'_> {
 
     /// Decides which server of the managed Redis is the primary.
     fn redis(&mut self) {
-        if self
+        let is_down = self
             .view()
-            .is_some_and(|view| site_health::is_redis_down(&view))
-            && let Some(leader_term) = &mut self.controller.leader_term
-        {
-            leader_term.redis_down_at = Some(self.now);
+            .is_some_and(|view| site_health::is_redis_down(&view));
+        if is_down && let Some(leader_term) = &mut self.controller.leader_term {
+            leader_term.placement.redis_down_at = Some(self.now);
         }
 
-        let Some(view) = self
-            .view()
-            .filter(|view| !view.leader_term.is_busy(&Subject::Redis))
-        else {
+        let Some(view) = self.view_unless_busy(&Subject::Redis) else {
             return;
         };
 
@@ -241,6 +230,7 @@ impl EvaluationPass<'_> {
         }
     }
 
+    /// Begins a decided move, tells operators about a blocked move, or schedules the next decision.
     fn apply_placement(
         &mut self,
         ip: &FloatingIpSpec,
@@ -249,15 +239,13 @@ impl EvaluationPass<'_> {
     ) {
         let owner = self.state.owner(&ip.name);
         match placement_decision {
-            PlacementDecision::Stay(at) => {
-                self.wake_at(at);
+            PlacementDecision::Stay { until } => {
+                self.wake_at(Some(until));
                 if let Some(leader_term) = &mut self.controller.leader_term {
-                    leader_term.clear_notice(&ip.name);
+                    leader_term.placement.clear_notice(&ip.name);
                 }
             }
-            PlacementDecision::Listen(at) | PlacementDecision::CalledOff(at) => {
-                self.wake_at(Some(at))
-            }
+            PlacementDecision::Wait { until, .. } => self.wake_at(Some(until)),
             PlacementDecision::Move(wanted) => {
                 let decision = wanted.decision(ip, owner);
                 if self.spec.policy.observe_only {
@@ -265,10 +253,10 @@ impl EvaluationPass<'_> {
                     return;
                 }
 
-                let command = self
-                    .view()
-                    .map(|view| wanted.command(&view, ip, owner, Vec::new()));
-                if command.is_some_and(|command| self.propose(subject, vec![command])) {
+                let Some(view) = self.view() else { return };
+                let command = wanted.command(&view, ip, owner, Vec::new());
+                let is_proposed = self.propose(subject, vec![command]);
+                if is_proposed {
                     self.effects
                         .push(ControllerEffect::Notice(Notice::Decided(decision)));
                 }
@@ -289,7 +277,7 @@ impl EvaluationPass<'_> {
                 self.notify_once(ip, notice_key, notice);
 
                 // A breaker or a pause ends by wall-clock time, without any input, so poll.
-                self.wake_at(Some(self.now + LOOK_AGAIN));
+                self.wake_at(Some(self.now + BLOCKED_RETRY_INTERVAL));
             }
         }
     }
@@ -299,7 +287,7 @@ impl EvaluationPass<'_> {
             .controller
             .leader_term
             .as_mut()
-            .is_some_and(|leader_term| leader_term.record_notice(&ip.name, what));
+            .is_some_and(|leader_term| leader_term.placement.record_notice(&ip.name, what));
         if new {
             self.effects.push(ControllerEffect::Notice(notice));
         }
@@ -309,6 +297,8 @@ impl EvaluationPass<'_> {
     /// reports.
     fn verdicts(&mut self) {
         let Some(view) = self.view() else { return };
+
+        // The site at which clients arrive decides a tie of the votes.
         let open = view
             .spec
             .floating_ips
@@ -321,7 +311,11 @@ impl EvaluationPass<'_> {
             return;
         }
 
-        if !view.leader_term.may_propose(self.now, &Subject::Verdicts) {
+        if !view
+            .leader_term
+            .proposals
+            .may_propose(self.now, &Subject::Verdicts)
+        {
             return;
         }
 
@@ -348,7 +342,9 @@ impl EvaluationPass<'_> {
                     .node(spec, node)
                     .map_or_else(|| format!("node {node}"), |n| n.name.to_string())
             };
-            leader_term.opinions.due(self.now, &observers, known, name)
+            leader_term
+                .health_votes
+                .due(self.now, &observers, known, name)
         };
 
         if !due.is_empty() {
@@ -388,7 +384,7 @@ impl EvaluationPass<'_> {
             return;
         };
 
-        let next = view.leader_term.rooms_tended + interval;
+        let next = view.leader_term.duties.rooms_maintained_at + interval;
         if self.now < next {
             self.wake_at(Some(next));
             return;
@@ -399,8 +395,8 @@ impl EvaluationPass<'_> {
             .map(|(_, command)| command)
             .collect();
         if let Some(leader_term) = &mut self.controller.leader_term {
-            leader_term.rooms_tended = self.now;
-            leader_term.rooms_in_use.clear(); // Rooms in use will be reported again.
+            leader_term.duties.rooms_maintained_at = self.now;
+            leader_term.duties.rooms_in_use.clear(); // Rooms in use will be reported again.
         }
         self.wake_at(Some(self.now + interval));
         if !commands.is_empty() {
@@ -418,13 +414,11 @@ impl EvaluationPass<'_> {
         }
 
         let delay = alarms::delay(&view);
-        let pause = delay / 4;
-        if let Some(evaluated_at) = view
-            .leader_term
-            .alarms_evaluated_at
-            .filter(|at| self.now < *at + pause)
+        let interval = delay / 4;
+        if let Some(evaluated_at) = view.leader_term.alarms.evaluated_at
+            && self.now < evaluated_at + interval
         {
-            self.wake_at(Some(evaluated_at + pause));
+            self.wake_at(Some(evaluated_at + interval));
             return;
         }
 
@@ -435,10 +429,12 @@ impl EvaluationPass<'_> {
         conditions.extend(alarms::awaiting_moves(&view));
         if !alarms::hears_majority(&view, self.controller.me) {
             // The others may have another leader, and this node's state may be outdated.
-            conditions
-                .retain(|alarm| !alarm.is_critical() || view.leader_term.alarms.contains(alarm));
+            conditions.retain(|alarm| {
+                !alarm.is_critical() || view.leader_term.alarms.raised.contains(alarm)
+            });
         }
 
+        // The grades are sampled at the same pace, so that `explain` can show their age.
         let candidates = view
             .spec
             .floating_ips
@@ -447,46 +443,20 @@ impl EvaluationPass<'_> {
         let grades = candidates
             .map(|(ip, node)| ((ip.name.clone(), node), grade::of(&view, ip, node)))
             .collect();
-        let now = self.now;
+
         let inherited = std::mem::take(&mut self.controller.inherited_alarms);
         let Some(leader_term) = &mut self.controller.leader_term else {
             return;
         };
 
-        (leader_term.alarms_evaluated_at, leader_term.grades) = (Some(now), grades);
-        leader_term
-            .pending_alarms
-            .retain(|alarm, _| conditions.contains(alarm));
-
-        let over: Vec<_> = leader_term
+        leader_term.placement.grades = grades;
+        let notices = leader_term
             .alarms
-            .difference(&conditions)
-            .cloned()
-            .collect();
+            .update(self.now, conditions, delay, &inherited);
 
-        let mut raised = BTreeSet::new();
-        for alarm in conditions {
-            let since = *leader_term
-                .pending_alarms
-                .entry(alarm.clone())
-                .or_insert(now);
-            let has_lasted = now >= since + delay || inherited.contains_key(alarm.as_str());
-            if has_lasted && leader_term.alarms.insert(alarm.clone()) {
-                raised.insert(alarm);
-            }
-        }
-
-        for alarm in over {
-            leader_term.alarms.remove(&alarm);
-            self.effects
-                .push(ControllerEffect::Notice(Notice::AlarmCleared(alarm)));
-        }
-        self.effects.extend(
-            raised
-                .into_iter()
-                .map(|alarm| ControllerEffect::Notice(Notice::AlarmRaised(alarm))),
-        );
-        self.wake_at(Some(now + pause));
+        self.effects
+            .extend(notices.into_iter().map(ControllerEffect::Notice));
+        self.wake_at(Some(self.now + interval));
     }
 
     /// Measures the outages, and records them.
@@ -495,16 +465,18 @@ impl EvaluationPass<'_> {
             return;
         };
 
-        let mut meter = std::mem::take(&mut leader_term.outages);
+        // The view borrows the whole term, so the meter leaves the term while it measures.
+        let mut meter = std::mem::take(&mut leader_term.duties.outages);
         let Some(view) = self.view() else { return };
         let next = meter.measure(&view, self.controller.me);
-        let command = view
+        let may_propose = view
             .leader_term
-            .may_propose(self.now, &Subject::Outages)
-            .then(|| meter.command())
-            .flatten();
+            .proposals
+            .may_propose(self.now, &Subject::Outages);
+        let command = if may_propose { meter.command() } else { None };
+
         if let Some(leader_term) = &mut self.controller.leader_term {
-            leader_term.outages = meter;
+            leader_term.duties.outages = meter;
         }
         self.wake_at(Some(next));
         if let Some(command) = command {
@@ -515,15 +487,18 @@ impl EvaluationPass<'_> {
     /// Closes and opens second entrances.
     fn entrances(&mut self) {
         let has_any = self.spec.floating_ips.iter().any(|ip| ip.joins.is_some());
-        let Some(view) = self.view().filter(|_| has_any) else {
+        if !has_any {
+            return;
+        }
+        let Some(view) = self.view() else {
             return;
         };
 
-        let mut judge = view.leader_term.entrances.clone();
+        let mut judge = view.leader_term.duties.entrances.clone();
         let commands = judge.judge(&view);
         self.wake_at(Some(judge.next_judgement));
         if let Some(leader_term) = &mut self.controller.leader_term {
-            leader_term.entrances = judge;
+            leader_term.duties.entrances = judge;
         }
         if !commands.is_empty() {
             self.propose(&Subject::Entrances, commands);
@@ -539,10 +514,10 @@ impl EvaluationPass<'_> {
             return;
         };
 
-        let mut judge = view.leader_term.trial;
+        let mut judge = view.leader_term.duties.trial;
         let command = judge.judge(&view, self.controller.me);
         if let Some(leader_term) = &mut self.controller.leader_term {
-            leader_term.trial = judge;
+            leader_term.duties.trial = judge;
         }
         self.wake_at(Some(judge.next_judgement));
         if let Some(command) = command {
@@ -554,12 +529,13 @@ impl EvaluationPass<'_> {
         let mut planner = std::mem::take(&mut self.controller.transfer_planner);
         let next = self
             .view()
-            .map_or(Err(None), |view| planner.next(&view, self.controller.me));
+            .map(|view| planner.next(&view, self.controller.me));
         self.controller.transfer_planner = planner;
 
         match next {
-            Err(wake) => self.wake_at(wake),
-            Ok(transfer) => {
+            None => {}
+            Some(TransferDecision::Stay { check_at }) => self.wake_at(check_at),
+            Some(TransferDecision::Transfer(transfer)) => {
                 let notice = Notice::LeadershipMoves {
                     to: transfer.to,
                     why: transfer.why,
@@ -573,7 +549,7 @@ impl EvaluationPass<'_> {
 }
 
 /// Interval at which a blocked move is re-evaluated without new input.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const BLOCKED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 fn failing(rules: &[crate::moves::rule_result::RuleResult]) -> Vec<twinsite_model::SafetyRule> {
     rules
@@ -585,10 +561,5 @@ fn failing(rules: &[crate::moves::rule_result::RuleResult]) -> Vec<twinsite_mode
 
 /// Returns a no-op command. Once it is applied, the outcome of all earlier proposals is known.
 fn barrier() -> (Subject, Command) {
-    (
-        Subject::Barrier,
-        Command::ExpireRooms {
-            before: WallTime(0),
-        },
-    )
+    (Subject::Barrier, Command::noop())
 }

@@ -43,7 +43,7 @@ impl Controller {
         match self.operator(now, wall, state, held.call, &held.request, effects) {
             Ok(()) => {}
             Err(OperatorRefusal::LeaderYoung) if now < held.deadline => {
-                self.held_requests.push(held)
+                self.held_requests.push(held);
             }
             Err(refusal) => {
                 effects.push(ControllerEffect::AnswerOperator {

@@ -174,10 +174,8 @@ impl InMemoryCluster {
                 let is_draining =
                     entry.operation.as_ref().and_then(Operation::current) == Some(Step::Drain);
                 let view = report.floating_ips.entry(ip.clone()).or_default();
-                (view.held, view.drained) = (
-                    (!owner.revoked).then_some(owner.token),
-                    is_draining.then_some(owner.token),
-                );
+                view.held = (!owner.revoked).then_some(owner.token);
+                view.drained = is_draining.then_some(owner.token);
             }
         }
         report

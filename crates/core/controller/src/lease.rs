@@ -8,8 +8,7 @@ use messages::{Release, ReleaseSource, Renewal, RenewalRefusal};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::{
-    BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Owner, Profile,
-    Timing, Token,
+    BootTime, DisabledRule, FloatingIpName, Incarnation, NodeId, Owner, Profile, Timing, Token,
 };
 
 /// Number of floating IPs from which their renewals are aligned.
@@ -147,7 +146,6 @@ pub struct LeaseClient {
     /// The number of the newest stop.
     stops: u64,
     shutting_down: bool,
-    faults: DisabledRules,
 }
 
 impl LeaseClient {
@@ -168,13 +166,13 @@ impl LeaseClient {
             is_aligned: false,
             stops: 0,
             shutting_down: false,
-            faults: DisabledRules::for_thread(),
         }
     }
 
     /// Sets the timing. Leases already granted are unchanged.
     pub fn set_timing(&mut self, timing: Timing) {
-        (self.timing, self.due) = (timing, None);
+        self.timing = timing;
+        self.due = None;
     }
 
     /// Returns the time by which the last grant was late, once. An election does not count, because
@@ -192,48 +190,49 @@ impl LeaseClient {
     /// Processes one input and returns the resulting actions. `now` is this machine's monotonic
     /// clock.
     pub fn step(&mut self, now: BootTime, input: LeaseClientInput) -> Vec<LeaseClientAction> {
-        let mut out = Vec::new();
+        let mut actions = Vec::new();
         // Check for expiry before handling any input.
-        let ignores = self.faults.has(DisabledRule::IgnoreSuspend)
-            && !matches!(input, LeaseClientInput::Tick);
-        if !ignores {
-            self.expire(now, &mut out);
+        let is_tick = matches!(input, LeaseClientInput::Tick);
+        let checks_expiry = DisabledRule::IgnoreSuspend.hook(true, is_tick);
+        if checks_expiry {
+            self.expire(now, &mut actions);
         }
         self.measure_lapse(now, &input);
 
         match input {
-            LeaseClientInput::State { owner } => self.state(owner.as_ref(), &mut out),
+            LeaseClientInput::State { owner } => self.state(owner.as_ref(), &mut actions),
             LeaseClientInput::Granted { token, seq, lease } => {
-                self.granted(now, token, seq, lease, &mut out)
+                self.granted(now, token, seq, lease, &mut actions);
             }
             LeaseClientInput::Refused { token, seq, why } => {
-                self.refused(token, seq, why, &mut out)
+                self.refused(token, seq, why, &mut actions);
             }
-            LeaseClientInput::Suspended { gap } => self.suspended(now, gap, &mut out),
+            LeaseClientInput::Suspended { gap } => self.suspended(now, gap, &mut actions),
             LeaseClientInput::Stopped { token, number } => self.stopped(token, number),
-            LeaseClientInput::Release => self.end(&mut out),
+            LeaseClientInput::Release => self.end(&mut actions),
             LeaseClientInput::Shutdown => {
                 self.shutting_down = true;
-                self.end(&mut out);
+                self.end(&mut actions);
             }
-            LeaseClientInput::NewLeader => (self.last_sent, self.due) = (None, None),
+            LeaseClientInput::NewLeader => {
+                self.last_sent = None;
+                self.due = None;
+            }
             LeaseClientInput::Tick => {}
         }
-        self.send(now, &mut out);
-        out
+        self.send(now, &mut actions);
+        actions
     }
 
     /// Measures a stall that has cost the lease. It ends with the first news from the cluster.
     fn measure_lapse(&mut self, now: BootTime, input: &LeaseClientInput) {
         use LeaseClientInput::{NewLeader, Refused, State};
 
-        if matches!(
-            (self.phase, input),
-            (
-                Phase::Acquiring { .. },
-                NewLeader | Refused { .. } | State { .. }
-            )
-        ) && let Some(due) = self.due.take()
+        let lacks_lease = matches!(self.phase, Phase::Acquiring { .. });
+        let is_from_cluster = matches!(input, NewLeader | Refused { .. } | State { .. });
+        if lacks_lease
+            && is_from_cluster
+            && let Some(due) = self.due.take()
         {
             // An outage that no profile would bridge tells no profile from another.
             let longest = Timing::of(Profile::Wan).renewal_delay_max();
@@ -241,7 +240,7 @@ impl LeaseClient {
         }
     }
 
-    fn expire(&mut self, now: BootTime, out: &mut Vec<LeaseClientAction>) {
+    fn expire(&mut self, now: BootTime, actions: &mut Vec<LeaseClientAction>) {
         if let Phase::Holding { token, until } = self.phase
             && now >= until
         {
@@ -250,19 +249,21 @@ impl LeaseClient {
                 token,
                 may_have_resources: true,
             };
-            self.stop(token, LeaseStopReason::Involuntary, out);
+            self.stop(token, LeaseStopReason::Involuntary, actions);
         }
     }
 
     /// Returns the owner if it is this incarnation.
     fn mine<'o>(&self, owner: Option<&'o Owner>) -> Option<&'o Owner> {
-        let any_incarnation = self.faults.has(DisabledRule::OldIncarnationRenews);
-        owner.filter(|owner| {
-            owner.node == self.node && (any_incarnation || owner.incarnation == self.incarnation)
-        })
+        let owner = owner?;
+        let is_mine = owner.node == self.node && owner.incarnation == self.incarnation;
+        let is_mine = DisabledRule::OldIncarnationRenews.hook(is_mine, owner.node == self.node);
+        is_mine.then_some(owner)
     }
 
-    fn state(&mut self, owner: Option<&Owner>, out: &mut Vec<LeaseClientAction>) {
+    /// Follows the committed owner: acquires a new token of this incarnation, and gives up a token
+    /// that is revoked or replaced.
+    fn state(&mut self, owner: Option<&Owner>, actions: &mut Vec<LeaseClientAction>) {
         let newest = owner.map(|owner| owner.token);
         if let Some(held) = self.token()
             && newest.is_some_and(|newest| newest < held)
@@ -273,13 +274,14 @@ impl LeaseClient {
         match self.mine(owner) {
             Some(owner) if self.token() == Some(owner.token) => {
                 if owner.revoked {
-                    self.end(out);
+                    self.end(actions);
                 }
             }
             Some(owner) => {
-                self.stop_immediately(out);
+                self.stop_immediately(actions);
                 self.sent.clear();
-                (self.last_sent, self.due) = (None, None);
+                self.last_sent = None;
+                self.due = None;
                 self.phase = if self.ended.is_some_and(|ended| owner.token <= ended) {
                     Phase::Released { token: owner.token }
                 } else {
@@ -289,11 +291,11 @@ impl LeaseClient {
                     }
                 };
                 if owner.revoked || self.shutting_down {
-                    self.end(out);
+                    self.end(actions);
                 }
             }
             None => {
-                self.stop_immediately(out);
+                self.stop_immediately(actions);
                 self.sent.clear();
                 self.phase = Phase::Idle;
             }
@@ -302,7 +304,7 @@ impl LeaseClient {
 
     /// Stops immediately because there is a new owner. Resources under the former token must not
     /// remain.
-    fn stop_immediately(&mut self, out: &mut Vec<LeaseClientAction>) {
+    fn stop_immediately(&mut self, actions: &mut Vec<LeaseClientAction>) {
         if let Phase::Holding { token, .. }
         | Phase::Acquiring {
             token,
@@ -310,14 +312,14 @@ impl LeaseClient {
         }
         | Phase::Ending { token } = self.phase
         {
-            self.stop(token, LeaseStopReason::Involuntary, out);
+            self.stop(token, LeaseStopReason::Involuntary, actions);
         }
         self.ended = self.ended.max(self.token());
     }
 
-    fn stop(&mut self, token: Token, why: LeaseStopReason, out: &mut Vec<LeaseClientAction>) {
+    fn stop(&mut self, token: Token, why: LeaseStopReason, actions: &mut Vec<LeaseClientAction>) {
         self.stops += 1;
-        out.push(LeaseClientAction::Stop {
+        actions.push(LeaseClientAction::Stop {
             token,
             number: self.stops,
             why,
@@ -325,31 +327,32 @@ impl LeaseClient {
     }
 
     /// Gives up the token permanently: first stops serving, then releases it.
-    fn end(&mut self, out: &mut Vec<LeaseClientAction>) {
+    fn end(&mut self, actions: &mut Vec<LeaseClientAction>) {
         let (Phase::Acquiring { token, .. } | Phase::Holding { token, .. }) = self.phase else {
             return;
         };
 
         // Stop even if the address was never held, so that `Released` always rests on an
         // observation.
-        self.stop(token, LeaseStopReason::Planned, out);
+        self.stop(token, LeaseStopReason::Planned, actions);
         self.ended = self.ended.max(Some(token));
         self.last_sent = None;
         self.sent.clear();
-        self.phase = if self.faults.has(DisabledRule::ReleasedBeforeStopped) {
-            Phase::Released { token }
-        } else {
-            Phase::Ending { token }
-        };
+        self.phase = Phase::Ending { token };
+
+        if DisabledRule::ReleasedBeforeStopped.is_seeded() {
+            self.phase = Phase::Released { token };
+        }
     }
 
+    /// Extends the lease by a grant, unless the grant is stale.
     fn granted(
         &mut self,
         now: BootTime,
         granted: Token,
         seq: u64,
         lease: Duration,
-        out: &mut Vec<LeaseClientAction>,
+        actions: &mut Vec<LeaseClientAction>,
     ) {
         // Ignore responses that are duplicates, or belong to a former token or a dropped renewal.
         let Some(sent) = self.sent.remove(&seq) else {
@@ -362,24 +365,23 @@ impl LeaseClient {
             return;
         }
 
-        let from = if self.faults.has(DisabledRule::LeaseFromReceipt) {
-            now
-        } else {
-            sent
-        };
-        let until = from + lease;
-        let later = match self.phase {
+        // The leader counts from its grant. Counting from the earlier request makes the lease end
+        // here first, however late the response arrives.
+        let until = sent + lease;
+        let until = DisabledRule::LeaseFromReceipt.hook(until, now + lease);
+
+        let extends_lease = match self.phase {
             Phase::Holding { until: current, .. } => until > current,
             _ => true,
         };
 
-        if later && now < until {
+        if extends_lease && now < until {
             self.renewal_delay = self
                 .due
                 .replace(sent + self.timing.renew)
                 .map(|due| now.since(due));
             self.phase = Phase::Holding { token, until };
-            out.push(LeaseClientAction::Hold { token, until });
+            actions.push(LeaseClientAction::Hold { token, until });
         }
     }
 
@@ -388,19 +390,19 @@ impl LeaseClient {
         refused: Token,
         seq: u64,
         why: RenewalRefusal,
-        out: &mut Vec<LeaseClientAction>,
+        actions: &mut Vec<LeaseClientAction>,
     ) {
         if self.sent.remove(&seq).is_none() || self.token() != Some(refused) {
             return;
         }
         if why.is_final() {
-            self.end(out);
+            self.end(actions);
         }
     }
 
     /// Accounts for time that passed elsewhere while this clock was paused.
-    fn suspended(&mut self, now: BootTime, gap: Duration, out: &mut Vec<LeaseClientAction>) {
-        if self.faults.has(DisabledRule::IgnoreSuspend) {
+    fn suspended(&mut self, now: BootTime, gap: Duration, actions: &mut Vec<LeaseClientAction>) {
+        if DisabledRule::IgnoreSuspend.is_seeded() {
             return;
         }
 
@@ -408,22 +410,24 @@ impl LeaseClient {
         self.last_sent = None;
         if let Phase::Ending { token } = self.phase {
             // The time for a graceful stop may have run out during the pause.
-            self.stop(token, LeaseStopReason::Involuntary, out);
+            self.stop(token, LeaseStopReason::Involuntary, actions);
         }
 
         if let Phase::Holding { token, until } = self.phase {
             let until = until - gap;
             self.phase = Phase::Holding { token, until };
             if now < until {
-                out.push(LeaseClientAction::Hold { token, until });
+                actions.push(LeaseClientAction::Hold { token, until });
             } else {
-                self.expire(now, out);
+                self.expire(now, actions);
             }
         }
     }
 
     fn stopped(&mut self, gone: Token, number: u64) {
-        if number != self.stops && !self.faults.has(DisabledRule::AnyStopCounts) {
+        let is_latest = number == self.stops;
+        let is_latest = DisabledRule::AnyStopCounts.hook(is_latest, true);
+        if !is_latest {
             return;
         }
 
@@ -442,7 +446,8 @@ impl LeaseClient {
         }
     }
 
-    fn send(&mut self, now: BootTime, out: &mut Vec<LeaseClientAction>) {
+    /// Sends the next renewal, or repeats the release, if the interval has passed.
+    fn send(&mut self, now: BootTime, actions: &mut Vec<LeaseClientAction>) {
         if now < self.next_send() {
             return;
         }
@@ -455,7 +460,7 @@ impl LeaseClient {
                     self.sent.pop_first();
                 }
                 self.last_sent = Some(now);
-                out.push(LeaseClientAction::SendRenew(Renewal {
+                actions.push(LeaseClientAction::SendRenew(Renewal {
                     ip: self.ip.clone(),
                     node: self.node,
                     incarnation: self.incarnation,
@@ -466,7 +471,7 @@ impl LeaseClient {
             }
             Phase::Released { token } => {
                 self.last_sent = Some(now);
-                out.push(LeaseClientAction::SendReleased(Release {
+                actions.push(LeaseClientAction::SendReleased(Release {
                     ip: self.ip.clone(),
                     node: self.node,
                     incarnation: self.incarnation,
@@ -485,11 +490,11 @@ impl LeaseClient {
         };
 
         let is_aligned = self.is_aligned && matches!(self.phase, Phase::Holding { .. });
-        let offset = sent
-            .0
-            .as_nanos()
-            .checked_rem(self.timing.renew.as_nanos())
-            .filter(|_| is_aligned);
+        if !is_aligned {
+            return sent + self.timing.renew;
+        }
+
+        let offset = sent.0.as_nanos().checked_rem(self.timing.renew.as_nanos());
         let offset = offset
             .and_then(|nanos| u64::try_from(nanos).ok())
             .unwrap_or_default();
@@ -606,14 +611,14 @@ mod tests {
                 lease,
             },
         );
-        let out = holder.step(at(1_002), LeaseClientInput::Release);
+        let actions = holder.step(at(1_002), LeaseClientInput::Release);
         let stop = LeaseClientAction::Stop {
             token,
             number: 1,
             why: LeaseStopReason::Planned,
         };
         assert_eq!(
-            out,
+            actions,
             [stop],
             "no release is reported before the address is gone"
         );
@@ -627,15 +632,15 @@ mod tests {
             [],
             "the same token is not taken again"
         );
-        let out = holder.step(at(1_004), LeaseClientInput::Stopped { token, number: 1 });
+        let actions = holder.step(at(1_004), LeaseClientInput::Stopped { token, number: 1 });
         assert!(
-            matches!(&out[..], [LeaseClientAction::SendReleased(release)] if release.token == token)
+            matches!(&actions[..], [LeaseClientAction::SendReleased(release)] if release.token == token)
         );
 
-        let out = holder.step(at(1_005), mine(2));
+        let actions = holder.step(at(1_005), mine(2));
         assert!(
-            matches!(&out[..], [LeaseClientAction::SendRenew(renewal)] if renewal.token == Token::new(1, 2)),
-            "{out:?}"
+            matches!(&actions[..], [LeaseClientAction::SendRenew(renewal)] if renewal.token == Token::new(1, 2)),
+            "{actions:?}"
         );
     }
 }

@@ -36,8 +36,8 @@ pub use input::{
 };
 pub use lease::messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 pub use lease::{LeaseClient, LeaseClientAction, LeaseClientInput, LeaseStopReason};
-pub use moves::difference::ATTEMPT;
 pub use moves::rule_result::RuleResult;
+pub use moves::wait_reason::WaitReason;
 pub use operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 pub use report::CertificateView;
 pub use report::{

@@ -63,7 +63,7 @@ pub enum OperatorAction {
         /// renewal.
         is_used_by_leader: bool,
     },
-    /// Change nothing, and respond when each node is heard or silent. A query that needs all
+    /// Wait until each node is heard or silent. A query that needs all
     /// reports sends this first.
     AwaitReports,
     /// Make another server of the managed Redis primary.

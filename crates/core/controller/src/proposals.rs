@@ -28,7 +28,7 @@ impl Controller {
         let may = self
             .leader_term
             .as_ref()
-            .is_some_and(|leader_term| leader_term.may_propose(now, subject));
+            .is_some_and(|leader_term| leader_term.proposals.may_propose(now, subject));
         if !may || (self.clock.is_correcting() && *subject != Subject::Clock) {
             return false;
         }
@@ -84,7 +84,7 @@ impl Controller {
         let Some(leader_term) = &mut self.leader_term else {
             return;
         };
-        let Some(pending) = leader_term.remove_proposal(ticket) else {
+        let Some(pending) = leader_term.proposals.remove(ticket) else {
             return;
         };
 
@@ -94,32 +94,43 @@ impl Controller {
             if let (Ok(apply::Effect::Began(operation)), Some(ip)) =
                 (&applied.result, &pending.attests)
             {
-                leader_term.attested.insert(ip.clone(), *operation);
+                leader_term
+                    .placement
+                    .attested
+                    .insert(ip.clone(), *operation);
             }
         }
 
+        // A proposed revocation blocks grants until the local state shows it, or until it has
+        // certainly failed.
         if let Some(ip) = pending.revokes {
             match &outcome {
-                Ok(applied) if done => leader_term.revocation_applied(ip, ticket, applied.revision),
+                Ok(applied) if done => {
+                    leader_term
+                        .proposals
+                        .revocation_applied(ip, ticket, applied.revision);
+                }
                 Ok(_) | Err(ProposalFailure::NotDone) => {
                     leader_term.lease_manager.revocation_settled(&ip, ticket);
                 }
-                Err(ProposalFailure::Unknown) => leader_term.revocation_unknown(ip, ticket, next),
+                Err(ProposalFailure::Unknown) => {
+                    leader_term.proposals.revocation_unknown(ip, ticket, next);
+                }
             }
         }
 
         if done {
-            leader_term.succeeded(&pending.subject);
+            leader_term.proposals.succeeded(&pending.subject);
             if pending.subject == Subject::Outages {
-                leader_term.outages.recorded();
+                leader_term.duties.outages.recorded();
             }
-            if let Some(ip) = pending.calls_off {
-                leader_term.called_off.insert(ip, now);
+            if let Some(ip) = pending.aborts {
+                leader_term.placement.aborted_at.insert(ip, now);
             }
         } else {
-            leader_term.failed(now, &pending.subject);
+            leader_term.proposals.failed(now, &pending.subject);
             if pending.subject == Subject::Verdicts {
-                leader_term.opinions.count_all_again();
+                leader_term.health_votes.count_all_again();
             }
         }
 
@@ -141,22 +152,10 @@ impl Controller {
         node: NodeId,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        let (Some(spec), Some(leader_term)) = (&state.spec, &self.leader_term) else {
+        let Some(view) = self.leader_view(now, wall, state) else {
             return;
         };
-
-        let timing = &self.timing;
-        let index = &self.index;
-        let view = View {
-            leader_term,
-            index,
-            state,
-            spec,
-            timing,
-            now,
-            wall,
-        };
-        let Some((_, report)) = leader_term.report(node) else {
+        let Some((_, report)) = view.leader_term.reports.latest(node) else {
             return;
         };
 
@@ -186,7 +185,7 @@ impl Controller {
                 if let (OperatorAction::Move(wanted), Some(leader_term)) =
                     (&request.action, &mut self.leader_term)
                 {
-                    leader_term.called_off.remove(&wanted.ip);
+                    leader_term.placement.aborted_at.remove(&wanted.ip);
                 }
                 self.submit(*pending, *proposal, effects);
             }
@@ -216,6 +215,8 @@ impl Controller {
         Ok(())
     }
 
+    /// Checks a request against the leader's evidence, and translates the request into a proposal
+    /// or an immediate answer.
     fn prepare(
         &self,
         now: BootTime,
@@ -230,16 +231,17 @@ impl Controller {
         let (Some(spec), Some(leader_term)) = (&state.spec, &self.leader_term) else {
             return Err(OperatorRefusal::NoSpec);
         };
-        if let Some(revision) = request
-            .request
-            .as_ref()
-            .map_or(Ok(None), |id| state.earlier_call(id))?
+
+        // A client repeats a request whose response was lost.
+        if let Some(id) = &request.request
+            && let Some(revision) = state.earlier_call(id)?
         {
             return Ok(PreparedRequest::Known(OperatorAnswer::Repeated {
                 revision,
             }));
         }
 
+        // The proposal's time would be wrong after the pending correction of the clock.
         if self.clock.is_correcting() {
             return Err(OperatorRefusal::NotDone);
         }
@@ -291,7 +293,7 @@ impl Controller {
                     detail: detail.clone(),
                 };
                 let pending = PendingProposal {
-                    calls_off: Some(ip.clone()),
+                    aborts: Some(ip.clone()),
                     ..pending
                 };
                 propose(pending, command)

@@ -19,24 +19,22 @@ use crate::moves::next::NextAction;
 use crate::operator::OperatorRefusal;
 use crate::report::{EndpointView, RedisRole, RedisServerView};
 use copies::best;
-use servers::{COUNTS_WITHIN, awaits_hosts, follows_closely, is_at_owner, server, servers};
+use servers::{REPLICA_SILENCE_MAX, awaits_hosts, follows_closely, is_at_owner, server, servers};
 use std::time::Duration;
+use twinsite_model::released_text::RedisSwitchKind;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    Command, DisabledRule, DisabledRules, Format, NodeId, RedisCommand, RedisLoss, RedisMode,
-    RedisPrimary, RedisSwitch, Token,
+    Command, DisabledRule, Format, NodeId, RedisCommand, RedisLoss, RedisMode, RedisPrimary,
+    RedisSwitch, Token,
 };
 
 /// Timeout for two servers to swap roles gracefully, after which the old primary continues.
 /// Together with the earlier steps it stays within the default wait for commands, so a failed swap
 /// causes no client errors.
-const CHANGE_MAX: Duration = Duration::from_secs(3);
+const ROLE_SWAP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time that an owner must hold the floating IP after an automatic move before the primary follows.
 /// Each change pauses all commands.
 const FOLLOW_DELAY: Duration = Duration::from_mins(10);
-/// Start of the reason of a switch by which an operator discards a silent server's data. Later
-/// leaders recognise it.
-const DISCARD_PREFIX: &str = "without a good copy: ";
 
 fn is_managed(view: &View<'_>) -> bool {
     !view.spec.redis.servers.is_empty() && view.state.format >= Format::REDIS
@@ -49,10 +47,10 @@ pub(crate) fn next(view: &View<'_>) -> NextAction {
     }
     let redis = &view.state.redis;
     match (&redis.primary, &redis.switch) {
-        (None, _) => first(view),
+        (None, _) => appoint_first(view),
         (Some(primary), None) => watch(view, primary),
         (Some(primary), Some(switch)) if !switch.fenced => fence(view, primary),
-        (Some(primary), Some(switch)) => succeed(view, primary, switch),
+        (Some(primary), Some(switch)) => appoint_successor(view, primary, switch),
     }
 }
 
@@ -73,9 +71,11 @@ pub(crate) fn switch_command(
         to: Some(to),
         why,
     };
-    let Some(target) = server(view, to).filter(|_| copies::awaited(view).is_some()) else {
+    let (Some(target), Some(_silent_host)) = (server(view, to), copies::awaited(view)) else {
         return Ok(may_switch(view, to)?.then(|| begin(why.to_owned())));
     };
+
+    // The cluster waits for a silent server, and the operator's choice discards that server's data.
     Ok(Some(match (&redis.primary, &redis.switch) {
         (None, _) => appointment(view, None, (to, target), None),
         (Some(last), Some(switch)) if switch.fenced => appointment(
@@ -84,7 +84,7 @@ pub(crate) fn switch_command(
             (to, target),
             loss(view, last, (to, target)),
         ),
-        _ => begin(format!("{DISCARD_PREFIX}{why}")),
+        _ => begin(RedisSwitchKind::Discard.reason(why)),
     }))
 }
 
@@ -187,7 +187,7 @@ fn appointment(
     }
 }
 
-fn first(view: &View<'_>) -> NextAction {
+fn appoint_first(view: &View<'_>) -> NextAction {
     if let Some(silent) = copies::awaited(view) {
         return NextAction::wait(None, format!("the Redis beside {silent} to respond"));
     }
@@ -197,13 +197,17 @@ fn first(view: &View<'_>) -> NextAction {
     }
 }
 
+/// Records whether the primary has a replica. Begins a switch if the primary is lost, is stopping,
+/// is impaired, or should follow the floating IP.
 fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     let is_automatic = !view.spec.policy.observe_only && view.state.pause.is_none();
-    let ignores_incarnation =
-        DisabledRules::for_thread().has(DisabledRule::RedisIncarnationIgnored);
-    let is_it =
-        |server: &RedisServerView| server.incarnation == primary.incarnation || ignores_incarnation;
-    let Some(seen) = server(view, primary.node).filter(is_it) else {
+
+    // A restarted server may have lost writes, so it is no longer the appointed primary.
+    let is_appointed = |server: &RedisServerView| {
+        let is_same = server.incarnation == primary.incarnation;
+        DisabledRule::RedisIncarnationIgnored.hook(is_same, true)
+    };
+    let Some(seen) = server(view, primary.node).filter(is_appointed) else {
         if let Contact::Awaited { until } = view.contact(primary.node) {
             return NextAction::wait(Some(until), "everybody to be heard");
         }
@@ -235,9 +239,9 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         .contact(primary.node)
         .heard()
         .is_some_and(|report| report.draining);
-    if let Some(to) = successors(view)
-        .next()
-        .filter(|_| is_stopping && is_automatic)
+    if is_automatic
+        && is_stopping
+        && let Some(to) = successors(view).next()
     {
         return begin(
             primary,
@@ -250,7 +254,7 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     if let Contact::Awaited { until } = impairment::owner_contact(view) {
         return NextAction::wait(Some(until), "the owner to be heard");
     }
-    if let Some((to, why)) = impairment::takeover(view, primary, seen).filter(|_| is_automatic) {
+    if is_automatic && let Some((to, why)) = impairment::takeover(view, primary, seen) {
         return begin(primary, Some(to), why);
     }
 
@@ -338,8 +342,10 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     let wait = view.timing.outlast(primary.permit);
 
     // Every permit stems from a request made before the primary was revoked.
-    let ended = view.leader_term.redis_since() + wait;
-    if view.now < ended && !DisabledRules::for_thread().has(DisabledRule::RedisNotWaitedFor) {
+    let ended = view.leader_term.timeline.redis_since() + wait;
+    let permits_may_hold = view.now < ended;
+    let permits_may_hold = DisabledRule::RedisNotWaitedFor.hook(permits_may_hold, false);
+    if permits_may_hold {
         if let Some(node) = view.spec.nodes.iter().find(may_use) {
             return NextAction::wait(
                 Some(ended),
@@ -350,12 +356,9 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
             );
         }
 
-        if view
-            .leader_term
-            .removals
-            .1
-            .is_some_and(|at| view.now < at + wait)
-        {
+        // A removed node no longer reports, so it cannot confirm its stop.
+        let last_removal = view.leader_term.timeline.last_removal;
+        if last_removal.is_some_and(|at| view.now < at + wait) {
             return NextAction::wait(
                 Some(ended),
                 "the permit of a removed node's endpoint to end",
@@ -368,7 +371,9 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     })])
 }
 
-fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAction {
+/// Appoints the next primary, once the last primary is fenced. The switch's target comes first.
+/// Without a hand-over to that target, the server with the best copy is chosen.
+fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAction {
     // A leader that was elected during the switch must not mistake a late report for a lost server.
     if let Some(until) = awaits_hosts(view) {
         return NextAction::wait(Some(until), "everybody to be heard");
@@ -382,7 +387,7 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
             return appoint(view, after, (to, target), None);
         }
 
-        let limit = view.leader_term.redis_since() + CHANGE_MAX;
+        let limit = view.leader_term.timeline.redis_since() + ROLE_SWAP_TIMEOUT;
         let is_forced = impairment::is_forced(view, last, switch, to);
         let may_swap = !is_forced
             || follows_closely(target)
@@ -396,16 +401,19 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
     }
 
     if let Some(silent) = copies::awaited(view) {
-        let chosen = switch.to.filter(|_| switch.why.starts_with(DISCARD_PREFIX));
-        return match chosen.and_then(|to| Some((to, server(view, to)?))) {
-            Some(chosen) => appoint(view, after, chosen, loss(view, last, chosen)),
-            None => NextAction::wait(None, format!("the Redis beside {silent} to respond")),
-        };
+        let may_discard = RedisSwitchKind::of(&switch.why) == RedisSwitchKind::Discard;
+        if may_discard
+            && let Some(to) = switch.to
+            && let Some(target) = server(view, to)
+        {
+            return appoint(view, after, (to, target), loss(view, last, (to, target)));
+        }
+        return NextAction::wait(None, format!("the Redis beside {silent} to respond"));
     }
 
     // A solo primary has more data on its disk than any other server, and restarts quickly if its
     // host is alive.
-    let limit = view.leader_term.redis_since() + CHANGE_MAX;
+    let limit = view.leader_term.timeline.redis_since() + ROLE_SWAP_TIMEOUT;
     let may_return =
         last.mode == RedisMode::Solo && view.contact(last.node).is_heard() && view.now < limit;
     match best(view, Some(last)) {
@@ -422,11 +430,13 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
 /// server's primary role is no proof, because its node may have missed an earlier replacement.
 fn has_handed_over(view: &View<'_>, last: &RedisPrimary) -> bool {
     view.leader_term
+        .reports
         .redis_last_seen(last.node, last.incarnation)
         .is_some_and(|(at, server)| {
             // The server was also a replica before it became primary. In paired mode it has since
             // been seen as primary.
-            let has_led = last.mode == RedisMode::Paired || at >= view.leader_term.redis_since();
+            let has_led =
+                last.mode == RedisMode::Paired || at >= view.leader_term.timeline.redis_since();
             has_led && matches!(server.part, RedisRole::Replica { .. })
         })
 }
@@ -444,24 +454,24 @@ fn loss(
 
     let window = view
         .leader_term
+        .reports
         .redis_last_seen(node, server.incarnation)
         .and_then(|(seen, server)| {
-            let behind = if DisabledRules::for_thread().has(DisabledRule::RedisLossFromContact) {
-                server.silence? + COUNTS_WITHIN
-            } else {
-                server
-                    .condition
-                    .progress
-                    .filter(|progress| progress.token == last.token)?
-                    .behind
-            };
+            let progress = server.condition.progress;
+            let behind = progress
+                .filter(|progress| progress.token == last.token)
+                .map(|progress| progress.behind);
+            let behind = DisabledRule::RedisLossFromContact.hook(
+                behind,
+                server.silence.map(|silence| silence + REPLICA_SILENCE_MAX),
+            )?;
 
             // One node's link may be slower than a quorum's. Its reports time out only after a
             // lease.
             let age = view.timing.outlast(behind) + view.timing.lease;
 
             // No write was acknowledged after the fence.
-            let fenced = view.leader_term.redis_since();
+            let fenced = view.leader_term.timeline.redis_since();
             Some(
                 (age + fenced.since(seen))
                     .saturating_sub(seen.since(fenced))

@@ -46,6 +46,8 @@ pub struct Diagnostic {
     pub key: Option<String>,
     /// The problem and its remedy.
     pub message: String,
+    /// Whether the problem is that the file's format has no such key.
+    pub is_unknown_key: bool,
 }
 
 impl Diagnostic {
@@ -55,6 +57,7 @@ impl Diagnostic {
             position: None,
             key: None,
             message: message.into(),
+            is_unknown_key: false,
         }
     }
 
@@ -153,7 +156,7 @@ mod tests {
         let diagnostic = Diagnostic {
             position,
             key: Some("a\nb".into()),
-            message: "wrong".into(),
+            ..Diagnostic::new("wrong")
         };
         let error = FileError {
             file: "x.toml".into(),

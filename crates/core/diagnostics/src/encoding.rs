@@ -34,8 +34,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, Diagnostic> {
         );
         return Err(Diagnostic {
             position: Some(TextPosition::at(text, text.len())),
-            key: None,
-            message,
+            ..Diagnostic::new(message)
         });
     }
 

@@ -40,5 +40,6 @@ fn diagnose(error: &toml::de::Error, text: &str) -> Diagnostic {
         position: Some(position),
         key,
         message,
+        is_unknown_key: problem.starts_with(values::UNKNOWN_FIELD),
     }
 }

@@ -234,14 +234,10 @@ thread_local! {
     static SEEDED_RULE: Cell<Option<DisabledRule>> = const { Cell::new(None) };
 }
 
-/// The disabled rule, if any.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct DisabledRules(Option<DisabledRule>);
-
 impl DisabledRule {
     /// Whether a test has seeded this bug on this thread. Always false in a released program.
     pub fn is_seeded(self) -> bool {
-        DisabledRules::for_thread().has(self)
+        Self::AVAILABLE && SEEDED_RULE.get() == Some(self)
     }
 
     /// Returns `correct`, or `wrong` if a test has seeded this bug.
@@ -250,23 +246,12 @@ impl DisabledRule {
     pub fn hook<T>(self, correct: T, wrong: T) -> T {
         if self.is_seeded() { wrong } else { correct }
     }
-}
 
-impl DisabledRules {
     /// Whether this build can disable rules. Tests can, and a plain `cargo build --release` cannot.
     pub const AVAILABLE: bool = cfg!(feature = "seeded-faults");
 
     /// Sets the disabled rule of this thread. Only tests and the simulation call this.
     pub fn set_for_thread(fault: Option<DisabledRule>) {
         SEEDED_RULE.set(fault);
-    }
-
-    pub fn for_thread() -> Self {
-        Self(SEEDED_RULE.get())
-    }
-
-    /// Whether this rule is disabled.
-    pub fn has(&self, fault: DisabledRule) -> bool {
-        Self::AVAILABLE && self.0 == Some(fault)
     }
 }

@@ -233,7 +233,8 @@ async fn read_certificates(client: Client, shared: Shared) {
             continue;
         };
         shared.send_modify(|all| {
-            (all.node_certificates, all.server_certificates) = (nodes.nodes, servers.certificates);
+            all.node_certificates = nodes.nodes;
+            all.server_certificates = servers.certificates;
         });
         sleep(CERTIFICATE_INTERVAL).await;
     }

@@ -139,10 +139,11 @@ impl Overview {
 /// Returns the headline of the leader. Without one, any node knows whether there is a quorum.
 fn headline(view: &ClusterView<'_>) -> Fact {
     let of_follower = || {
-        view.newest
-            .health
-            .as_ref()
-            .filter(|_| !view.newest.has_quorum)
+        if view.newest.has_quorum {
+            None
+        } else {
+            view.newest.health.as_ref()
+        }
     };
     match view
         .leader_health()

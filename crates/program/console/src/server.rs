@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 use tonic::body::Body;
 use twinsite_api::json::{JsonCall, error_response, with_headers};
 use twinsite_api::{ApiError, Client, ErrorReason};
-use twinsite_http_server::Limits;
+use twinsite_connector::http_server::{self, Limits};
 use twinsite_model::{DrillId, Principal};
 
 /// Maximum number of connections. A browser tab uses up to six.
@@ -87,7 +87,7 @@ impl ConsoleServer {
             }
         };
 
-        Ok(twinsite_http_server::serve(
+        Ok(http_server::serve(
             listener,
             Limits::new(CONNECTIONS_MAX, IDLE_TIMEOUT),
             respond,

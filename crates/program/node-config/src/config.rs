@@ -313,16 +313,16 @@ fn parse_node(path: &Path, text: &str) -> Result<NodeConfig, FileError> {
 fn with_right_file(
     mut diagnostic: twinsite_diagnostics::Diagnostic,
 ) -> twinsite_diagnostics::Diagnostic {
-    let key = diagnostic
-        .key
-        .as_ref()
-        .filter(|_| diagnostic.message.starts_with("unknown key"));
+    if !diagnostic.is_unknown_key {
+        return diagnostic;
+    }
+
     let schema = crate::schemas::cluster();
     let is_known = |key: &String| {
         let table = |table, name| child_schema(&schema, table, name);
         key.split('.').try_fold(&schema, table).is_some()
     };
-    if key.is_some_and(is_known) {
+    if diagnostic.key.as_ref().is_some_and(is_known) {
         "this key belongs in cluster.toml; move it there".clone_into(&mut diagnostic.message);
     }
     diagnostic

@@ -13,4 +13,5 @@ pub mod process_identity;
 pub mod process_name;
 pub mod report;
 pub mod scenario;
+pub mod statistics;
 pub mod time;

@@ -137,11 +137,11 @@ impl Layout {
         };
         let address =
             |network, host| networks::private_address(ground, family, block, network, host);
-        let provider = shape
-            .provider
-            .as_ref()
-            .filter(|_| ground == NetworkMode::Lab)
-            .map(|plan| plan.api);
+        let provider = if ground == NetworkMode::Lab {
+            shape.provider.as_ref().map(|plan| plan.api)
+        } else {
+            None
+        };
 
         let on_interface = networks::public_address(ground, family, block, FLOATING_NETWORK, 10);
         let floating = if provider.is_some() {
@@ -299,8 +299,14 @@ impl Layout {
     /// Returns the node and listen address of each managed Redis. It runs on the first node of each
     /// site.
     pub fn managed_servers(&self) -> impl Iterator<Item = (&NodeLayout, SocketAddr)> {
-        let sites = self.serving_sites().filter(|_| self.managed_redis);
-        let first = sites.filter_map(|site| self.nodes_at(site).next());
+        let sites = if self.managed_redis {
+            self.serving_sites().collect()
+        } else {
+            Vec::new()
+        };
+        let first = sites
+            .into_iter()
+            .filter_map(|site| self.nodes_at(site).next());
         first.map(|node| (node, SocketAddr::new(node.ip, MANAGED_REDIS_PORT)))
     }
 

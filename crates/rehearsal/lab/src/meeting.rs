@@ -42,7 +42,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use twinsite_http_server::Limits;
+use twinsite_connector::http_server::{self, Limits};
 
 /// Maximum number of concurrent connections per instance. Further ones wait in the kernel's queue.
 pub const CONNECTIONS_MAX: usize = 4_096;
@@ -126,7 +126,7 @@ impl Meeting {
             head_bytes: 32 * 1024,
         };
         let respond = move |request| routes::answer(Arc::clone(&instance), request);
-        twinsite_http_server::serve(listener, limits, respond).await;
+        http_server::serve(listener, limits, respond).await;
     }
 }
 

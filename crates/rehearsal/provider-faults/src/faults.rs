@@ -319,7 +319,11 @@ impl ScheduledApiFault {
             let (key, value) = word
                 .split_once('=')
                 .ok_or_else(|| format!("`{word}`: write KEY=VALUE, as in for=5m"))?;
-            let number = value.parse::<u64>().ok().filter(|_| NUMBERS.contains(&key));
+            let number = if NUMBERS.contains(&key) {
+                value.parse::<u64>().ok()
+            } else {
+                None
+            };
             let value = number.map_or_else(|| Value::from(value), Value::from);
             if fields.insert(key.to_owned(), value).is_some() {
                 return Err(format!("`{key}` is given twice"));

@@ -315,8 +315,8 @@ impl Config {
         }
 
         if self.servers.is_empty() || self.addresses.is_empty() {
-            let problem = "no server or no address to simulate: add at least one [[server]] and one \
-                 [[address]]";
+            let problem = "no server or no address to simulate: add at least one [[server]] and \
+                 one [[address]]";
             return Err(SimulatorConfigError::new(problem));
         }
 

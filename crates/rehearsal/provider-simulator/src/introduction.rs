@@ -21,9 +21,11 @@ pub(crate) fn introduction(simulator: &Simulator, directory: &Path) -> String {
     );
 
     for server in &config.servers {
-        let by_address = server
-            .ip
-            .filter(|_| simulator.provider() == SimulatedProvider::HetznerRobot);
+        let by_address = if simulator.provider() == SimulatedProvider::HetznerRobot {
+            server.ip
+        } else {
+            None
+        };
         let called = by_address.map_or_else(|| server.name.to_string(), |ip| ip.to_string());
         writeln!(text, "  server = \"{called}\"").ok(); // writing to a string cannot fail
     }

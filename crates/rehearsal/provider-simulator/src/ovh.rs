@@ -384,13 +384,18 @@ fn list(
 }
 
 fn task_json(task: &Task, clock: &Clock) -> Value {
+    let done_at = if task.status == Status::Done {
+        task.ended
+    } else {
+        None
+    };
     json!({
         "taskId": task.id,
         "function": MOVE_FUNCTION,
         "status": task.status,
         "startDate": date(task.made, clock),
         "lastUpdate": task.updated.map(|moment| date(moment, clock)),
-        "doneDate": task.ended.filter(|_| task.status == Status::Done).map(|moment| date(moment, clock)),
+        "doneDate": done_at.map(|moment| date(moment, clock)),
         "comment": task.comment,
         "destination": task.to.as_ref().map(|server| json!({ "serviceName": server })),
     })

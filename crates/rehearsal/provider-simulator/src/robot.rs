@@ -226,7 +226,15 @@ fn begin(
 }
 
 fn servers(config: &Config) -> Value {
-    let describe = |server: &SimulatedServer| json!({ "server": { "server_ip": server.ip, "server_ipv6_net": server.ipv6_net, "server_number": server.number } });
+    let describe = |server: &SimulatedServer| {
+        json!({
+            "server": {
+                "server_ip": server.ip,
+                "server_ipv6_net": server.ipv6_net,
+                "server_number": server.number,
+            },
+        })
+    };
     config.servers.iter().map(describe).collect()
 }
 

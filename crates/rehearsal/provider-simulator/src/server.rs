@@ -255,7 +255,7 @@ fn log(call: &ApiRequest, answer: &ApiResponse, query: &str, is_lost: bool, took
                 query,
                 milliseconds,
                 "call answered{lost}"
-            )
+            );
         }
     }
 }

@@ -131,10 +131,8 @@ impl SimulatorContext {
         let mut state = self.state();
         let now = self.clock.now();
         state.calls += 1;
-        let (state, mut lots) = (
-            &*state,
-            seeded_rng(self.config.seed, OF_CALLS + state.calls),
-        );
+        let state = &*state;
+        let mut lots = seeded_rng(self.config.seed, OF_CALLS + state.calls);
 
         let mut injected_fault = CallFault::default();
         for fault in state.schedule.now(now) {

@@ -97,8 +97,11 @@ pub(crate) struct Task {
 impl Task {
     /// Returns the time at which the task ended without routing the address.
     pub(crate) fn failed(&self) -> Option<ScaledInstant> {
-        self.ended
-            .filter(|_| matches!(self.final_outcome, TaskOutcome::Nothing(_)))
+        if matches!(self.final_outcome, TaskOutcome::Nothing(_)) {
+            self.ended
+        } else {
+            None
+        }
     }
 
     /// Returns the time of the task's last effect. Routing may happen some time after "done".
@@ -400,8 +403,11 @@ impl ProviderState {
             return;
         };
 
-        (task.status, task.comment, task.due) = (status, comment, None);
-        (task.updated, task.ended) = (Some(now), Some(now));
+        task.status = status;
+        task.comment = comment;
+        task.due = None;
+        task.updated = Some(now);
+        task.ended = Some(now);
         let block = task.block;
         tracing::info!(task = id.0, address = %block, status = status.as_str(), "task ended");
 
@@ -420,7 +426,9 @@ impl ProviderState {
 
         let finished = self.tasks.values().filter(|task| task.status.is_final());
         let oldest = finished.clone().next().map(|task| task.id);
-        if let Some(oldest) = oldest.filter(|_| finished.count() > FINISHED_MAX) {
+        if finished.count() > FINISHED_MAX
+            && let Some(oldest) = oldest
+        {
             self.tasks.remove(&oldest);
         }
     }

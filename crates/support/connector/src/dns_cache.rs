@@ -111,9 +111,11 @@ struct HostEntry {
 impl HostEntry {
     fn usable(&self, retention: Retention, now: Instant) -> Option<Arc<[SocketAddr]>> {
         let is_expired = self.missing_since.is_some_and(|since| now >= since + KEPT);
-        self.addresses
-            .clone()
-            .filter(|_| retention == Retention::Unlimited || !is_expired)
+        if retention == Retention::Unlimited || !is_expired {
+            self.addresses.clone()
+        } else {
+            None
+        }
     }
 
     fn is_due(&self, interval: Duration, now: Instant) -> bool {
@@ -145,15 +147,17 @@ impl HostEntry {
                     .lookup
                     .as_ref()
                     .is_some_and(|(began, _)| now >= *began + RESOLVER_TIMEOUT_MIN);
-                self.missing_since = self
-                    .missing_since
-                    .or(Some(now))
-                    .filter(|_| !is_late && !is_temporary(&error));
+                if is_late || is_temporary(&error) {
+                    self.missing_since = None;
+                } else {
+                    self.missing_since.get_or_insert(now);
+                }
                 Err(error.to_string())
             }
         };
         let has_changed = self.error.is_some() != result.is_err();
-        (self.ended, self.error) = (Some(now), result.clone().err());
+        self.ended = Some(now);
+        self.error = result.clone().err();
 
         if let Some((_, sender)) = self.lookup.take() {
             sender.send_replace(Some(result));
@@ -204,7 +208,11 @@ impl DnsCache {
                 (None, Some(_)) => timeout,
                 _ => Duration::ZERO,
             };
-            let pending = entry.lookup.as_ref().filter(|_| !wait.is_zero());
+            let pending = if wait.is_zero() {
+                None
+            } else {
+                entry.lookup.as_ref()
+            };
             let known = known.ok_or_else(|| entry.error.clone());
             (known, pending.map(|(_, sender)| sender.subscribe()), wait)
         };

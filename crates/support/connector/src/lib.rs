@@ -14,10 +14,12 @@
 //! | `request` | one HTTP request on a connection of its own |
 //! | `shortage` | failures for lack of ports or descriptors on this host |
 //! | `connector` | combines these to open a [`Stream`] |
+//! | [`http_server`] | the counterpart of `request`: a small server for metrics and the console |
 
 mod connector;
 mod discovery;
 mod dns_cache;
+pub mod http_server;
 mod pem;
 mod proxy_header;
 mod request;

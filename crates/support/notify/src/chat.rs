@@ -126,14 +126,21 @@ impl WebhookFormat {
             }
             Self::Teams => {
                 // Unlike a text block, a text run is not read as Markdown.
-                let line = |text: &str, weight| json!({ "type": "RichTextBlock", "inlines": [{ "type": "TextRun", "text": text, "weight": weight }] });
+                let line = |text: &str, weight| {
+                    json!({
+                        "type": "RichTextBlock",
+                        "inlines": [{ "type": "TextRun", "text": text, "weight": weight }],
+                    })
+                };
                 let lines: Vec<_> = [line(&title, "Bolder")]
                     .into_iter()
                     .chain(join_excess_lines(&details).map(|text| line(&text, "Default")))
                     .collect();
                 let card = json!({ "type": "AdaptiveCard", "version": "1.2", "body": lines });
                 body["type"] = "message".into();
-                body["attachments"] = json!([{ "contentType": "application/vnd.microsoft.card.adaptive", "content": card }]);
+                body["attachments"] = json!([
+                    { "contentType": "application/vnd.microsoft.card.adaptive", "content": card },
+                ]);
             }
         }
 

@@ -101,7 +101,8 @@ impl StallMonitor {
         meanwhile.sort_unstable_by_key(|stall| stall.from);
 
         let lost_from = |first: usize| {
-            let (first, later) = (meanwhile[first], &meanwhile[first..]);
+            let later = &meanwhile[first..];
+            let first = meanwhile[first];
             let together = later
                 .iter()
                 .take_while(|stall| stall.from < first.from + TOGETHER);

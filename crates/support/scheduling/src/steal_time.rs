@@ -59,7 +59,8 @@ impl StealHistory {
             .filter(|reading| from <= reading.at + EVERY && reading.at <= to + EVERY)
             .collect();
         let lost_from = |first: usize| {
-            let (first, later) = (meanwhile[first], &meanwhile[first..]);
+            let later = &meanwhile[first..];
+            let first = meanwhile[first];
             let last = later
                 .iter()
                 .take_while(|reading| reading.at <= first.at + TOGETHER)

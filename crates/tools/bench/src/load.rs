@@ -71,7 +71,8 @@ pub(crate) fn at_a_rate(
     times.sort_unstable();
 
     let at = |percent| times.get(times.len() * percent / 100).copied();
-    (answered.p50_us, answered.p99_us) = (at(50), at(99));
+    answered.p50_us = at(50);
+    answered.p99_us = at(99);
     Ok(answered)
 }
 

@@ -114,12 +114,14 @@ fn draw(
         )
         .ok();
 
-        for (x, y) in line.points.iter().map(place).filter(|_| path.len() < 10) {
-            write!(
-                text,
-                "<circle cx=\"{x:.0}\" cy=\"{y:.1}\" r=\"2.5\" fill=\"{colour}\"/>"
-            )
-            .ok();
+        if path.len() < 10 {
+            for (x, y) in line.points.iter().map(place) {
+                write!(
+                    text,
+                    "<circle cx=\"{x:.0}\" cy=\"{y:.1}\" r=\"2.5\" fill=\"{colour}\"/>"
+                )
+                .ok();
+            }
         }
     }
     text

@@ -49,7 +49,11 @@ pub(crate) fn version(
     })?;
 
     let banner = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    let found = describe(&banner).filter(|_| output.status.success());
+    let found = if output.status.success() {
+        describe(&banner)
+    } else {
+        None
+    };
     found
         .map(|version| format!("{name} {version}"))
         .ok_or_else(|| BenchError::Load {

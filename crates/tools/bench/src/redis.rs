@@ -22,6 +22,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
+use twinsite_drill::statistics;
 
 /// Number of concurrent clients in throughput measurements.
 const CLIENTS: u32 = 50;
@@ -505,20 +506,15 @@ fn measure(
 
 /// Returns the median over all rounds of a function of two access paths. The paths are compared
 /// within a round, because the machine's speed varies.
-fn median(
+fn median_of_rounds(
     measured: &Results,
     case: Case,
     ways: [AccessPath; 2],
     of: impl Fn(&RedisMeasurement, &RedisMeasurement) -> f64,
 ) -> f64 {
     let [one, other] = ways.map(|way| measured.get(&(case, way)).map_or(&[][..], Vec::as_slice));
-    let mut all: Vec<_> = one
-        .iter()
-        .zip(other)
-        .map(|(one, other)| of(one, other))
-        .collect();
-    all.sort_by(f64::total_cmp);
-    all.get(all.len() / 2).copied().unwrap_or_default()
+    let rounds = one.iter().zip(other).map(|(one, other)| of(one, other));
+    statistics::median(rounds).unwrap_or_default()
 }
 
 fn tables(measured: &Results) -> String {
@@ -545,9 +541,9 @@ fn tables(measured: &Results) -> String {
             .into_iter()
             .filter(|case| case.question == question)
         {
-            let rate = |way| median(measured, case, [way, way], |way, _| way.per_second);
+            let rate = |way| median_of_rounds(measured, case, [way, way], |way, _| way.per_second);
             let to = |way, other| {
-                median(measured, case, [way, other], |way, other| {
+                median_of_rounds(measured, case, [way, other], |way, other| {
                     way.per_second / other.per_second
                 })
             };
@@ -583,8 +579,9 @@ fn tables(measured: &Results) -> String {
         .filter(|case| case.question == RedisMetric::Free)
     {
         let [direct, haproxy, endpoint, socket] = AccessPath::ALL.map(|way| {
-            let took =
-                |part: usize| median(measured, case, [way, way], |way, _| way.processor_us[part]);
+            let took = |part: usize| {
+                median_of_rounds(measured, case, [way, way], |way, _| way.processor_us[part])
+            };
             match way {
                 AccessPath::Direct => format!("{:.2} + {:.2}", took(0), took(2)),
                 _ => format!("{:.2} + {:.2} + {:.2}", took(0), took(1), took(2)),
@@ -607,9 +604,9 @@ fn tables(measured: &Results) -> String {
         .into_iter()
         .filter(|case| case.question == RedisMetric::Latency)
     {
-        let slowest = |way| median(measured, case, [way, way], |way, _| way.p99_ms * 1e3);
+        let slowest = |way| median_of_rounds(measured, case, [way, way], |way, _| way.p99_ms * 1e3);
         let added = |way| {
-            median(measured, case, [way, AccessPath::Direct], |way, direct| {
+            median_of_rounds(measured, case, [way, AccessPath::Direct], |way, direct| {
                 (way.p99_ms - direct.p99_ms) * 1e3
             })
         };

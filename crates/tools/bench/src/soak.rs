@@ -164,7 +164,7 @@ async fn send_requests(layout: &Layout, counts: &Cell<(u64, u64)>) -> Infallible
     loop {
         number += 1;
         let client = layout.client(number);
-        let is_served = if number % 10 == 0 {
+        let is_served = if number.is_multiple_of(10) {
             let socket =
                 join_room(client, layout.floating, &format!("room-{number}"), number).await;
             sockets.truncate(SOCKETS_OPEN - 1);

@@ -525,11 +525,9 @@ impl Model for Lease {
 
                 let leader = &mut world.leaders[world.elected];
                 leader.knows = 2;
-                (
-                    leader.proposed_revoke,
-                    leader.heard_released,
-                    leader.last_grant,
-                ) = (false, false, None);
+                leader.proposed_revoke = false;
+                leader.heard_released = false;
+                leader.last_grant = None;
             }
         }
         Some(world)

@@ -228,7 +228,8 @@ impl Model for ProviderCallModel {
                         && world.now >= until
                         && self.rule(OmittedRule::GiveUp)
                     {
-                        (node.phase, node.ended) = (Phase::Idle, id);
+                        node.phase = Phase::Idle;
+                        node.ended = id;
                     }
                 }
             }
@@ -265,7 +266,9 @@ impl Model for ProviderCallModel {
                 if !world.call?.recalled || !self.waited(&world) {
                     return None;
                 }
-                (world.call, world.recalled_at, world.waited_out) = (None, None, true);
+                world.call = None;
+                world.recalled_at = None;
+                world.waited_out = true;
             }
             Action::HearEnd(node) => {
                 let call = world.call?;
@@ -274,7 +277,8 @@ impl Model for ProviderCallModel {
                 {
                     return None;
                 }
-                (world.call, world.recalled_at) = (None, None);
+                world.call = None;
+                world.recalled_at = None;
             }
             Action::Learn(node) => {
                 if world.call.is_none() || world.nodes[node].knows == world.call {
@@ -324,7 +328,8 @@ impl Model for ProviderCallModel {
                     };
                     this.phase = Phase::Confirmed { id, at };
                 } else {
-                    (this.phase, this.ended) = (Phase::Idle, id);
+                    this.phase = Phase::Idle;
+                    this.ended = id;
                 }
             }
             Action::Call(node) => {
@@ -333,7 +338,8 @@ impl Model for ProviderCallModel {
                 };
                 let until = at + TIMEOUT + DRIFT;
                 if world.now >= until && self.rule(OmittedRule::BeginInTime) {
-                    (world.nodes[node].phase, world.nodes[node].ended) = (Phase::Idle, id);
+                    world.nodes[node].phase = Phase::Idle;
+                    world.nodes[node].ended = id;
                     return Some(world);
                 }
                 world.out_of_order |= id <= world.newest_call;
@@ -344,7 +350,8 @@ impl Model for ProviderCallModel {
                 let Phase::Calling { id, .. } = world.nodes[node].phase else {
                     return None;
                 };
-                (world.nodes[node].phase, world.nodes[node].ended) = (Phase::Idle, id);
+                world.nodes[node].phase = Phase::Idle;
+                world.nodes[node].ended = id;
             }
             Action::Restart(node) => {
                 // The restart also closes the node's connection to the provider.

@@ -5,6 +5,7 @@ compile_error!("the simulation seeds tokio's channels: add `--cfg tokio_unstable
 
 mod clock;
 pub mod cluster;
+mod random;
 mod runtime;
 mod trace;
 mod violation;

@@ -145,7 +145,7 @@ mod tests {
         };
         let mut results = Vec::new();
         let found = sweep.run(execute, |seed, report| {
-            results.push((seed, report.map(|it| it.violation.is_some())))
+            results.push((seed, report.map(|it| it.violation.is_some())));
         });
         assert_eq!(results, [(1, Some(false)), (2, Some(true)), (3, None)]);
         assert_eq!(

@@ -17,8 +17,8 @@ const COUNTS_VARIABLE: &str = "TWINSITE_PROFDATA";
 /// Variable that names `llvm-profdata`, for a compiler that rustup cannot complete.
 const MERGER_VARIABLE: &str = "LLVM_PROFDATA";
 /// Cases of `twinsite-bench proxy` for the training.
-const CASES: &str = "small small-half 64k 10m small-tls 64k-tls small-h2 handshakes-browser ws-64 ws-16k \
-     ws-64-tls ws-open";
+const CASES: &str = "small small-half 64k 10m small-tls 64k-tls small-h2 handshakes-browser \
+     ws-64 ws-16k ws-64-tls ws-open";
 
 /// A cargo command in the profile `dist`. Its output contains no path of this machine.
 fn cargo_dist(arguments: &[&str], pgo_flag: String) -> Command {

@@ -36,9 +36,9 @@ use std::process::ExitCode;
 #[command(
     name = "cargo xtask",
     about = "Test and package this project",
-    after_help = "Examples:\n  cargo xtask test\n  cargo xtask test redis\n  cargo xtask test cluster -- \
-         a_full_disk\n  cargo xtask accept core-drills\n  cargo xtask sim --for 10m\n  cargo \
-         xtask bench failover\n  cargo xtask package"
+    after_help = "Examples:\n  cargo xtask test\n  cargo xtask test redis\n  cargo xtask test \
+         cluster -- a_full_disk\n  cargo xtask accept core-drills\n  cargo xtask sim --for \
+         10m\n  cargo xtask bench failover\n  cargo xtask package"
 )]
 struct Arguments {
     #[command(subcommand)]

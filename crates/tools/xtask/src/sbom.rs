@@ -35,15 +35,28 @@ pub fn document() -> Result<String, TaskError> {
     let tree = tree.ok_or_else(|| {
         TaskError::Failed("`cargo tree --locked` failed; run it to see the cause".to_owned())
     })?;
-    let crates = lock.package.iter().filter_map(|LockedCrate { name, version, checksum }| {
+    let crates = lock.package.iter().filter_map(|locked| {
+        let LockedCrate {
+            name,
+            version,
+            checksum,
+        } = locked;
         let prefix = format!("{name} v{version}|");
-        let licence = tree.lines().find_map(|line| line.strip_prefix(&prefix)?.split('|').next())?;
+        let licence = tree
+            .lines()
+            .find_map(|line| line.strip_prefix(&prefix)?.split('|').next())?;
+        let expression = licence
+            .split('/')
+            .map(str::trim)
+            .collect::<Vec<_>>()
+            .join(" OR ");
+
         Some(json!({
             "type": "library",
             "name": name,
             "version": version,
             "purl": format!("pkg:cargo/{name}@{}", version.replace('+', "%2B")),
-            "licenses": [{ "expression": licence.split('/').map(str::trim).collect::<Vec<_>>().join(" OR ") }],
+            "licenses": [{ "expression": expression }],
             "hashes": [{ "alg": "SHA-256", "content": checksum.as_ref()? }],
         }))
     });

@@ -379,9 +379,11 @@ fn classify(
     );
 
     let is_limited = is("rateLimited") || response.status == StatusCode::TOO_MANY_REQUESTS;
-    let pause = response
-        .retry_after(now)
-        .filter(|_| is_limited || response.status.is_server_error());
+    let pause = if is_limited || response.status.is_server_error() {
+        response.retry_after(now)
+    } else {
+        None
+    };
     if let Some(pause) = pause.or(is_limited.then_some(RATE_LIMIT_PAUSE)) {
         OrderError::RateLimited(
             format!("{url} asks for a pause until {}: {detail}", now.plus(pause)),

@@ -282,7 +282,10 @@ async fn review(
     let own = authorities
         .iter()
         .find(|authority| current.authority.as_ref() == Some(&authority.directory));
-    let Some(own) = own.filter(|_| !is_key_lost) else {
+    if is_key_lost {
+        return Ok(REVIEW_INTERVAL_MAX);
+    }
+    let Some(own) = own else {
         return Ok(REVIEW_INTERVAL_MAX);
     };
 

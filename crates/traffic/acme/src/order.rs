@@ -254,7 +254,9 @@ impl Attempt<'_> {
         }
 
         let records = self.txt_records();
-        if let Some(provider) = self.acme.dns.filter(|_| !records.is_empty()) {
+        if !records.is_empty()
+            && let Some(provider) = self.acme.dns
+        {
             let change = TxtChange {
                 records: records.clone(),
                 adds: true,
@@ -279,11 +281,11 @@ impl Attempt<'_> {
                     .iter()
                     .any(|it| it.token == own.token)
             };
-            let own = self
-                .challenges()
-                .iter()
-                .find(is_own)
-                .filter(|_| authorization.status == AuthorizationStatus::Pending);
+            if authorization.status != AuthorizationStatus::Pending {
+                continue;
+            }
+
+            let own = self.challenges().iter().find(is_own);
             let Some(kind) = own.map(|own| own.kind) else {
                 continue;
             };
@@ -394,8 +396,8 @@ impl Attempt<'_> {
                 .challenges
                 .iter()
                 .find_map(|it| Some((&it.r#type, it.error.as_ref()?)));
-            if let Some((kind, problem)) =
-                failed.filter(|_| state.status != AuthorizationStatus::Valid)
+            if state.status != AuthorizationStatus::Valid
+                && let Some((kind, problem)) = failed
             {
                 let cluster = self.cluster.state();
                 let ips = cluster.spec.iter().flat_map(|spec| &spec.floating_ips);
@@ -426,7 +428,8 @@ impl Attempt<'_> {
     /// Removes the order's TXT records, and drops the order from the uncommitted record.
     pub(crate) async fn end_order(&mut self) {
         let records = self.txt_records();
-        if let Some(provider) = self.acme.dns.filter(|_| !records.is_empty())
+        if !records.is_empty()
+            && let Some(provider) = self.acme.dns
             && let Err(error) = self
                 .cluster
                 .change_txt(

@@ -109,7 +109,9 @@ fn remedy(kind: &ChallengeType, problem: &Problem, addresses: &[IpAddr]) -> Stri
             "another server responds at port {port}: point all A and AAAA records to {own}, \
              past any CDN"
         )
-    } else if let Some(reached) = reached.filter(|_| !addresses.is_empty()) {
+    } else if !addresses.is_empty()
+        && let Some(reached) = reached
+    {
         format!("open port {port} of {reached}")
     } else {
         format!("point its DNS records to {own}, and open port {port}")

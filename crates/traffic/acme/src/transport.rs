@@ -84,9 +84,11 @@ impl Transport {
     ) -> Result<RawResponse, Box<dyn Error + Send + Sync>> {
         let (mut head, body) = request.into_parts();
         let url = std::mem::take(&mut head.uri);
-        let authority = url
-            .authority()
-            .filter(|_| url.scheme_str() == Some("https"));
+        let authority = if url.scheme_str() == Some("https") {
+            url.authority()
+        } else {
+            None
+        };
         let authority = authority.ok_or_else(|| format!("`{url}` is not an HTTPS URL"))?;
         head.uri = url
             .path_and_query()
@@ -133,7 +135,8 @@ impl HttpClient for Transport {
 
             let raw = result.map_err(instant_acme::Error::Other)?;
             let (mut parts, ()) = Response::new(()).into_parts();
-            (parts.status, parts.headers) = (raw.status, raw.headers);
+            parts.status = raw.status;
+            parts.headers = raw.headers;
             Ok(BytesResponse {
                 parts,
                 body: Box::new(raw.body),

@@ -2,7 +2,7 @@
 
 use crate::decide::Announcement;
 use std::net::IpAddr;
-use twinsite_model::{DisabledRule, DisabledRules, Token};
+use twinsite_model::{DisabledRule, Token};
 
 /// The announcement stored for an instance. A field that cannot be parsed is `None`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -37,9 +37,9 @@ pub fn compare(
     there: StoredAnnouncement,
     wanted: &Announcement,
 ) -> Result<AnnouncementDiff, StaleToken> {
-    if let Some(written) = there.token.filter(|written| *written > wanted.token)
-        && !DisabledRules::for_thread().has(DisabledRule::OlderAnnouncementReplaces)
-    {
+    let newer_token = there.token.filter(|written| *written > wanted.token);
+    let newer_token = DisabledRule::OlderAnnouncementReplaces.hook(newer_token, None);
+    if let Some(written) = newer_token {
         return Err(StaleToken {
             written,
             given: wanted.token,

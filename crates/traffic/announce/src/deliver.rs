@@ -177,7 +177,7 @@ fn lock(path: &Path) -> Result<Option<File>, AnnounceError> {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(Some(file)),
             Err(Errno::WOULDBLOCK) if begun.elapsed() < LOCK_TIMEOUT => {
-                std::thread::sleep(LOCK_RETRY)
+                std::thread::sleep(LOCK_RETRY);
             }
             Err(Errno::WOULDBLOCK) => return Ok(None),
             Err(Errno::INTR) => {}

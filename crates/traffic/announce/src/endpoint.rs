@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
-use twinsite_http_server::Limits;
+use twinsite_connector::http_server::{self, Limits};
 use twinsite_model::UpstreamName;
 
 pub use query::WAIT_MAX;
@@ -121,7 +121,7 @@ impl AnnounceEndpoint {
             idle: IDLE_MAX,
             head_bytes: 16 * 1024,
         };
-        let server = twinsite_http_server::serve(listener, limits, move |request| {
+        let server = http_server::serve(listener, limits, move |request| {
             self.clone().answer(read(&request))
         });
         Box::pin(async move {
@@ -213,7 +213,12 @@ fn found(
         return response(StatusCode::OK, "text/plain", format!("{announced}\n"));
     }
     // The address itself serves as the revision.
-    let answer = json!({ "upstream": upstream, "announcedIp": announced, "revision": announced, "forwarded": forwarded });
+    let answer = json!({
+        "upstream": upstream,
+        "announcedIp": announced,
+        "revision": announced,
+        "forwarded": forwarded,
+    });
     response(StatusCode::OK, "application/json", answer.to_string())
 }
 

@@ -61,7 +61,8 @@ mod tests {
             "it is on its way back, and still its turn"
         );
 
-        (all[2].is_wrong, all[2].people) = (false, 1);
+        all[2].is_wrong = false;
+        all[2].people = 1;
         assert_eq!(next(&all), None, "it does not serve yet");
         all[2].down_for = None;
         assert_eq!(next(&all).as_deref(), Some("e"));

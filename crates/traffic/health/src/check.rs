@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use twinsite_connector::{ConnectTarget, Connector, LocalShortage, Purpose};
+use twinsite_model::released_text;
 use twinsite_model::spec::{HealthSpec, ProbeKind, ProbeSettings, UpstreamProtocol};
 
 /// A Socket.IO handshake without a room: the server answers and forgets it.
@@ -76,7 +77,7 @@ impl fmt::Display for Failure {
         let kind = match self.kind {
             FailureKind::Gone | FailureKind::Unconnected => "gone",
             FailureKind::Late => "late",
-            FailureKind::Sick => "sick",
+            FailureKind::Sick => released_text::NEGATIVE_RESPONSE,
             FailureKind::Unsent(_) => "not sent",
         };
         write!(f, "{kind}, {}", self.detail)
@@ -113,9 +114,9 @@ impl Checker {
 
         let is_tcp = target.protocol == UpstreamProtocol::Tcp;
         // The health port of another protocol belongs to another server.
-        target.proxy_protocol = target
-            .proxy_protocol
-            .filter(|_| !is_tcp || target.address == service);
+        if is_tcp && target.address != service {
+            target.proxy_protocol = None;
+        }
         target.protocol = settings.protocol.unwrap_or(target.protocol);
 
         let timeout = health.timeout.0;
@@ -220,7 +221,11 @@ impl Checker {
         timeout: Duration,
     ) -> Result<ProbeResponse, Failure> {
         let mut headers = self.cookies.headers();
-        let etag = self.etag.clone().filter(|_| extent == Extent::Head);
+        let etag = if extent == Extent::Head {
+            self.etag.clone()
+        } else {
+            None
+        };
         headers.extend(etag.map(|etag| (header::IF_NONE_MATCH, etag)));
         let host = self
             .settings

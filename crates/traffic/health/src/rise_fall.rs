@@ -23,7 +23,8 @@ impl RiseFallCounter {
         if self.streak_good == good {
             self.streak = self.streak.saturating_add(1);
         } else {
-            (self.streak_good, self.streak) = (good, 1);
+            self.streak_good = good;
+            self.streak = 1;
         }
         let needed = if good { rise } else { fall };
         let changes = self.healthy != Some(good) && self.streak >= needed;

@@ -170,7 +170,8 @@ impl UpstreamProbes {
         });
         self.shared.targets.store(targets.len(), Ordering::Relaxed);
 
-        let (health, interval) = (Arc::new(health.clone()), health.interval_for(targets.len()));
+        let interval = health.interval_for(targets.len());
+        let health = Arc::new(health.clone());
         let new: Vec<_> = targets
             .into_iter()
             .filter(|target| !running.contains_key(&target.name))

@@ -645,10 +645,8 @@ async fn an_upstream_is_lost_with_its_site_only_without_any_sign_of_life() {
 #[tokio::test]
 async fn the_full_queue_of_a_unix_socket_is_late() {
     let folder = tempfile::tempdir().unwrap();
-    let (socket, path) = (
-        tokio::net::UnixSocket::new_stream().unwrap(),
-        folder.path().join("socket"),
-    );
+    let socket = tokio::net::UnixSocket::new_stream().unwrap();
+    let path = folder.path().join("socket");
     socket.bind(&path).unwrap();
 
     let _listener = socket.listen(0).unwrap();

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use twinsite_model::{DisabledRule, DisabledRules};
+use twinsite_model::DisabledRule;
 
 /// Batching delay before a write, so that a burst of new rooms becomes a few large writes.
 const GATHER: Duration = Duration::from_millis(20);
@@ -108,7 +108,8 @@ async fn refresh_store(inner: Arc<Inner>, mut incarnations: Option<watch::Receiv
         let refill = incarnation.is_some_and(|incarnation| {
             incarnation != inner.kept_incarnation.load(Ordering::Acquire)
         });
-        if refill && !DisabledRules::for_thread().has(DisabledRule::StoreNotRefilled) {
+        let rewrites_all = DisabledRule::StoreNotRefilled.hook(refill, false);
+        if rewrites_all {
             inner.table.mark_all_dirty();
         }
 

@@ -383,7 +383,9 @@ impl PinTable {
                     });
                 }
 
-                (known.pin, known.vouched, known.confirmed) = (pin.clone(), now, confirmed);
+                known.pin = pin.clone();
+                known.vouched = now;
+                known.confirmed = confirmed;
                 if !confirmed {
                     shard.note_use(room);
                 }

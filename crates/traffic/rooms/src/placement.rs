@@ -10,7 +10,7 @@ use crate::shared::Inner;
 use crate::store::{PlaceRequest, Placement};
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_model::{DisabledRule, DisabledRules, Token, UpstreamName};
+use twinsite_model::{DisabledRule, Token, UpstreamName};
 
 /// Total placement timeout, as a multiple of the store timeout. The extra time is for asking the
 /// peers when the store does not respond. Placing a room that they know elsewhere would split it
@@ -188,8 +188,8 @@ impl Inner {
     }
 
     fn knows_no_quorum(&self) -> bool {
-        self.view.borrow().quorum == Quorum::Unknown
-            && !DisabledRules::for_thread().has(DisabledRule::RoomsWithoutQuorum)
+        let is_unknown = self.view.borrow().quorum == Quorum::Unknown;
+        DisabledRule::RoomsWithoutQuorum.hook(is_unknown, false)
     }
 
     /// Applies the rate limit only to rooms that this node believes to be new.

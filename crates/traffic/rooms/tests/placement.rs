@@ -211,7 +211,8 @@ async fn room_use_is_not_written_on_every_request() {
 #[tokio::test(start_paused = true)]
 async fn only_new_rooms_are_rate_limited() {
     let mut options = options();
-    (options.new_rooms_burst, options.new_rooms_per_second) = (5, 1);
+    options.new_rooms_burst = 5;
+    options.new_rooms_per_second = 1;
     let bench = fixture(options, Script::default());
     bench.store.has(room(100), pin("two", 9));
     for number in 0..5 {

@@ -76,9 +76,9 @@ fn a_relayed_message_takes_one_more_round_trip_between_the_sites() {
 
     let peer = SocketAddr::new(fixture.private_address("gra-1"), PEER_PORT);
     let connect = move || {
-        Some(Instant::now())
-            .filter(|_| TcpStream::connect(peer).is_ok())
-            .map(|began| began.elapsed())
+        let began = Instant::now();
+        TcpStream::connect(peer).ok()?;
+        Some(began.elapsed())
     };
     let mut link: Vec<_> = in_namespace(&fixture.lab.namespace("sbg-1"), move || {
         (0..21).filter_map(|_| connect()).collect()

@@ -56,13 +56,12 @@ fn failures_of_the_relay_cost_one_reconnect(faults: &[(&str, &str)]) {
     for (round, &(fault, host)) in faults.iter().enumerate() {
         // A restart ends the connections of the last round.
         fixture.switch_to("gra-1");
-        for other in ["gra-2", "sbg-1", "sbg-2"]
-            .into_iter()
-            .filter(|_| round > 0)
-        {
-            lab.done("kill", &[other]);
-            lab.done("start", &[other]);
-            fixture.settle();
+        if round > 0 {
+            for other in ["gra-2", "sbg-1", "sbg-2"] {
+                lab.done("kill", &[other]);
+                lab.done("start", &[other]);
+                fixture.settle();
+            }
         }
 
         fixture.wait_for_data(SOON);

@@ -37,11 +37,13 @@ struct LogsAfterPanic(PathBuf);
 
 impl Drop for LogsAfterPanic {
     fn drop(&mut self) {
-        for host in CANDIDATES.into_iter().filter(|_| std::thread::panicking()) {
-            println!(
-                "{host}:\n{}",
-                std::fs::read_to_string(self.0.join(host).join("node.log")).unwrap_or_default()
-            );
+        if std::thread::panicking() {
+            for host in CANDIDATES {
+                println!(
+                    "{host}:\n{}",
+                    std::fs::read_to_string(self.0.join(host).join("node.log")).unwrap_or_default()
+                );
+            }
         }
     }
 }
@@ -278,7 +280,8 @@ fn use_provider(
     } else {
         ("fd88::99", "ip6")
     };
-    (ip.address, ip.provider) = (address.parse().unwrap(), ProviderKind::Exec);
+    ip.address = address.parse().unwrap();
+    ip.provider = ProviderKind::Exec;
     ip.interface = Some("lo".to_owned().try_into().unwrap());
     for node in spec.nodes.iter_mut().filter(|node| node.kind.may_own()) {
         node.provider_server = Some(ServerName::new(node.name.as_str()).unwrap());

@@ -181,11 +181,18 @@ impl Authority {
         let folder = hosts.folder.path();
         let own =
             rcgen::generate_simple_self_signed([PRIMARY, FALLBACK].map(str::to_owned)).unwrap();
-        let config = json!({ "pebble": {
-            "listenAddress": format!("127.0.0.1:{PEBBLE_PORT}"), "managementListenAddress": format!("127.0.0.1:{MANAGEMENT_PORT}"),
-            "certificate": "authority.pem", "privateKey": "authority.key", "httpPort": 80, "tlsPort": 443,
-            "certificateValidityPeriod": lifetime.as_secs(), "externalAccountMACKeys": { EXTERNAL_ACCOUNT.0: EXTERNAL_ACCOUNT.1 },
-        }});
+        let config = json!({
+            "pebble": {
+                "listenAddress": format!("127.0.0.1:{PEBBLE_PORT}"),
+                "managementListenAddress": format!("127.0.0.1:{MANAGEMENT_PORT}"),
+                "certificate": "authority.pem",
+                "privateKey": "authority.key",
+                "httpPort": 80,
+                "tlsPort": 443,
+                "certificateValidityPeriod": lifetime.as_secs(),
+                "externalAccountMACKeys": { EXTERNAL_ACCOUNT.0: EXTERNAL_ACCOUNT.1 },
+            },
+        });
         fs::write(folder.join("authority.pem"), own.cert.pem()).unwrap();
         fs::write(
             folder.join("authority.key"),
@@ -398,7 +405,10 @@ impl Authority {
             .filter(|until| now < *until && path == "/order-plz")
         {
             front.refused.push(now);
-            let problem = json!({ "type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many new orders" });
+            let problem = json!({
+                "type": "urn:ietf:params:acme:error:rateLimited",
+                "detail": "too many new orders",
+            });
             let headers = format!("Retry-After: {}\r\n", (until - now).as_secs() + 1);
             return Ok(Some(Message::json(
                 "429 Too Many Requests",
@@ -421,7 +431,10 @@ impl Authority {
         } else {
             2999
         };
-        let window = json!({ "start": format!("{year}-01-01T00:00:00Z"), "end": format!("{year}-01-02T00:00:00Z") });
+        let window = json!({
+            "start": format!("{year}-01-01T00:00:00Z"),
+            "end": format!("{year}-01-02T00:00:00Z"),
+        });
         Ok(Some(Message::json(
             "200 OK",
             "Retry-After: 2\r\n",

@@ -271,18 +271,20 @@ impl AcmeCluster {
 impl Drop for AcmeCluster {
     #[allow(clippy::print_stderr, reason = "the logs explain a failed test")]
     fn drop(&mut self) {
-        for (name, host) in NODES.iter().filter(|_| std::thread::panicking()) {
-            for (process, count) in [("node", 15), ("guardian", 3)] {
-                let path = self
-                    .hosts
-                    .of(host)
-                    .join(format!("var/lib/twinsite/twinsite-{process}.log"));
-                let log = fs::read_to_string(path).unwrap_or_default();
-                let lines: Vec<_> = log.lines().collect();
-                eprintln!(
-                    "--- {name}, {process}\n{}",
-                    lines[lines.len().saturating_sub(count)..].join("\n")
-                );
+        if std::thread::panicking() {
+            for (name, host) in &NODES {
+                for (process, count) in [("node", 15), ("guardian", 3)] {
+                    let path = self
+                        .hosts
+                        .of(host)
+                        .join(format!("var/lib/twinsite/twinsite-{process}.log"));
+                    let log = fs::read_to_string(path).unwrap_or_default();
+                    let lines: Vec<_> = log.lines().collect();
+                    eprintln!(
+                        "--- {name}, {process}\n{}",
+                        lines[lines.len().saturating_sub(count)..].join("\n")
+                    );
+                }
             }
         }
     }

@@ -23,7 +23,8 @@ fn add_entrance(spec: &mut ClusterSpec) {
         chain,
         key,
     });
-    (spec.floating_ips[0].ports, spec.floating_ips[0].tls_ports) = (vec![80, 443], vec![443]);
+    spec.floating_ips[0].ports = vec![80, 443];
+    spec.floating_ips[0].tls_ports = vec![443];
 
     let first = spec.floating_ips[0].clone();
     spec.floating_ips.push(FloatingIpSpec {

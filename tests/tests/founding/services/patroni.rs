@@ -41,14 +41,25 @@ fn start_databases(sites: &TwoSites, folder: &Path) {
         fs::set_permissions(&sockets, fs::Permissions::from_mode(0o777)).unwrap();
 
         let config = json!({
-            "scope": "test", "name": name, "etcd3": { "host": format!("{WITNESS}:2379") },
+            "scope": "test",
+            "name": name,
+            "etcd3": { "host": format!("{WITNESS}:2379") },
             "restapi": { "listen": api, "connect_address": api },
-            "bootstrap": { "dcs": { "loop_wait": 2 }, "pg_hba": ["host all all 0.0.0.0/0 trust", "host replication all 0.0.0.0/0 trust"] },
+            "bootstrap": {
+                "dcs": { "loop_wait": 2 },
+                "pg_hba": ["host all all 0.0.0.0/0 trust", "host replication all 0.0.0.0/0 trust"],
+            },
             "postgresql": {
-                "listen": listen, "connect_address": listen, "bin_dir": programs,
-                "data_dir": folder.join(name), "pgpass": folder.join(format!("{name}.pgpass")),
+                "listen": listen,
+                "connect_address": listen,
+                "bin_dir": programs,
+                "data_dir": folder.join(name),
+                "pgpass": folder.join(format!("{name}.pgpass")),
                 "parameters": { "unix_socket_directories": sockets },
-                "authentication": { "superuser": { "username": "postgres" }, "replication": { "username": "replicator" } },
+                "authentication": {
+                    "superuser": { "username": "postgres" },
+                    "replication": { "username": "replicator" },
+                },
             },
         });
 

@@ -118,7 +118,8 @@ fn an_allocation_outlasts_a_switchover_and_is_made_again_after_a_failover() {
              server_names = ['turn.test']\n\
              tls = 'terminate'\n\
              upstreams = ['gra', 'sbg']";
-        (spec.floating_ips[0].ports, spec.floating_ips[0].tls_ports) = (vec![80, 443], vec![443]);
+        spec.floating_ips[0].ports = vec![80, 443];
+        spec.floating_ips[0].tls_ports = vec![443];
         append(spec, &sections);
     });
     for host in [GRA, SBG] {

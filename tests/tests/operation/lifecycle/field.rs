@@ -87,10 +87,16 @@ impl Field {
 
     fn start_authority(&mut self) {
         let own = rcgen::generate_simple_self_signed([DESK.to_owned()]).unwrap();
-        let config = json!({ "pebble": {
-            "listenAddress": format!("{DESK}:14000"), "managementListenAddress": format!("{DESK}:15000"),
-            "certificate": "pebble.pem", "privateKey": "pebble.key", "httpPort": 80, "tlsPort": 443,
-        }});
+        let config = json!({
+            "pebble": {
+                "listenAddress": format!("{DESK}:14000"),
+                "managementListenAddress": format!("{DESK}:15000"),
+                "certificate": "pebble.pem",
+                "privateKey": "pebble.key",
+                "httpPort": 80,
+                "tlsPort": 443,
+            },
+        });
         fs::write(self.shared.path().join("pebble.pem"), own.cert.pem()).unwrap();
 
         let files = [

@@ -60,7 +60,10 @@ impl Client {
     /// Adds the members of a confirmed state to the endpoints. Former members come last.
     pub(super) fn learn(&self, response: &v1::GetStateResponse) {
         let options = &self.inner.options;
-        let Some(observer) = options.observer.as_ref().filter(|_| response.has_quorum) else {
+        if !response.has_quorum {
+            return;
+        }
+        let Some(observer) = options.observer.as_ref() else {
             return;
         };
 

@@ -115,7 +115,7 @@ async fn follow(
                     }
                 }
                 Err(error) if error.reason == ErrorReason::UnknownRevision => {
-                    after = Position::default()
+                    after = Position::default();
                 }
                 Err(error) if error.reason == ErrorReason::PermissionDenied => return,
                 Err(_) => sleep(ROUND_PAUSE).await,

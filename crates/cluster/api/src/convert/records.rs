@@ -33,11 +33,11 @@ pub(super) fn outage(wire: v1::Outage) -> Result<Outage, UnknownWireValue> {
 /// Returns the availability of each floating IP, in the order of the specification. An older format
 /// has no record of outages.
 pub fn availability_to_pb(state: &State, now: WallTime) -> Vec<v1::Availability> {
-    let ips = state
-        .spec
-        .iter()
-        .filter(|_| state.format >= Format::EXCLUSIONS)
-        .flat_map(|spec| &spec.floating_ips);
+    if state.format < Format::EXCLUSIONS {
+        return Vec::new();
+    }
+
+    let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
 
     let of_address = ips.map(|ip| {
         let total = state.outages.availability(&ip.name, now.max(state.wall));

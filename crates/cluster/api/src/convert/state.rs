@@ -249,11 +249,10 @@ fn upstreams(state: &State, spec: &ClusterSpec) -> Vec<v1::UpstreamState> {
                 .unwrap_or_default(),
             announced_token: announced.map(|record| token_to_pb(record.token)),
             announced_since_ms: announced.map_or(0, |record| record.since.0),
-            expected_ip: state
-                .expected_announcement(&upstream.site)
-                .filter(|_| !upstream.is_tcp())
-                .map(|address| address.to_string())
-                .unwrap_or_default(),
+            expected_ip: match state.expected_announcement(&upstream.site) {
+                Some(address) if !upstream.is_tcp() => address.to_string(),
+                _ => String::new(),
+            },
         }
     };
     spec.upstreams.iter().map(upstream).collect()

@@ -53,7 +53,8 @@ impl JsonCall {
         let mut frame = vec![0]; // not compressed
         frame.put_u32(u32::try_from(message.encoded_len()).map_err(invalid)?);
         frame.extend(message.encode_to_vec());
-        (head.method, head.version) = (Method::POST, Version::HTTP_2);
+        head.method = Method::POST;
+        head.version = Version::HTTP_2;
         head.uri = Uri::from(PathAndQuery::try_from(path).map_err(invalid)?);
         head.headers = [(CONTENT_TYPE, "application/grpc"), (TE, "trailers")]
             .into_iter()

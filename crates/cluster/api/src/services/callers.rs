@@ -48,7 +48,8 @@ impl Context {
         let mut address = request.remote_addr().map(|address| address.ip());
         if let Some(forwarded) = ForwardedCaller::read(request.metadata()) {
             self.may_forward(&principal, needed)?;
-            (principal, address) = ((self.caller)(&[forwarded.certificate])?, forwarded.address);
+            principal = (self.caller)(&[forwarded.certificate])?;
+            address = forwarded.address;
         }
 
         if principal.role() < needed {

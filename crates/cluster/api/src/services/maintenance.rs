@@ -329,7 +329,11 @@ fn refusal_by_hosts(
     checks: &[v1::HostCheck],
     force: bool,
 ) -> Option<String> {
-    let unservable = hosts::unservable(wanted, checks).filter(|_| !force);
+    let unservable = if force {
+        None
+    } else {
+        hosts::unservable(wanted, checks)
+    };
     unservable.or_else(|| profiles::refusal(&former.timing(), &wanted.timing(), checks))
 }
 

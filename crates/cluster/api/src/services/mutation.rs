@@ -84,7 +84,7 @@ fn preconditions(given: &v1::Mutation) -> Result<Vec<Precondition>, Status> {
         found.push(Precondition {
             object,
             revision: Revision(revision),
-        })
+        });
     };
     if let Some(revision) = given.expected_spec_revision {
         require(StateObject::Spec, revision);

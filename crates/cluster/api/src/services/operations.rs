@@ -240,13 +240,16 @@ impl OperationService for Service {
 
         Ok(Response::new(v1::ListOperationsResponse {
             next,
-            outages: state
-                .outages
-                .entries
-                .iter()
-                .filter(|_| after == 0)
-                .map(convert::outage_to_pb)
-                .collect(),
+            outages: if after == 0 {
+                state
+                    .outages
+                    .entries
+                    .iter()
+                    .map(convert::outage_to_pb)
+                    .collect()
+            } else {
+                Vec::new()
+            },
             operations: operations
                 .into_iter()
                 .map(|operation| operation_to_pb(&state, operation))

@@ -44,11 +44,10 @@ impl SessionService for Service {
             .filter(|pin| after.is_none_or(|after| pin.room > after));
         let page: Vec<_> = rest.by_ref().take(size as usize).collect();
         let more = rest.next().is_some();
-        let next = page
-            .last()
-            .filter(|_| more)
-            .map(|pin| pin.room.0.to_vec())
-            .unwrap_or_default();
+        let next = match page.last() {
+            Some(last) if more => last.room.0.to_vec(),
+            _ => Vec::new(),
+        };
 
         let pins = page.into_iter().map(|pin| v1::RoomPin {
             room: pin.room.0.to_vec(),

@@ -53,7 +53,7 @@ impl MemoryContents {
                 self.log.split_off(&index);
             }
             DiskWrite::PurgeThrough(index) => {
-                self.log = self.log.split_off(&index.saturating_add(1))
+                self.log = self.log.split_off(&index.saturating_add(1));
             }
             DiskWrite::Vote(bytes) => self.rest.vote = Some(bytes),
             DiskWrite::Committed(bytes) => self.rest.committed = Some(bytes),

@@ -443,7 +443,11 @@ impl DirectoryPath {
             .zip(0..)
         {
             let (piece, sealed) = row.map_err(|error| self.error(&error.into()))?;
-            let value = unseal(piece.value(), sealed.value()).filter(|_| piece.value() == expected);
+            let value = if piece.value() == expected {
+                unseal(piece.value(), sealed.value())
+            } else {
+                None
+            };
             let value = value.ok_or_else(|| self.damaged("the snapshot"))?;
             if expected == 0 {
                 header = Some(value.to_vec());
@@ -601,7 +605,7 @@ impl Committer {
                     DiskWrite::Committed(bytes) => put(key::COMMITTED, &bytes)?,
                     DiskWrite::Purged(bytes) => put(key::PURGED, &bytes)?,
                     DiskWrite::Generation(generation) => {
-                        put(key::GENERATION, &generation.0.to_le_bytes())?
+                        put(key::GENERATION, &generation.0.to_le_bytes())?;
                     }
                     DiskWrite::SupersededBy(by) => put(key::SUPERSEDED_BY, &by.0.to_le_bytes())?,
                     DiskWrite::Peers(bytes) => put(key::PEERS, &bytes)?,

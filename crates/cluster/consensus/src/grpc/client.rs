@@ -74,7 +74,7 @@ impl GrpcTransport {
         } else {
             let channel = self.dial(to).await?;
             self.connection(to, lane, |connection| {
-                connection.channels[index] = Some(channel.clone())
+                connection.channels[index] = Some(channel.clone());
             });
             channel
         };
@@ -169,7 +169,9 @@ impl Connection {
 
     fn answered(&mut self, index: usize) {
         self.pair.record_response(index);
-        (self.unanswered_since, self.not_before, self.back_off) = (None, None, Duration::ZERO);
+        self.unanswered_since = None;
+        self.not_before = None;
+        self.back_off = Duration::ZERO;
     }
 
     fn failed(&mut self, index: usize) {

@@ -199,12 +199,16 @@ async fn a_stray_node_that_knows_all_former_disks_stops_no_member() {
         }
         cluster.nodes[&1].initialize(&plan().voters).await.unwrap();
         cluster.propose("new").await;
-        for node in (1..=3).filter(|_| is_unnamed) {
-            cluster.stop(node).await;
-            remove_history(&cluster.disks[&node]).await;
+        if is_unnamed {
+            for node in 1..=3 {
+                cluster.stop(node).await;
+                remove_history(&cluster.disks[&node]).await;
+            }
         }
-        for node in [1, 3].into_iter().filter(|_| is_unnamed) {
-            cluster.boot(node).await;
+        if is_unnamed {
+            for node in [1, 3] {
+                cluster.boot(node).await;
+            }
         }
 
         let stray = cluster.launch(2).await.unwrap();

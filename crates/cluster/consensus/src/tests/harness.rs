@@ -131,7 +131,8 @@ impl Net {
             .as_mut()
             .filter(|it| older.contains(&it.from) || older.contains(&it.to))
         {
-            (header.history, header.recipient_disk) = (None, None);
+            header.history = None;
+            header.recipient_disk = None;
         }
     }
 

@@ -192,7 +192,8 @@ async fn an_address_can_change() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_missed_too_much_gets_a_snapshot() {
     let mut cluster = Cluster::start_with(3, |options| {
-        (options.snapshot_after, options.keep_after_snapshot) = (20, 5);
+        options.snapshot_after = 20;
+        options.keep_after_snapshot = 5;
     })
     .await;
     let leader = cluster.leader().await;

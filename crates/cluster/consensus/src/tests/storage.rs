@@ -555,7 +555,8 @@ async fn a_node_restarts_from_its_disk_through_many_snapshots() {
     for start in 0..4 {
         let net = Net::new();
         let mut options = options(1);
-        (options.snapshot_after, options.keep_after_snapshot) = (20, 5);
+        options.snapshot_after = 20;
+        options.keep_after_snapshot = 5;
         let disk = Arc::new(open(directory.path()).unwrap());
         let node = Node::start(options, disk, net.end(1)).await.unwrap();
         net.attach(&node);

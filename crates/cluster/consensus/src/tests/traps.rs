@@ -125,7 +125,7 @@ async fn trap_3_a_failed_transfer_causes_a_bounded_outage() {
 async fn trap_3_a_distant_voter_is_reachable_while_a_heartbeat_is_in_transit() {
     let round_trip = timing().election_min * 3 / 5;
     let cluster = Cluster::start_with(3, |options| {
-        options.timing.heartbeat = timing().election_min * 3 / 4
+        options.timing.heartbeat = timing().election_min * 3 / 4;
     })
     .await;
     cluster.propose("ready").await;

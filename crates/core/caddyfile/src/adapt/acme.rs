@@ -68,7 +68,7 @@ impl IssuerSettings {
                     word("/FILE.pem", notes).and_then(|file| line::absolute_path(file, notes));
             }
             "key_type" => {
-                self.key_type = word("p256", notes).and_then(|kind| key_type(kind, notes))
+                self.key_type = word("p256", notes).and_then(|kind| key_type(kind, notes));
             }
             "profile" => self.profile = word("NAME", notes).map(|profile| profile.text.clone()),
             "eab" | "acme_eab" => self.account = self.external_account(one, notes),
@@ -248,10 +248,10 @@ fn dns_provider(one: &Directive, notes: &mut Diagnostics) -> Option<DnsProviderK
         return Some(DnsProviderKind::Ovh);
     }
 
-    let what = "twinsite has no client for this DNS provider, so [acme] got `dns = \"exec\"`, without \
-         the credentials";
-    let remedy = "name a program that sets the TXT records under `[provider.dns]` in the node.toml of \
-         the serving nodes";
+    let what = "twinsite has no client for this DNS provider, so [acme] got `dns = \"exec\"`, \
+         without the credentials";
+    let remedy = "name a program that sets the TXT records under `[provider.dns]` in the \
+         node.toml of the serving nodes";
     notes.warn(&provider.place, what, remedy);
     Some(DnsProviderKind::Exec)
 }

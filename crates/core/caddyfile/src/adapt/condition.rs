@@ -324,7 +324,7 @@ fn patterns(
         match both.get(name) {
             Some(own) if covers(theirs, own) => {}
             Some(own) if !covers(own, theirs) => {
-                conflict(BTreeMap::from([(name.clone(), theirs.clone())]))
+                conflict(BTreeMap::from([(name.clone(), theirs.clone())]));
             }
             _ => {
                 both.insert(name.clone(), theirs.clone());

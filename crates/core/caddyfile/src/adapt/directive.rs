@@ -251,8 +251,8 @@ fn stripping<'d>(directive: &'d Directive, notes: &mut Diagnostics) -> Option<It
         .first()
         .filter(|path| path.text.starts_with('/'))
     else {
-        let remedy = "write `handle_path /path/* {`, or `handle @name {` with `uri strip_prefix /path` \
-             in it";
+        let remedy = "write `handle_path /path/* {`, or `handle @name {` with `uri strip_prefix \
+             /path` in it";
         return notes.error(&directive.name.place, "`handle_path` needs a path", remedy);
     };
 

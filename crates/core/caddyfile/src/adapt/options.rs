@@ -119,8 +119,8 @@ impl Options {
                 if let (Some(trusted), None) =
                     (find("trusted_proxies"), find("trusted_proxies_strict"))
                 {
-                    let what = "twinsite takes the right-most untrusted address of X-Forwarded-For; \
-                         Caddy takes the left-most, which a client can forge";
+                    let what = "twinsite takes the right-most untrusted address of \
+                         X-Forwarded-For; Caddy takes the left-most, which a client can forge";
                     notes.warn(
                         &trusted.name.place,
                         what,
@@ -147,8 +147,8 @@ impl Options {
                 );
             }
             _ => {
-                let remedy = "remove it; auto_https, servers, email, key_type and the acme_ options are \
-                     supported, and some (admin, log, ...) are ignored";
+                let remedy = "remove it; auto_https, servers, email, key_type and the acme_ \
+                     options are supported, and some (admin, log, ...) are ignored";
                 return line::unknown("option", &option.name, remedy, notes);
             }
         }
@@ -207,8 +207,8 @@ impl Options {
                 notes.warn(place, what, "remove it");
             }
             "timeouts" => {
-                let remedy = "remove it; `head_timeout` and `keep_alive_timeout` under [proxy] set the \
-                     timeouts for clients";
+                let remedy = "remove it; `head_timeout` and `keep_alive_timeout` under [proxy] \
+                     set the timeouts for clients";
                 notes.warn(
                     place,
                     "`timeouts` is not translated, so twinsite's own apply",
@@ -264,8 +264,8 @@ impl Options {
         }
 
         ranges::add(ranges, &mut self.trusted_proxies, notes);
-        let what = "behind these proxies, `ip_hash`, `protocol` and `{scheme}` follow their headers; \
-             in Caddy they follow the connection";
+        let what = "behind these proxies, `ip_hash`, `protocol` and `{scheme}` follow their \
+             headers; in Caddy they follow the connection";
         notes.warn(&one.name.place, what, "check the lines that use them");
         Some(())
     }

@@ -106,10 +106,11 @@ pub(super) fn read(
 
     let is_probed = probe.is_active();
     if !health.counts_failures() && (!eject_status.is_empty() || eject_latency.is_some()) {
-        let what = "without `fail_duration` Caddy ignores `unhealthy_status` and `unhealthy_latency`, \
-             so they were omitted";
+        let what = "without `fail_duration` Caddy ignores `unhealthy_status` and \
+             `unhealthy_latency`, so they were omitted";
         notes.warn(place, what, "write `fail_duration 30s`");
-        (eject_status, eject_latency) = (Vec::new(), None);
+        eject_status = Vec::new();
+        eject_latency = None;
     }
 
     if is_probed {
@@ -128,8 +129,8 @@ pub(super) fn read(
                 notes.warn(at, what, "use the same value for all routes");
             }
             _ => {
-                let what = "twinsite has one limit of idle connections, so this line applies to all \
-                     upstreams";
+                let what = "twinsite has one limit of idle connections, so this line applies to \
+                     all upstreams";
                 notes.warn(at, what, "check `idle_per_upstream_max` under [proxy]");
                 backends.idle.clone_from(&transport.idle);
             }
@@ -306,10 +307,10 @@ impl<'d> ProxyParser<'d> {
             "header_up" | "header_down" => self.header(one, notes)?,
             "flush_interval" => {
                 line::one(one, "flush_interval -1", notes)?;
-                let what = "`flush_interval` has no meaning here: data from an upstream is forwarded \
-                     immediately";
-                let remedy = "remove it; event streams and gRPC may be quiet, and other responses end \
-                     after the route's `body_idle_timeout`";
+                let what = "`flush_interval` has no meaning here: data from an upstream is \
+                     forwarded immediately";
+                let remedy = "remove it; event streams and gRPC may be quiet, and other \
+                     responses end after the route's `body_idle_timeout`";
                 notes.warn(place, what, remedy);
             }
             name @ ("request_buffers" | "response_buffers" | "buffer_requests"
@@ -326,8 +327,8 @@ impl<'d> ProxyParser<'d> {
             "verbose_logs" => notes.warn(place, "`verbose_logs` has no meaning here", "remove it"),
             "stream_timeout" => {
                 line::one(one, "stream_timeout DURATION", notes)?;
-                let what = "`stream_timeout`: twinsite never closes an active WebSocket, however old \
-                     it is";
+                let what = "`stream_timeout`: twinsite never closes an active WebSocket, \
+                     however old it is";
                 notes.warn(
                     place,
                     what,
@@ -336,19 +337,19 @@ impl<'d> ProxyParser<'d> {
             }
             "stream_close_delay" => {
                 line::one(one, "stream_close_delay DURATION", notes)?;
-                let what = "`stream_close_delay` has no meaning here: a new specification closes only \
-                     WebSockets to removed upstreams";
+                let what = "`stream_close_delay` has no meaning here: a new specification \
+                     closes only WebSockets to removed upstreams";
                 notes.warn(place, what, "remove it");
             }
             "transport" if self.transport.is_none() => {
-                self.transport = Some(Transport::read(one, notes))
+                self.transport = Some(Transport::read(one, notes));
             }
             "transport" => {
                 return notes.error(place, "`transport` appears twice", "write one of them");
             }
             "trusted_proxies" => {
-                let remedy = "write `servers { trusted_proxies static ... }` in the global options, \
-                     which applies to all routes";
+                let remedy = "write `servers { trusted_proxies static ... }` in the global \
+                     options, which applies to all routes";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             "rewrite" => {
@@ -379,8 +380,7 @@ impl<'d> ProxyParser<'d> {
 
     fn header(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         let name = &one.name.text;
-        let Some((field, values)) = one.arguments.split_first().filter(|_| one.block.is_none())
-        else {
+        let (Some((field, values)), None) = (one.arguments.split_first(), &one.block) else {
             return line::usage_error(one, &format!("{name} FIELD VALUE"), notes);
         };
         if name == "header_up" {

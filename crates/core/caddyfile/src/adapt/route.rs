@@ -168,8 +168,8 @@ fn check_captures(spec: &RouteSpec, place: &SourceLocation, notes: &mut Diagnost
         return Some(());
     }
 
-    let what = "a `{re...}` placeholder needs exactly one `path_regexp` on the way to this directive, \
-         and no group in a `header_regexp`";
+    let what = "a `{re...}` placeholder needs exactly one `path_regexp` on the way to this \
+         directive, and no group in a `header_regexp`";
     notes.error(
         place,
         what,
@@ -270,8 +270,8 @@ impl RouteBuilder<'_> {
         spec.request_headers =
             headers::combine_for_upstream(way.request.iter().map(AsRef::as_ref), &rule.up, notes)?;
         if rule.has_tls && !rule.up.changes("host") {
-            let what = "an upstream with TLS gets the client's `Host`; since version 2.11, Caddy sends \
-                 the upstream's address";
+            let what = "an upstream with TLS gets the client's `Host`; since version 2.11, \
+                 Caddy sends the upstream's address";
             notes.warn(
                 self.place,
                 what,

@@ -62,32 +62,34 @@ impl Certificates {
             }
         }
 
-        for (host, place) in hosts.iter().filter(|_| !has_files) {
-            let ordered = match host {
-                _ if options.has_certificates => {
-                    let what = "this site keeps the [[certificate]] files of the cluster, so no \
-                         certificate is ordered for it";
+        if !has_files {
+            for (host, place) in hosts {
+                let ordered = match host {
+                    _ if options.has_certificates => {
+                        let what = "this site keeps the [[certificate]] files of the cluster, \
+                             so no certificate is ordered for it";
+                        notes.warn(
+                            place,
+                            what,
+                            "for automatic HTTPS, remove them from the cluster's file and convert \
+                             again",
+                        );
+                        Ok(())
+                    }
+                    _ if !options.orders_certificates => Err("`auto_https` disables that"),
+                    None => Err("it names no host"),
+                    Some(host) => self.orders.add(host, &settings, place, notes),
+                };
+
+                if let Err(reason) = ordered {
+                    let remedy = "write `tls /CERTIFICATE.pem /KEY.pem` here, or a \
+                         [[certificate]] in cluster.toml";
                     notes.warn(
                         place,
-                        what,
-                        "for automatic HTTPS, remove them from the cluster's file and convert \
-                         again",
+                        format!("no certificate is ordered for this HTTPS site: {reason}"),
+                        remedy,
                     );
-                    Ok(())
                 }
-                _ if !options.orders_certificates => Err("`auto_https` disables that"),
-                None => Err("it names no host"),
-                Some(host) => self.orders.add(host, &settings, place, notes),
-            };
-
-            if let Err(reason) = ordered {
-                let remedy = "write `tls /CERTIFICATE.pem /KEY.pem` here, or a [[certificate]] in \
-                     cluster.toml";
-                notes.warn(
-                    place,
-                    format!("no certificate is ordered for this HTTPS site: {reason}"),
-                    remedy,
-                );
             }
         }
     }

@@ -33,8 +33,8 @@ pub(super) fn report<T>(directive: &Directive, notes: &mut Diagnostics) -> Optio
 
     let remedy = match name {
         "log_skip" | "skip_log" | "log_name" | "log_append" => {
-            let remedy = "remove it; `access_log` in the node.toml of each node writes a line for each \
-                 request";
+            let remedy = "remove it; `access_log` in the node.toml of each node writes a line \
+                 for each request";
             notes.warn(place, format!("`{name}` has no meaning here"), remedy);
             return None;
         }

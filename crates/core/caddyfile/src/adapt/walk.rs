@@ -220,7 +220,9 @@ impl<'a> Walker<'a, '_> {
         way: &mut Branch<'a>,
         done: &mut Vec<Condition>,
     ) -> bool {
-        if let Some(around) = blocks.last_mut().filter(|_| item.is_exclusive()) {
+        if item.is_exclusive()
+            && let Some(around) = blocks.last_mut()
+        {
             around.applied.push(item.name);
         }
 

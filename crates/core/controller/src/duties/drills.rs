@@ -46,19 +46,17 @@ pub(crate) fn expiry(view: &View<'_>) -> Option<(Subject, Command)> {
         .get(&drill.runner)
         .map(|recorded| recorded.incarnation);
 
-    let gone = recorded != Some(drill.incarnation);
-    (gone || view.wall() >= drill.until).then(|| {
-        let drill = drill.id;
-        let outcome = DrillOutcome::Abandoned;
-        (
-            Subject::Drill,
-            Command::EndDrill {
-                drill,
-                outcome,
-                summary: String::new(),
-            },
-        )
-    })
+    let runner_has_restarted = recorded != Some(drill.incarnation);
+    if !runner_has_restarted && view.wall() < drill.until {
+        return None;
+    }
+
+    let command = Command::EndDrill {
+        drill: drill.id,
+        outcome: DrillOutcome::Abandoned,
+        summary: String::new(),
+    };
+    Some((Subject::Drill, command))
 }
 
 /// Returns the drill's deadline on this node's clock.

@@ -10,9 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::closure::Closure;
-use twinsite_model::{
-    BootTime, Command, DisabledRule, DisabledRules, FloatingIpName, Operation, SiteName,
-};
+use twinsite_model::{BootTime, Command, DisabledRule, FloatingIpName, Operation, SiteName};
 
 /// Interval between two judgements.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -28,12 +26,14 @@ pub(crate) struct EntranceJudge {
 }
 
 impl EntranceJudge {
-    /// Returns the commands that are due.
+    /// Returns the commands that close an entrance after a lasting cut, or open a closed entrance.
     pub(crate) fn judge(&mut self, view: &View<'_>) -> Vec<Command> {
         if view.now < self.next_judgement {
             return Vec::new();
         }
         self.next_judgement = view.now + INTERVAL;
+
+        // A link that this judgement cannot observe loses its start time.
         let before = std::mem::take(&mut self.links);
         if view.awaits(&view.spec.nodes).is_some() {
             return Vec::new();
@@ -68,23 +68,26 @@ impl EntranceJudge {
                 .filter(|(was_cut, _)| *was_cut == cut.is_some());
             let since = known.map_or(view.now, |(_, since)| *since);
             self.links.insert(ip.name.clone(), (cut.is_some(), since));
-            let name = ip.name.clone();
             let lasted = view.now.since(since);
-            commands.extend(match view.state.closure(&ip.name) {
-                Some(closure) => {
-                    reason_to_open(view, first, closure, cut.is_none().then_some(lasted))
-                        .map(|why| Command::OpenEntrance { ip: name, why })
-                }
-                None => cut
-                    .filter(|_| {
-                        lasted >= view.timing.detection_time() && may_close_beside(view, first)
-                    })
-                    .map(|why| Command::CloseEntrance {
-                        ip: name,
+
+            if let Some(closure) = view.state.closure(&ip.name) {
+                let working_for = cut.is_none().then_some(lasted);
+                if let Some(why) = reason_to_open(view, first, closure, working_for) {
+                    commands.push(Command::OpenEntrance {
+                        ip: ip.name.clone(),
                         why,
-                        is_manual: false,
-                    }),
-            });
+                    });
+                }
+            } else if let Some(why) = cut
+                && lasted >= view.timing.detection_time()
+                && may_close_beside(view, first)
+            {
+                commands.push(Command::CloseEntrance {
+                    ip: ip.name.clone(),
+                    why,
+                    is_manual: false,
+                });
+            }
         }
         commands
     }
@@ -129,7 +132,7 @@ fn reaches_site(view: &View<'_>, report: &NodeReport, site: &SiteName) -> Option
     upstreams
         .filter_map(|upstream| {
             view.leader_term
-                .opinions
+                .health_votes
                 .is_good(report.node, &upstream.name)
         })
         .max()
@@ -156,14 +159,16 @@ fn reaches_redis(view: &View<'_>, report: &NodeReport) -> Option<bool> {
 
 /// Whether the clients can be sent to the first entrance.
 fn may_close_beside(view: &View<'_>, first: &FloatingIpSpec) -> bool {
-    view.state.pause.is_none()
-        && !view.spec.policy.observe_only
-        && view.operation(&first.name).is_none()
+    let is_automatic = view.state.pause.is_none() && !view.spec.policy.observe_only;
+    let first_serves = view.operation(&first.name).is_none()
         && matches!(service::of(view, first), Service::Served(_))
-        && Outside::of(view, first).is_reached()
-        && !DisabledRules::for_thread().has(DisabledRule::EntranceNeverCloses)
+        && Outside::of(view, first).is_reached();
+
+    let may_close = is_automatic && first_serves;
+    DisabledRule::EntranceNeverCloses.hook(may_close, false)
 }
 
+/// Returns why a closed entrance opens now: the first entrance has failed, or the cut has ended.
 /// `working`: the time for which the entrance has not been cut off.
 fn reason_to_open(
     view: &View<'_>,
@@ -181,8 +186,8 @@ fn reason_to_open(
         .filter(|owner| owner.since > closure.since);
     let last_move = running.or_else(|| view.state.move_to(&first.name, later_owner?));
     if is_down || last_move.is_some_and(|operation| !operation.is_planned()) {
-        let is_kept = DisabledRules::for_thread().has(DisabledRule::EntranceStaysClosed);
-        return (!is_kept).then(|| format!("{} has failed", first.name));
+        let why = Some(format!("{} has failed", first.name));
+        return DisabledRule::EntranceStaysClosed.hook(why, None);
     }
 
     // Each closure makes its clients reconnect, so a link that fails again and again must work for

@@ -2,7 +2,7 @@
 
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
-use twinsite_model::{Command, DisabledRule, DisabledRules, Format};
+use twinsite_model::{Command, DisabledRule, Format};
 
 /// Raises the format when every member can read the newer one.
 pub(crate) fn upgrade(view: &View<'_>) -> Option<(Subject, Command)> {
@@ -12,7 +12,7 @@ pub(crate) fn upgrade(view: &View<'_>) -> Option<(Subject, Command)> {
 
 /// Returns the newest format that this program and every member that has started can read.
 fn common_format(view: &View<'_>, newest: Format) -> Option<Format> {
-    if DisabledRules::for_thread().has(DisabledRule::FormatRaisedTooEarly) {
+    if DisabledRule::FormatRaisedTooEarly.is_seeded() {
         return Some(newest);
     }
 

@@ -12,7 +12,7 @@ use twinsite_model::{BootTime, Incarnation, NodeId, State};
 
 /// Time after the end of a node's fault in which it gets no leadership. An intermittent fault then
 /// moves it only once.
-const AFTER_FAULT: Duration = Duration::from_mins(2);
+const QUARANTINE_AFTER_FAULT: Duration = Duration::from_mins(2);
 /// Time in which a node steps down only once for its descriptors. A client can cause that fault at
 /// each leader in turn.
 const DESCRIPTORS_INTERVAL: Duration = Duration::from_hours(1);
@@ -61,6 +61,15 @@ pub(crate) fn transfer_interval(view: &View<'_>) -> Duration {
     (5 * view.timing.lease).max(Duration::from_secs(5))
 }
 
+/// Whether the leadership moves now.
+pub(crate) enum TransferDecision {
+    Transfer(Transfer),
+    Stay {
+        /// The time at which the decision may change without new input.
+        check_at: Option<BootTime>,
+    },
+}
+
 /// A better leader, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Transfer {
@@ -92,22 +101,17 @@ pub(crate) struct TransferPlanner {
 }
 
 impl TransferPlanner {
-    /// Returns the node that should take over the leadership now, and records the attempt.
-    /// Otherwise returns the time of the next check, if any.
-    pub(crate) fn next(
-        &mut self,
-        view: &View<'_>,
-        me: NodeId,
-    ) -> Result<Transfer, Option<BootTime>> {
+    /// Decides whether another node should take over the leadership now, and records the attempt.
+    pub(crate) fn next(&mut self, view: &View<'_>, me: NodeId) -> TransferDecision {
         self.observe(view, me);
         let timing = view.timing;
         let interval = transfer_interval(view);
 
         // A failed transfer leaves the cluster leaderless for up to two elections, which must fit
         // into a lease.
-        let worst_hole = 2 * timing.election_max + timing.renew + timing.slack;
-        if worst_hole >= timing.lease {
-            return Err(None);
+        let leaderless_max = 2 * timing.election_max + timing.renew + timing.slack;
+        if leaderless_max >= timing.lease {
+            return TransferDecision::Stay { check_at: None };
         }
 
         let since = self
@@ -115,7 +119,9 @@ impl TransferPlanner {
             .unwrap_or_default()
             .max(view.leader_term.elected_at);
         if view.now < since + interval {
-            return Err(Some(since + interval));
+            return TransferDecision::Stay {
+                check_at: Some(since + interval),
+            };
         }
 
         let fault = fault_of(view, me).filter(|(kind, _)| self.may_step_down(view, *kind));
@@ -124,15 +130,29 @@ impl TransferPlanner {
         let deadline = fault
             .and(self.own_fault_since)
             .map(|since| since + interval);
-        let is_quiet = view.leader_term.is_idle() && owners_are_healthy(view);
+        let is_quiet = view.leader_term.proposals.is_idle() && owners_are_healthy(view);
         if !is_quiet && deadline.is_none_or(|deadline| view.now < deadline) {
-            return Err(deadline);
+            return TransferDecision::Stay { check_at: deadline };
         }
 
-        let mine = leader_cost(view, view.node(me).ok_or(None)?);
-        let best = self.best_successor(view, me, |node| {
-            fault.is_some() || leader_cost(view, node) < mine
-        })?;
+        let Some(own_node) = view.node(me) else {
+            return TransferDecision::Stay { check_at: None };
+        };
+        let own_cost = leader_cost(view, own_node);
+
+        // A faulty leader yields to any able voter, and a healthy leader only to a voter at a
+        // better place.
+        let mut successors = self.successors(view, me);
+        successors.retain(|(node, _)| fault.is_some() || leader_cost(view, node) < own_cost);
+        let best = successors
+            .iter()
+            .filter(|(_, eligible_at)| view.now >= *eligible_at)
+            .min_by_key(|(node, _)| (leader_cost(view, node), node.id));
+        let Some((best, _)) = best else {
+            let check_at = successors.iter().map(|(_, eligible_at)| *eligible_at).min();
+            return TransferDecision::Stay { check_at };
+        };
+
         self.tried_at = Some(view.now);
         if let Some((FaultKind::Descriptors, _)) = fault {
             self.tried_for_descriptors = Some((self.term, view.now));
@@ -142,40 +162,40 @@ impl TransferPlanner {
             Some((_, fault)) => format!("{} steps down: {fault}", view.name(me)),
             None => format!(
                 "{} addresses are owned at the leader's site, {} at the site of {}",
-                mine.0,
+                own_cost.0,
                 leader_cost(view, best).0,
                 best.name
             ),
         };
-        Ok(Transfer { to: best.id, why })
+        TransferDecision::Transfer(Transfer { to: best.id, why })
     }
 
     /// Records which voters are well. A full evaluation runs whenever a report goes stale, so no
     /// gap is missed.
     fn observe(&mut self, view: &View<'_>, me: NodeId) {
         if self.term != view.leader_term.term {
-            (self.term, self.own_fault_since) = (view.leader_term.term, None);
+            self.term = view.leader_term.term;
+            self.own_fault_since = None;
             self.well_since.clear();
         }
         self.own_fault_since = fault_of(view, me).map(|_| self.own_fault_since.unwrap_or(view.now));
 
         for voter in view.voters() {
-            let report = view.contact(voter.id).heard();
-            let is_faulty = report.is_some_and(|report| report.leader_fault().is_some());
-            if is_faulty {
-                self.faulty_at.insert(voter.id, view.now);
-            }
-
-            let Some(report) = report.filter(|_| !is_faulty) else {
+            let Some(report) = view.contact(voter.id).heard() else {
                 self.well_since.remove(&voter.id);
                 continue;
             };
+            if report.leader_fault().is_some() {
+                self.faulty_at.insert(voter.id, view.now);
+                self.well_since.remove(&voter.id);
+                continue;
+            }
 
-            if self
+            let was_well = self
                 .well_since
                 .get(&voter.id)
-                .is_none_or(|(incarnation, _)| *incarnation != report.incarnation)
-            {
+                .is_some_and(|(incarnation, _)| *incarnation == report.incarnation);
+            if !was_well {
                 self.well_since
                     .insert(voter.id, (report.incarnation, view.now));
             }
@@ -189,31 +209,22 @@ impl TransferPlanner {
         kind != FaultKind::Descriptors || !self.tried_for_descriptors.is_some_and(is_recent)
     }
 
-    /// Returns the best of the wanted voters that have been well for long enough. Otherwise returns
-    /// the time at which the first of them will have been.
-    fn best_successor<'a>(
-        &self,
-        view: &View<'a>,
-        me: NodeId,
-        is_wanted: impl Fn(&NodeSpec) -> bool,
-    ) -> Result<&'a NodeSpec, Option<BootTime>> {
-        let others = view.voters().filter(|node| node.id != me);
-        let able = others.filter(|node| is_wanted(node) && can_lead(view, me, node.id));
-        let able: Vec<_> = able
+    /// Returns the other voters that are well and could lead, each with the time from which the
+    /// voter is eligible.
+    fn successors<'a>(&self, view: &View<'a>, me: NodeId) -> Vec<(&'a NodeSpec, BootTime)> {
+        view.voters()
+            .filter(|node| node.id != me && can_lead(view, me, node.id))
             .filter_map(|node| Some((node, self.eligible_at(view, node.id)?)))
-            .collect();
-        let eligible = able
-            .iter()
-            .filter(|(_, at)| view.now >= *at)
-            .map(|(node, _)| *node);
-        let best = eligible.min_by_key(|node| (leader_cost(view, node), node.id));
-        best.ok_or_else(|| able.iter().map(|(_, at)| *at).min())
+            .collect()
     }
 
     /// Returns the time from which a node may get the leadership; `None` while it is not well.
     fn eligible_at(&self, view: &View<'_>, node: NodeId) -> Option<BootTime> {
         let (_, since) = self.well_since.get(&node)?;
-        let after_fault = self.faulty_at.get(&node).map(|at| *at + AFTER_FAULT);
+        let after_fault = self
+            .faulty_at
+            .get(&node)
+            .map(|at| *at + QUARANTINE_AFTER_FAULT);
         Some((*since + transfer_interval(view)).max(after_fault.unwrap_or_default()))
     }
 }
@@ -252,13 +263,16 @@ fn can_lead(view: &View<'_>, me: NodeId, node: NodeId) -> bool {
     };
 
     let hears = |other: NodeId| other == node || report.peers_heard.contains(&other);
-    let mut voters = view.voters();
-    let of = voters.clone().count();
-    let heard = voters
-        .clone()
-        .filter(|voter| hears(voter.id) && fault_of(view, voter.id).is_none())
-        .count();
-    let heard_here = |other: &NodeSpec| other.id == me || !view.contact(other.id).is_silent();
-    let hears_no_less = voters.all(|voter| !heard_here(voter) || hears(voter.id));
-    !report.draining && report.applied >= view.state.revision && heard > of / 2 && hears_no_less
+    let supporters = view
+        .voters()
+        .filter(|voter| hears(voter.id) && fault_of(view, voter.id).is_none());
+    let reaches_quorum = supporters.count() > view.voters().count() / 2;
+
+    let leader_hears = |voter: &NodeSpec| voter.id == me || !view.contact(voter.id).is_silent();
+    let hears_no_less = view
+        .voters()
+        .all(|voter| !leader_hears(voter) || hears(voter.id));
+
+    let has_caught_up = report.applied >= view.state.revision;
+    !report.draining && has_caught_up && reaches_quorum && hears_no_less
 }

@@ -67,9 +67,9 @@ impl OutageMeter {
             self.addresses.retain(|ip, _| view.ip(ip).is_some());
         }
 
-        if std::mem::replace(&mut self.clock_corrections, view.state.clock_corrections)
-            != view.state.clock_corrections
-        {
+        // Times from before a correction of the cluster's clock would give wrong lengths.
+        if self.clock_corrections != view.state.clock_corrections {
+            self.clock_corrections = view.state.clock_corrections;
             self.addresses.clear();
         }
 
@@ -91,14 +91,17 @@ impl OutageMeter {
                 continue;
             };
 
-            if is_due
-                || !meter.was_served
-                || view.operation(&ip.name).is_some()
-                || is_released(view, ip)
-            {
-                let outage = meter.measure(view, ip);
-                self.unrecorded
-                    .extend(outage.filter(|_| view.state.format >= Format::EXCLUSIONS));
+            // Around an outage, every evaluation measures, so that the start and the end are exact.
+            let is_steady =
+                meter.was_served && view.operation(&ip.name).is_none() && !is_released(view, ip);
+            if is_steady && !is_due {
+                continue;
+            }
+
+            let outage = meter.measure(view, ip);
+            let can_be_stored = view.state.format >= Format::EXCLUSIONS;
+            if can_be_stored {
+                self.unrecorded.extend(outage);
             }
         }
 
@@ -128,6 +131,41 @@ impl OutageMeter {
 }
 
 impl RunningOutage {
+    /// Returns the unrecorded outage of a move that an earlier leader has begun.
+    fn of_inherited_move(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Self> {
+        let operation = view.operation(&ip.name)?;
+
+        // A first placement interrupts no service, and a routed address is served during its move.
+        if operation.from.is_none() || ip.provider.is_routed() {
+            return None;
+        }
+
+        let fence = operation.step(Step::Fence)?;
+        let began = fence.started.minus(operation.detection);
+        let last = view.state.outages.last(&ip.name);
+        let is_recorded = last.is_some_and(|last| last.ended > Some(began));
+        let has_arrived = operation
+            .step(Step::Observe)
+            .is_some_and(|step| step.finished.is_some());
+        if is_recorded || (has_arrived && operation.is_planned()) {
+            return None;
+        }
+
+        Some(Self {
+            outage: Outage {
+                ip: ip.name.clone(),
+                began,
+                ended: None,
+                is_lower_bound: false,
+                cause: cause(view, ip, &Failure::Vacant(None)),
+            },
+            has_failover: !operation.is_planned(),
+            is_gap_of_move: false,
+            is_recorded: false,
+        })
+    }
+
+    /// Whether the outage belongs in the record, if it lasts until this time.
     fn counts(&self, until: WallTime) -> bool {
         self.has_failover || self.is_recorded || until.since(self.outage.began) >= OUTAGE_MIN
     }
@@ -147,36 +185,7 @@ impl AddressMeter {
             is_recorded: true,
         });
 
-        let of_move = || {
-            let operation = operation.filter(|_| !is_new && !ip.provider.is_routed())?;
-            let began = operation
-                .step(Step::Fence)?
-                .started
-                .minus(operation.detection);
-
-            let has_arrived = operation
-                .step(Step::Observe)
-                .is_some_and(|step| step.finished.is_some());
-            let is_known = last.is_some_and(|last| last.ended > Some(began));
-            (!is_known && (!has_arrived || !operation.is_planned())).then(|| {
-                let cause = cause(view, ip, &Failure::Vacant(None));
-                let outage = Outage {
-                    ip: ip.name.clone(),
-                    began,
-                    ended: None,
-                    is_lower_bound: false,
-                    cause,
-                };
-                RunningOutage {
-                    outage,
-                    has_failover: !operation.is_planned(),
-                    is_gap_of_move: false,
-                    is_recorded: false,
-                }
-            })
-        };
-
-        let running = recorded.or_else(of_move);
+        let running = recorded.or_else(|| RunningOutage::of_inherited_move(view, ip));
         Self {
             is_new: is_new && running.is_none(),
             running,
@@ -184,7 +193,8 @@ impl AddressMeter {
         }
     }
 
-    /// Returns an outage that is to be recorded now.
+    /// Begins, continues or ends the running outage. Returns the outage if its start or its end is
+    /// to be recorded now.
     fn measure(&mut self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<Outage> {
         let owner = view.owner(&ip.name).filter(|owner| {
             service::holds(view, ip, owner)
@@ -210,26 +220,25 @@ impl AddressMeter {
         }
 
         // After a power cut, the failover can begin before the reports show the time without a
-        // quorum.
-        if self.served_at.is_none()
+        // quorum. The outage's start then moves back to that time.
+        let may_backdate = self.served_at.is_none()
             && self
                 .running
                 .as_ref()
-                .is_some_and(|running| !running.is_recorded)
-            && let Some(earlier) = self
-                .begin(view, ip, &service)
-                .filter(|it| it.is_lower_bound)
-            && let Some(running) = self
-                .running
-                .as_mut()
-                .filter(|it| earlier.began < it.outage.began)
+                .is_some_and(|running| !running.is_recorded);
+        if may_backdate
+            && let Some(earlier) = self.begin(view, ip, &service)
+            && earlier.is_lower_bound
+            && let Some(running) = &mut self.running
+            && earlier.began < running.outage.began
         {
             running.outage = earlier;
         }
 
         self.was_served = matches!(service, Service::Served(_));
         if let Service::Served(at) = service {
-            (self.served_at, self.is_new) = (Some(at), false);
+            self.served_at = Some(at);
+            self.is_new = false;
             return self.end(view);
         }
 
@@ -245,6 +254,8 @@ impl AddressMeter {
         is_due.then(|| running.outage.clone())
     }
 
+    /// Returns the outage that the evidence shows, with the best estimate of its start. If the true
+    /// start may be earlier, the outage's length is marked as a lower bound.
     fn begin(&self, view: &View<'_>, ip: &FloatingIpSpec, service: &Service) -> Option<Outage> {
         let last_end = view
             .state
@@ -262,17 +273,19 @@ impl AddressMeter {
             })
         };
 
-        let gap = (!self.was_served)
-            .then(|| self.unserved_without_quorum(view, ip))
-            .flatten();
-        let gap = gap.filter(|began| *began > last_end);
+        let gap = if self.was_served {
+            None
+        } else {
+            self.unserved_without_quorum(view, ip)
+                .filter(|began| *began > last_end)
+        };
 
         // The owner of a routed address may have served without a quorum, and only it can tell.
         let is_certain = !ip.provider.is_routed()
             || view
                 .owner(&ip.name)
-                .is_some_and(|owner| view.leader_term.report(owner.node).is_some());
-        if let Some(began) = gap.filter(|_| is_certain) {
+                .is_some_and(|owner| view.leader_term.reports.latest(owner.node).is_some());
+        if is_certain && let Some(began) = gap {
             return outage(began, true, "there was no quorum".to_owned());
         }
         let Service::Down(failure) = service else {
@@ -281,6 +294,7 @@ impl AddressMeter {
 
         let (began, is_lower_bound) = match self.served_at {
             _ if gap.is_some() => (view.now, true),
+            // The owner has served until this very release.
             _ if self.was_served && is_released(view, ip) && !ip.provider.is_routed() => {
                 (view.now, false)
             }
@@ -303,11 +317,12 @@ impl AddressMeter {
     /// Returns the time at which the owner's lease had ended, if no voter knew of a quorum since
     /// the last evidence of service.
     fn unserved_without_quorum(&self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<WallTime> {
+        // The cluster had no quorum in the intersection of all voters' gaps.
         let mut from = WallTime(0);
         let mut until = view.wall();
         let reports = view
             .voters()
-            .filter_map(|node| view.leader_term.report(node.id));
+            .filter_map(|node| view.leader_term.reports.latest(node.id));
 
         // The last report of a lost node is from before the gap.
         for (at, report) in reports.filter(|(at, _)| view.now.since(*at) <= view.timing.lease) {
@@ -325,13 +340,18 @@ impl AddressMeter {
             timing.lease
         };
         let began = from.plus(uncertainty + serves_for).min(until);
+
+        // A gap from before the last evidence of service, or from long before this term, is over.
         let is_news = match self.served_at {
             Some(at) => view.wall_at(at) <= began,
             None => until.plus(timing.lease) >= view.wall_at(view.leader_term.elected_at),
         };
-        (from > WallTime(0) && from <= until && is_news).then_some(began)
+        let has_common_gap = from > WallTime(0) && from <= until;
+        (has_common_gap && is_news).then_some(began)
     }
 
+    /// Ends the running outage, and returns it if it counts. Probes confirm a new owner late, so
+    /// the outage ends when that owner took the address.
     fn end(&mut self, view: &View<'_>) -> Option<Outage> {
         let running = self.running.take()?;
         let arrived = self
@@ -352,7 +372,7 @@ impl AddressMeter {
 fn was_lost_with_leader(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
     let is_silent = view
         .owner(&ip.name)
-        .is_some_and(|owner| view.leader_term.report(owner.node).is_none());
+        .is_some_and(|owner| view.leader_term.reports.latest(owner.node).is_none());
     is_silent && view.operation(&ip.name).is_none()
 }
 

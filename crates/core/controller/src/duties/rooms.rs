@@ -1,6 +1,6 @@
 //! Confirms rooms in use and expires the others, for the embedded session store.
 
-use crate::evidence::leader_term::{Subject, rooms_before};
+use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
 use std::time::Duration;
 use twinsite_model::spec::SessionStoreKind;
@@ -21,22 +21,21 @@ pub(crate) fn interval(view: &View<'_>) -> Option<Duration> {
 pub(crate) fn commands(view: &View<'_>) -> Vec<(Subject, Command)> {
     let ttl = view.spec.sessions.room_ttl.0;
     let pins = &view.state.sessions.pins;
-    let quarter = rooms_before(view.wall(), ttl / 4).unwrap_or(WallTime(0));
+    let confirm_before = rooms_before(view.wall(), ttl / 4).unwrap_or(WallTime(0));
     let token = view.state.session_token();
 
     // Rooms are placed and confirmed at the state's time, which only the leader advances.
     let late = view.wall().since(view.state.wall) >= ttl / 8;
-    let tick = late.then_some(Command::ExpireRooms {
-        before: WallTime(0),
-    });
+    let tick = late.then_some(Command::noop());
 
     // Select rooms in use that were not confirmed recently. Those closest to expiry come first.
     let mut stale: Vec<(WallTime, RoomKey)> = view
         .leader_term
+        .duties
         .rooms_in_use
         .iter()
         .filter_map(|room| Some((pins.get(room)?.touched, *room)))
-        .filter(|(touched, _)| *touched < quarter)
+        .filter(|(touched, _)| *touched < confirm_before)
         .collect();
     stale.sort_unstable();
 
@@ -48,7 +47,7 @@ pub(crate) fn commands(view: &View<'_>) -> Vec<(Subject, Command)> {
     let before = rooms_before(view.wall(), ttl);
     let expire = before.filter(|before| {
         pins.iter().any(|(room, pin)| {
-            pin.touched < *before && !view.leader_term.rooms_in_use.contains(room)
+            pin.touched < *before && !view.leader_term.duties.rooms_in_use.contains(room)
         })
     });
 
@@ -60,4 +59,11 @@ pub(crate) fn commands(view: &View<'_>) -> Vec<(Subject, Command)> {
         .chain(expire)
         .map(|command| (Subject::Rooms, command))
         .collect()
+}
+
+/// Returns the cut-off time: rooms last touched before it expire.
+fn rooms_before(wall: WallTime, ttl: Duration) -> Option<WallTime> {
+    wall.0
+        .checked_sub(u64::try_from(ttl.as_millis()).ok()?)
+        .map(WallTime)
 }

@@ -26,11 +26,13 @@ pub(crate) struct TrialJudge {
 impl TrialJudge {
     /// Returns the command that ends the trial, if that is due.
     pub(crate) fn judge(&mut self, view: &View<'_>, me: NodeId) -> Option<Command> {
-        let trial = view
-            .state
-            .running_trial()
-            .filter(|_| view.now >= self.next_judgement)?;
+        let trial = view.state.running_trial()?;
+        if view.now < self.next_judgement {
+            return None;
+        }
         self.next_judgement = view.now + INTERVAL;
+
+        // Missing reports would look like failures.
         if !view.settled() || !alarms::hears_majority(view, me) {
             self.failing = None;
             return None;
@@ -43,7 +45,11 @@ impl TrialJudge {
             .any(|ip| view.operation(&ip.name).is_some());
         let Some(failure) = problems::all(view, me).into_iter().find(is_failure) else {
             // A move may only interrupt a failure.
-            self.failing.take_if(|_| !is_moving);
+            if !is_moving {
+                self.failing = None;
+            }
+
+            // The trial passes at its end, or somewhat later if the service is not confirmed then.
             let is_unknown = view
                 .spec
                 .floating_ips
@@ -67,12 +73,13 @@ impl TrialJudge {
             .filter(|(of, _)| *of == trial.revision)
             .map_or(view.now, |(_, since)| since);
         self.failing = Some((trial.revision, since));
-        (view.now >= since + FAILURE_MIN.max(alarms::delay(view))).then(|| {
-            let failure = Some(failure.cause.direct().title(view.state));
-            Command::EndTrial {
-                trial: trial.revision,
-                failure,
-            }
+        if view.now < since + FAILURE_MIN.max(alarms::delay(view)) {
+            return None;
+        }
+
+        Some(Command::EndTrial {
+            trial: trial.revision,
+            failure: Some(failure.cause.direct().title(view.state)),
         })
     }
 }

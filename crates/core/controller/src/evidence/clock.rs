@@ -17,7 +17,7 @@ use twinsite_model::{BootTime, Command, Format, Incarnation, NodeId, State, Wall
 /// Largest difference between the wall clock and the estimate that is no step.
 const TOLERANCE: Duration = Duration::from_secs(2);
 /// Time for which a step must last before the cluster follows it.
-const CORRECT_AFTER: Duration = Duration::from_secs(10);
+const CORRECTION_DELAY: Duration = Duration::from_secs(10);
 
 /// One node's estimate of the cluster's time.
 #[derive(Debug, Clone, Default)]
@@ -26,8 +26,10 @@ pub(crate) struct ClusterClock {
     anchor: Option<(WallTime, BootTime)>,
     /// Whether the state's format has corrections.
     can_correct: bool,
-    /// The state's number of corrections, and this node's incarnation in it, at the last input.
-    seen: (u64, Option<Incarnation>),
+    /// The state's number of corrections at the last input.
+    corrections: u64,
+    /// This node's recorded incarnation at the last input.
+    incarnation: Option<Incarnation>,
     /// Since when the leader's wall clock has disagreed with the estimate.
     differs_since: Option<BootTime>,
     /// Whether this leader has proposed a correction that the state does not show yet.
@@ -71,17 +73,16 @@ impl ClusterClock {
         me: NodeId,
         leads: bool,
     ) {
-        let seen = (
-            state.clock_corrections,
-            state.nodes.get(&me).map(|recorded| recorded.incarnation),
-        );
-        let (corrections, recorded) = std::mem::replace(&mut self.seen, seen);
+        let incarnation = state.nodes.get(&me).map(|recorded| recorded.incarnation);
+        let is_newly_recorded = incarnation != self.incarnation;
+        let is_corrected = state.clock_corrections != self.corrections;
         let can_correct = state.format >= Format::FOUNDING;
-        let is_corrected = corrections != seen.0;
+        self.incarnation = incarnation;
+        self.corrections = state.clock_corrections;
 
         // The state's time is current after these commands: a correction, the new format, and a
         // follower's own start.
-        let has_joined = can_correct && !leads && recorded != seen.1;
+        let has_joined = can_correct && !leads && is_newly_recorded;
         let is_current = is_corrected || can_correct != self.can_correct || has_joined;
         let anchor = match self.anchor {
             // The stored state does not show how long the node was down, so a node begins with its
@@ -90,7 +91,8 @@ impl ClusterClock {
             Some(anchor) if !is_current && self.estimate(now) >= Some(state.wall) => anchor,
             _ => (state.wall, now),
         };
-        (self.anchor, self.can_correct) = (Some(anchor), can_correct);
+        self.anchor = Some(anchor);
+        self.can_correct = can_correct;
         self.is_correcting &= leads && !is_corrected;
 
         let agrees = self.time(now, wall) == wall;
@@ -100,8 +102,11 @@ impl ClusterClock {
         }
 
         let differs = leads && can_correct && !agrees;
-        self.differs_since =
-            differs.then(|| self.differs_since.filter(|_| !is_corrected).unwrap_or(now));
+        if !differs {
+            self.differs_since = None;
+        } else if is_corrected || self.differs_since.is_none() {
+            self.differs_since = Some(now);
+        }
     }
 
     /// Whether other proposals must wait. Their times would be wrong after the pending correction.
@@ -133,18 +138,21 @@ impl Controller {
         let has_lasted = self
             .clock
             .differs_since
-            .is_some_and(|since| now.since(since) >= CORRECT_AFTER);
+            .is_some_and(|since| now.since(since) >= CORRECTION_DELAY);
 
         // The node reports this fault if a majority has another time.
-        let own_report = leader_term.report(self.me);
+        let own_report = leader_term.reports.latest(self.me);
         let is_wrong =
             own_report.is_some_and(|(_, report)| report.faults.contains_key(&FaultKind::Clock));
 
         // A pending proposal carries the former time, and could enter the log after the correction.
-        if !self.clock.is_correcting && (!has_lasted || is_wrong || !leader_term.is_idle()) {
+        let may_begin = has_lasted && !is_wrong && leader_term.proposals.is_idle();
+        if !may_begin && !self.clock.is_correcting {
             return;
         }
 
+        // Other proposals wait until a begun correction is applied. If this node's clock turns out
+        // to be wrong meanwhile, the correction keeps the time as it is.
         let time = self.clock.time(now, wall);
         let to = if is_wrong { time } else { wall };
         let command = Command::CorrectClock {

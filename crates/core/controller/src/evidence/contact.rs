@@ -1,4 +1,4 @@
-//! What a leader knows of a node. A missing report has two meanings, and a decision must tell them
+//! A leader's contact with a node. A missing report has two meanings, and a decision must tell them
 //! apart.
 
 use crate::report::NodeReport;
@@ -24,7 +24,8 @@ pub enum Contact<R> {
 }
 
 impl<R> Contact<R> {
-    /// Returns the report, for a conclusion that its content proves. Nothing follows from `None`.
+    /// Returns the report, for a conclusion that its content proves. `None` does not prove a
+    /// failure.
     pub fn heard(self) -> Option<R> {
         match self {
             Self::Heard(report) => Some(report),

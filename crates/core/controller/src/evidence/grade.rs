@@ -14,6 +14,7 @@ use super::contact::Contact;
 use super::site_health;
 use super::view::View;
 use crate::report::{FaultKind, NodeReport, PathFault, PathView};
+use twinsite_model::released_text::NodeFaultSubject;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{BootTime, NodeId};
 
@@ -22,7 +23,11 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> (Grade, 
     let grade = findings(view, ip, node)
         .first()
         .map_or(Grade::Good, |finding| finding.grade);
-    let known = view.leader_term.grades.get(&(ip.name.clone(), node));
+    let known = view
+        .leader_term
+        .placement
+        .grades
+        .get(&(ip.name.clone(), node));
     known
         .copied()
         .filter(|(known, _)| *known == grade)
@@ -117,11 +122,11 @@ fn own_findings(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Ve
         unable.map(|why| dead(Evidence::Unable, why)),
         own_path(view, ip, report.node),
         (view.has_good_vote(report.node) == Some(false)).then(|| {
-            dead(
-                Evidence::Upstreams,
-                "its own probes find no working upstream; `twinsite upstream list` has their \
-                 errors",
-            )
+            let why = format!(
+                "its own probes find no working upstream; {} has their errors",
+                NodeFaultSubject::UPSTREAM_COMMAND
+            );
+            dead(Evidence::Upstreams, &why)
         }),
         report
             .faults
@@ -159,9 +164,11 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
         )
     };
 
-    let differs = others(view, ip, node).any(|other| path(other) == Some(&PathView::Good));
+    let another_path_works =
+        others(view, ip, node).any(|other| path(other) == Some(&PathView::Good));
     let grade = match fault {
         NoCarrier if !ip.provider.is_routed() => Grade::Dead,
+        // Traffic that arrives through the router refutes the host's own finding.
         _ if is_owner && Outside::of(view, ip).passes_router() => return None,
         // The owner shows whether this fault matters.
         _ if !is_owner && lacks_router(node) && owner.is_some_and(lacks_router) => {
@@ -170,7 +177,7 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
         NoCarrier | LostRoute => Grade::Dead,
         GatewaySilent if is_owner => Grade::Dead,
         // A closed network has no route, a probe target can die, and a router may ignore a standby.
-        _ if !differs => return None,
+        _ if !another_path_works => return None,
         TargetSilent if view.contact(node).heard().is_some_and(is_exhausted) => return None,
         NoRoute if is_owner => Grade::Dead,
         NoRoute | GatewaySilent | TargetSilent => Grade::Impaired,

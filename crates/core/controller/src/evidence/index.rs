@@ -150,10 +150,11 @@ impl Index {
             .chain(drains)
             .collect();
         for upstream in &changed {
-            let site = self
-                .upstream_sites
-                .get(*upstream)
-                .filter(|_| !self.tcp_upstreams.contains(*upstream));
+            if self.tcp_upstreams.contains(*upstream) {
+                continue;
+            }
+
+            let site = self.upstream_sites.get(*upstream);
             let Some(health) = site.and_then(|site| self.health.get_mut(site)) else {
                 continue;
             };
@@ -203,10 +204,12 @@ impl Index {
 
     /// Returns the address that an upstream should announce.
     pub(crate) fn expected_announcement(&self, upstream: &UpstreamName) -> Option<IpAddr> {
-        self.announcements
-            .get(self.upstream_site(upstream)?)
-            .copied()
-            .filter(|_| !self.tcp_upstreams.contains(upstream))
+        if self.tcp_upstreams.contains(upstream) {
+            return None;
+        }
+
+        let site = self.upstream_site(upstream)?;
+        self.announcements.get(site).copied()
     }
 
     /// Returns the upstream counts of a site.

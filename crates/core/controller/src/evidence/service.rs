@@ -5,7 +5,7 @@ use super::contact::Contact;
 use super::grade::{self, Impact, Outside};
 use super::view::View;
 use crate::feedback::certificates;
-use crate::moves::{placement, provider_calls};
+use crate::moves::{owner_state, provider_calls};
 use crate::report::OutsideView;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{BootTime, NodeId, Owner};
@@ -31,6 +31,8 @@ pub(crate) enum Failure {
     NoCertificate,
 }
 
+/// Judges an address. The address is down without a running holder, without a certificate, or with
+/// a fault that stops clients. The result `Served` needs positive evidence.
 pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
     // The clients of a closed entrance take the first, which has its own judgement.
     if view.refuses_probes(&ip.name) {
@@ -40,7 +42,7 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
         return Service::Down(Failure::Vacant(None));
     };
 
-    let is_gone = owner.revoked || placement::owner_gone(view, ip, owner).is_ok();
+    let is_gone = owner.revoked || owner_state::of(view, ip, owner).is_gone();
     let receiver = provider_calls::receiver(view, ip).unwrap_or(owner.node);
     if ip.provider.is_routed() && (is_gone || receiver != owner.node) {
         return through_provider(view, ip, receiver);
@@ -61,28 +63,31 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
     let findings = grade::findings(view, ip, owner.node).into_iter();
     let worst = findings.min_by_key(|it| (it.impact, it.evidence.is_from_observers()));
 
-    let is_probed = view.spec.upstreams.is_empty() || view.has_good_vote(owner.node).is_some();
-    match worst {
-        // The probes are older than the new owner.
-        Some(it)
-            if it.impact < Impact::Lossy
-                && moving_from.is_some()
-                && it.evidence.is_from_observers() =>
-        {
-            Service::Down(Failure::Vacant(moving_from))
+    if let Some(worst) = worst
+        && worst.impact < Impact::Lossy
+    {
+        // During a move, the probes are older than the new owner.
+        if moving_from.is_some() && worst.evidence.is_from_observers() {
+            return Service::Down(Failure::Vacant(moving_from));
         }
-        Some(it) if it.impact < Impact::Lossy => Service::Down(Failure::Broken {
+        return Service::Down(Failure::Broken {
             node: owner.node,
-            why: it.why,
-        }),
-        _ if is_held
-            && is_probed
-            && (Outside::of(view, ip).is_reached() || responds(view, ip) != Some(false)) =>
-        {
-            served_by(view, ip, owner.node)
-        }
-        _ => Service::Unknown,
+            why: worst.why,
+        });
     }
+
+    let has_probed_upstreams =
+        view.spec.upstreams.is_empty() || view.has_good_vote(owner.node).is_some();
+    if !is_held || !has_probed_upstreams {
+        return Service::Unknown;
+    }
+
+    let is_unreached = responds(view, ip) == Some(false) && !Outside::of(view, ip).is_reached();
+    if is_unreached {
+        return Service::Unknown;
+    }
+
+    served_by(view, ip, owner.node)
 }
 
 /// Whether an owner reports that it holds the address.
@@ -132,7 +137,7 @@ fn served_by(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Service {
             .lease_manager
             .last_grant(&ip.name, owner.token)
     });
-    let reported = view.leader_term.report(node).map(|(at, _)| at);
+    let reported = view.leader_term.reports.latest(node).map(|(at, _)| at);
     renewed
         .max(reported)
         .map_or(Service::Unknown, Service::Served)

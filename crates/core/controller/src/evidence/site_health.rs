@@ -10,10 +10,10 @@ use twinsite_model::{NodeId, Owner};
 
 /// Time that meeting servers may need to recover after a Redis outage, before the probes that show
 /// it.
-const RECOVERY: Duration = Duration::from_secs(10);
+const RECOVERY_TIME: Duration = Duration::from_secs(10);
 /// Time that the clients of a hung upstream get to reconnect. A move would disconnect them a second
 /// time.
-const RECONNECT: Duration = Duration::from_secs(10);
+const RECONNECT_TIME: Duration = Duration::from_secs(10);
 
 /// Whether the Redis of the meeting servers is unusable now. A health page behind the session store
 /// then fails at every site, one instance after the other.
@@ -59,20 +59,27 @@ pub(crate) fn fault(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Optio
 /// Returns the reason to stay. There is none if the owner cannot connect to any upstream of its
 /// site.
 pub(crate) fn reason_to_stay(view: &View<'_>, owner: &Owner) -> Option<NoMoveReason> {
-    if !view.leader_term.report(owner.node)?.1.site_reachable {
+    if !view
+        .leader_term
+        .reports
+        .latest(owner.node)?
+        .1
+        .site_reachable
+    {
         return None;
     }
 
     let health = &view.spec.health;
-    let recovery = RECOVERY + health.interval.0.saturating_mul(health.rise) + health.timeout.0;
+    let recovery = RECOVERY_TIME + health.interval.0.saturating_mul(health.rise) + health.timeout.0;
     if is_redis_down(view)
         || view
             .leader_term
+            .placement
             .redis_down_at
             .is_some_and(|at| view.now < at + recovery)
     {
         return Some(NoMoveReason::RedisOutage);
     }
-    let last_tunnel = *view.leader_term.tunnels_at.get(&owner.node)?;
-    (view.now < last_tunnel + RECONNECT).then_some(NoMoveReason::OpenTunnels)
+    let last_tunnel = *view.leader_term.reports.tunnels_at.get(&owner.node)?;
+    (view.now < last_tunnel + RECONNECT_TIME).then_some(NoMoveReason::OpenTunnels)
 }

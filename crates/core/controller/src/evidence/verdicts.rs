@@ -8,6 +8,7 @@
 use crate::report::{DETAIL_LENGTH_MAX, NodeReport, UpstreamView};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use twinsite_model::released_text;
 use twinsite_model::state::EVIDENCE_MAX;
 use twinsite_model::{BootTime, Incarnation, NewVerdict, NodeId, UpstreamName, Verdict};
 
@@ -70,11 +71,14 @@ impl HealthVotes {
         let has_votes = report.upstreams.is_some()
             || !changes.votes.is_empty()
             || !changes.withdrawn.is_empty();
-        if !(has_votes || is_restarted) || known >= Some((report.incarnation, report.seq)) {
+        let is_stale = known >= Some((report.incarnation, report.seq));
+        if is_stale || !(has_votes || is_restarted) {
             return;
         }
 
         self.sources.insert(node, (report.incarnation, report.seq));
+
+        // A restart and a complete list both replace all earlier votes of the node.
         let all = report.upstreams.iter().flatten();
         if is_restarted || report.upstreams.is_some() {
             self.withdraw_others(node, &all.clone().map(|view| &view.upstream).collect());
@@ -204,6 +208,8 @@ impl HealthVotes {
         due
     }
 
+    /// Counts the votes on an upstream. Returns the verdict if it differs from the committed
+    /// verdict.
     fn differing(
         &mut self,
         now: BootTime,
@@ -273,8 +279,7 @@ fn evidence(
     name: &impl Fn(NodeId) -> String,
 ) -> Vec<String> {
     let line = |(node, vote): (&NodeId, &Vote)| {
-        let word = if vote.healthy { "good" } else { "bad" };
-        format!("{}: {word} ({})", name(*node), vote.detail)
+        released_text::vote_line(&name(*node), vote.healthy, &vote.detail)
     };
     votes
         .iter()

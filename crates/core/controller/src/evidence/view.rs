@@ -14,7 +14,7 @@ use twinsite_model::{
 };
 
 /// Longest time that a new leader gives nodes to probe their upstreams.
-const READY_MAX: Duration = Duration::from_secs(10);
+const FIRST_PROBES_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The inputs that a decision may read.
 #[derive(Clone, Copy)]
@@ -29,7 +29,7 @@ pub(crate) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// Returns what this leader knows of a node.
+    /// Returns this leader's contact with a node.
     pub(crate) fn contact(&self, node: NodeId) -> Contact<&'a NodeReport> {
         if self.has_ended(node) {
             return Contact::Silent;
@@ -53,7 +53,7 @@ impl<'a> View<'a> {
 
     /// Returns a node's fresh report, even if the state does not have its incarnation yet.
     pub(crate) fn report_of_any_incarnation(&self, node: NodeId) -> Option<&'a NodeReport> {
-        let (arrived, report) = self.leader_term.report(node)?;
+        let (arrived, report) = self.leader_term.reports.latest(node)?;
         let is_fresh = self.now < arrived + crate::report::report_freshness(self.timing);
         is_fresh.then_some(report)
     }
@@ -101,7 +101,7 @@ impl<'a> View<'a> {
             .nodes
             .get(&node)
             .map(|recorded| recorded.incarnation);
-        recorded.is_some_and(|recorded| self.leader_term.has_ended(node, recorded))
+        recorded.is_some_and(|recorded| self.leader_term.reports.has_ended(node, recorded))
     }
 
     /// Returns the serving nodes with a fresh report. Only their votes count.
@@ -195,12 +195,12 @@ impl<'a> View<'a> {
     /// Whether a node finds any upstream healthy; `None` if it has no votes. TCP upstreams count
     /// only if there are no others.
     pub(crate) fn has_good_vote(&self, node: NodeId) -> Option<bool> {
-        let ignored = self
-            .index
-            .tcp_upstreams
-            .iter()
-            .filter(|_| self.index.has_http_upstreams());
-        self.leader_term.opinions.has_good_vote(node, ignored)
+        let votes = &self.leader_term.health_votes;
+        if self.index.has_http_upstreams() {
+            votes.has_good_vote(node, self.index.tcp_upstreams.iter())
+        } else {
+            votes.has_good_vote(node, std::iter::empty())
+        }
     }
 
     /// Whether an entrance is closed, or has opened so recently that its probes still fail.
@@ -237,13 +237,14 @@ impl<'a> View<'a> {
             .0
             .saturating_mul(probes)
             .saturating_add(health.timeout.0);
-        self.leader_term.elected_at + time.min(READY_MAX)
+        self.leader_term.elected_at + time.min(FIRST_PROBES_WAIT_MAX)
     }
 
     /// Returns the time at which the owner counts as silent.
     pub(crate) fn silent_at(&self, ip: &FloatingIpName, owner: &Owner) -> BootTime {
         let seen = self
             .leader_term
+            .timeline
             .owner_seen(ip, owner.token)
             .unwrap_or(self.now);
         self.leader_term

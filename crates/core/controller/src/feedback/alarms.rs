@@ -80,90 +80,102 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
 
     let misannounced = (journal::misannounced(view).len() + invalid_announcements(view)) as u32;
     for ip in &view.spec.floating_ips {
-        if let Some(closure) = view.state.closure(&ip.name) {
-            alarms.insert(Alarm::EntranceClosed {
-                ip: ip.name.clone(),
-                why: closure.why.clone(),
-                is_manual: closure.is_manual,
-            });
-            continue;
-        }
-
-        let owner = view.owner(&ip.name).map(|owner| owner.node);
-        let mut others = view.spec.nodes.iter().filter(|node| Some(node.id) != owner);
-        if !ip.is_fixed() && !others.any(|node| rules::unfit(view, ip, node).is_none()) {
-            alarms.insert(Alarm::NoStandby {
-                ip: ip.name.clone(),
-            });
-        }
-
-        let obstacle = obstacle(view, ip);
-        alarms.extend(obstacle.map(|obstacle| Alarm::NotServed {
-            ip: ip.name.clone(),
-            obstacle,
-        }));
-
-        let seen = view
-            .spec
-            .nodes
-            .iter()
-            .filter_map(|node| view.observed(node.id, &ip.name));
-        let foreign_hosts = seen.filter_map(|seen| seen.foreign_host);
-        alarms.extend(foreign_hosts.map(|hardware| Alarm::AddressConflict {
-            ip: ip.name.clone(),
-            hardware,
-        }));
-
-        let unable = provider_calls::unable(view, &ip.name);
-        alarms.extend(unable.map(|(node, _)| Alarm::ProviderUnable {
-            ip: ip.name.clone(),
-            node,
-        }));
-        alarms.extend(
-            view.spec
-                .candidates(ip)
-                .filter_map(|node| node_unable(view, ip, node.id)),
-        );
-
-        // A running move raises no alarm as long as some node can call the provider.
-        let is_stuck = view.operation(&ip.name).is_none()
-            || provider_calls::no_caller_reason(view, ip).is_some();
-        if is_stuck && provider_calls::pending(view, ip).is_some() {
-            alarms.insert(Alarm::FailoverPending {
-                ip: ip.name.clone(),
-            });
-        }
-
-        let upstreams = without_media(view, ip);
-        if !upstreams.is_empty() && view.operation(&ip.name).is_none() {
-            alarms.insert(Alarm::MediaLost {
-                ip: ip.name.clone(),
-                upstreams,
-            });
-        }
-
-        if let Some(operation) = unverified(view, ip) {
-            alarms.insert(Alarm::NotVerified {
-                ip: ip.name.clone(),
-                operation,
-            });
-        }
-
-        if view.operation(&ip.name).is_none() {
-            alarms.extend(
-                owner
-                    .into_iter()
-                    .flat_map(|owner| owner_alarms(view, ip, owner)),
-            );
-            let drifts = drifts(view, ip, misannounced);
-            alarms.extend(drifts.into_iter().map(|what| Alarm::Drift {
-                ip: ip.name.clone(),
-                what,
-            }));
-        }
+        add_address_conditions(view, ip, misannounced, &mut alarms);
     }
 
     alarms
+}
+
+/// Adds the alarm conditions of one address. `misannounced` is the number of instances with a wrong
+/// `announcedIp`.
+fn add_address_conditions(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    misannounced: u32,
+    alarms: &mut BTreeSet<Alarm>,
+) {
+    // A closed entrance refuses probes on purpose, so its other conditions would be false alarms.
+    if let Some(closure) = view.state.closure(&ip.name) {
+        alarms.insert(Alarm::EntranceClosed {
+            ip: ip.name.clone(),
+            why: closure.why.clone(),
+            is_manual: closure.is_manual,
+        });
+        return;
+    }
+
+    let owner = view.owner(&ip.name).map(|owner| owner.node);
+    let mut others = view.spec.nodes.iter().filter(|node| Some(node.id) != owner);
+    if !ip.is_fixed() && !others.any(|node| rules::unfit(view, ip, node).is_none()) {
+        alarms.insert(Alarm::NoStandby {
+            ip: ip.name.clone(),
+        });
+    }
+
+    let obstacle = obstacle(view, ip);
+    alarms.extend(obstacle.map(|obstacle| Alarm::NotServed {
+        ip: ip.name.clone(),
+        obstacle,
+    }));
+
+    let seen = view
+        .spec
+        .nodes
+        .iter()
+        .filter_map(|node| view.observed(node.id, &ip.name));
+    let foreign_hosts = seen.filter_map(|seen| seen.foreign_host);
+    alarms.extend(foreign_hosts.map(|hardware| Alarm::AddressConflict {
+        ip: ip.name.clone(),
+        hardware,
+    }));
+
+    let unable = provider_calls::unable(view, &ip.name);
+    alarms.extend(unable.map(|(node, _)| Alarm::ProviderUnable {
+        ip: ip.name.clone(),
+        node,
+    }));
+    alarms.extend(
+        view.spec
+            .candidates(ip)
+            .filter_map(|node| node_unable(view, ip, node.id)),
+    );
+
+    // A running move raises no alarm as long as some node can call the provider.
+    let is_stuck =
+        view.operation(&ip.name).is_none() || provider_calls::no_caller_reason(view, ip).is_some();
+    if is_stuck && provider_calls::pending(view, ip).is_some() {
+        alarms.insert(Alarm::FailoverPending {
+            ip: ip.name.clone(),
+        });
+    }
+
+    let upstreams = without_media(view, ip);
+    if !upstreams.is_empty() && view.operation(&ip.name).is_none() {
+        alarms.insert(Alarm::MediaLost {
+            ip: ip.name.clone(),
+            upstreams,
+        });
+    }
+
+    if let Some(operation) = unverified(view, ip) {
+        alarms.insert(Alarm::NotVerified {
+            ip: ip.name.clone(),
+            operation,
+        });
+    }
+
+    // During a move, the holder and the probes are expected to differ from the committed owner.
+    if view.operation(&ip.name).is_none()
+        && let Some(owner) = owner
+    {
+        alarms.extend(owner_alarms(view, ip, owner));
+        for what in drifts(view, ip, misannounced) {
+            alarms.insert(Alarm::Drift {
+                ip: ip.name.clone(),
+                what,
+            });
+        }
+    }
 }
 
 /// Returns the raised alarms about failing probes whose address is moving. Only the end of the move
@@ -179,7 +191,12 @@ pub(crate) fn awaiting_moves<'v>(view: &'v View<'_>) -> impl Iterator<Item = Ala
         };
         view.operation(ip).is_some()
     };
-    view.leader_term.alarms.iter().filter(awaits_move).cloned()
+    view.leader_term
+        .alarms
+        .raised
+        .iter()
+        .filter(awaits_move)
+        .cloned()
 }
 
 /// Returns the alarms for an owner's faults that affect clients.
@@ -195,6 +212,8 @@ fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm
             Impact::Unconfirmed | Impact::Served => None,
         });
 
+    // If only the back-off keeps the address at a broken owner, the alarm gives the end of that
+    // wait.
     let mut outages = difference::current(view, ip)
         .into_iter()
         .filter(|it| it.finding.impact < Impact::Lossy);
@@ -298,7 +317,7 @@ fn invalid_announcements(view: &View<'_>) -> usize {
 }
 
 /// A specification applied within this time before a failure is its likely cause.
-const SUSPECT: Duration = Duration::from_mins(10);
+const BLAME_WINDOW: Duration = Duration::from_mins(10);
 /// Time in which the verdicts of the probes reach the leader and are agreed.
 const VERDICT_DELAY_MAX: Duration = Duration::from_secs(30);
 
@@ -334,9 +353,9 @@ pub(super) fn suspect_time(view: &View<'_>, later_changes: usize) -> Duration {
         .next()
         .is_some_and(|new| specs.any(|former| former == new));
     if is_rollback {
-        probing_time(view).min(SUSPECT)
+        probing_time(view).min(BLAME_WINDOW)
     } else {
-        SUSPECT
+        BLAME_WINDOW
     }
 }
 

@@ -24,7 +24,8 @@ impl CertificateView {
 pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
     let members = view
         .leader_term
-        .reports()
+        .reports
+        .all()
         .filter(|(_, report)| view.node(report.node).is_some());
     let ends = members.filter_map(|(_, report)| Some(report.certificate.as_ref()?.first_end()));
     first_day(ends, view.wall()).map(|day| Alarm::CertificateEnds { day })

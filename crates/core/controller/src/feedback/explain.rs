@@ -101,16 +101,20 @@ fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoM
     if !leads {
         return vec![NoMoveReason::NotLeader];
     }
-    if view.leader_term.is_busy(&Subject::Journal(ip.name.clone())) {
+    if view
+        .leader_term
+        .proposals
+        .is_busy(&Subject::Journal(ip.name.clone()))
+    {
         return vec![NoMoveReason::Proposing];
     }
 
     match placement::decide(view, ip) {
-        PlacementDecision::Stay(_) => stays(view, ip),
-        PlacementDecision::Listen(at) => vec![NoMoveReason::LeaderYoung {
-            remaining: at.since(view.now),
+        PlacementDecision::Stay { .. } => reasons_to_stay(view, ip),
+        PlacementDecision::Wait { reason, until } => vec![NoMoveReason::Waiting {
+            reason,
+            remaining: until.since(view.now),
         }],
-        PlacementDecision::CalledOff(_) => vec![NoMoveReason::AbortedByHand],
         PlacementDecision::Move(_) if view.spec.policy.observe_only => {
             vec![NoMoveReason::ObserveOnly]
         }
@@ -137,14 +141,17 @@ fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoM
     }
 }
 
-fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
+/// Describes an owner that has no reason to move yet: its faults, and the state of its lease.
+fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     let Some(owner) = view.owner(&ip.name) else {
         return Vec::new();
     };
 
     let pending =
         provider_calls::pending(view, ip).map(|why| NoMoveReason::FailoverPending { why });
-    let mut quiet: Vec<_> = pending.into_iter().collect();
+    let mut reasons: Vec<_> = pending.into_iter().collect();
+
+    // A fault for which a better candidate exists moves the address after a delay.
     let differences = difference::current(view, ip);
     let timed = differences
         .into_iter()
@@ -155,12 +162,13 @@ fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
             .site_of(owner.node)
             .is_some_and(|site| view.health(site).all_bad())
     {
-        quiet.push(site_health::reason_to_stay(view, owner).unwrap_or(NoMoveReason::NoSiteBetter));
+        reasons
+            .push(site_health::reason_to_stay(view, owner).unwrap_or(NoMoveReason::NoSiteBetter));
     }
 
     let has_better = timed.is_some();
     let fault = timed.or_else(|| grade::fault(view, ip, owner.node));
-    quiet.extend(fault.map(|fault| NoMoveReason::OwnerBroken {
+    reasons.extend(fault.map(|fault| NoMoveReason::OwnerBroken {
         why: fault.why,
         has_better,
     }));
@@ -175,12 +183,12 @@ fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
             .silent_at(&ip.name, owner)
             .max(view.now)
             .since(view.now);
-        quiet.push(NoMoveReason::LeaseMayHold { remaining });
-    } else if quiet.is_empty() {
-        quiet.push(NoMoveReason::OwnerWell);
+        reasons.push(NoMoveReason::LeaseMayHold { remaining });
+    } else if reasons.is_empty() {
+        reasons.push(NoMoveReason::OwnerWell);
     }
 
-    quiet
+    reasons
 }
 
 /// Predicts whether the service would survive the loss of the owner's host now.
@@ -205,20 +213,13 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
         unserved: true,
         reason: Reason::OwnerSilent,
     };
-    let mut forbidden = Vec::new();
-    let mut why = Vec::new();
-    if view.spec.policy.observe_only {
-        why.push("observe_only is set: moves are only logged".to_owned());
-    }
-    let is_refused = provider_calls::unable(view, &ip.name).next().is_some();
-    why.extend(if is_refused {
-        provider_calls::unmovable(view, ip)
-    } else {
-        provider_calls::no_caller_reason(view, ip)
-    });
-    why.extend(lost_quorum(view, me, owner));
-    why.extend(owner.and_then(|owner| redis::obstacle_after_loss_of(view, owner)));
+
+    let mut why = obstacles_to_any_failover(view, me, ip);
     let can_move = why.is_empty();
+
+    // The first standby that passes is the target. The loop collects the reasons against the
+    // others.
+    let mut forbidden = Vec::new();
     let mut faults = BTreeMap::<_, Vec<_>>::new();
     for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
         // An unready node gets an address as a last resort, but that does not guarantee service.
@@ -262,17 +263,14 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
             )),
         }
     }
-    why.extend(
-        faults.iter().map(|(fault, nodes)| {
-            format!("{} cannot serve {}: {fault}", nodes.join(", "), ip.name)
-        }),
-    );
-    why.extend(
-        forbidden
-            .iter()
-            .filter(|rule| !rule.holds())
-            .map(|rule| rule.detail.clone()),
-    );
+
+    for (fault, nodes) in &faults {
+        let nodes = nodes.join(", ");
+        why.push(format!("{nodes} cannot serve {}: {fault}", ip.name));
+    }
+    for rule in forbidden.iter().filter(|rule| !rule.holds()) {
+        why.push(rule.detail.clone());
+    }
     if why.is_empty() {
         why.push("no other node may own the address".to_owned());
     }
@@ -280,6 +278,26 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
         rules: forbidden,
         why,
     }
+}
+
+/// Returns the reasons against a failover that do not depend on its target.
+fn obstacles_to_any_failover(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Vec<String> {
+    let mut why = Vec::new();
+    if view.spec.policy.observe_only {
+        why.push("observe_only is set: moves are only logged".to_owned());
+    }
+
+    let is_refused = provider_calls::unable(view, &ip.name).next().is_some();
+    if is_refused {
+        why.extend(provider_calls::unmovable(view, ip));
+    } else {
+        why.extend(provider_calls::no_caller_reason(view, ip));
+    }
+
+    let owner = view.owner(&ip.name).map(|owner| owner.node);
+    why.extend(lost_quorum(view, me, owner));
+    why.extend(owner.and_then(|owner| redis::obstacle_after_loss_of(view, owner)));
+    why
 }
 
 /// Returns the reason why the loss of the owner would also be the loss of the quorum.

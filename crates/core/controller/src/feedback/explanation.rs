@@ -3,6 +3,7 @@
 use super::prediction::Prediction;
 use crate::evidence::grade::Grade;
 use crate::moves::rule_result::RuleResult;
+use crate::moves::wait_reason::WaitReason;
 use std::time::Duration;
 use twinsite_model::{
     FloatingIpName, NodeId, NodeName, OperationId, OperationKind, Reason, SiteName, Step, Token,
@@ -84,8 +85,9 @@ pub enum NoMoveReason {
         /// Maximum remaining validity.
         remaining: Duration,
     },
-    /// This leader is new and has not received all reports yet.
-    LeaderYoung {
+    /// There is a reason to move, and the leader waits for a limited time.
+    Waiting {
+        reason: WaitReason,
         /// Remaining wait.
         remaining: Duration,
     },
@@ -114,8 +116,6 @@ pub enum NoMoveReason {
     },
     /// Moves are only logged.
     ObserveOnly,
-    /// An operator recently aborted the last move.
-    AbortedByHand,
     /// A proposal is pending.
     Proposing,
 }

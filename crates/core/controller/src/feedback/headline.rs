@@ -111,8 +111,12 @@ fn served_entrances(view: &View<'_>) -> Vec<FloatingIpName> {
         .collect()
 }
 
+/// Returns the most severe fact. The order is: outages, running moves, packet loss, critical
+/// alarms, missing evidence, an impossible failover, and other problems.
 fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     let ips = &view.spec.floating_ips;
+
+    // A missing certificate has a headline of its own.
     let down = problems.iter().find(|it| {
         !matches!(it.cause.direct(), Cause::NoCertificate { .. }) && !it.unserved.is_empty()
     });
@@ -142,6 +146,7 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     if let Some(alarm) = view
         .leader_term
         .alarms
+        .raised
         .iter()
         .find(|alarm| alarm.is_critical())
     {
@@ -151,11 +156,8 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
         return Headline::Unconfirmed;
     }
 
-    if view
-        .spec
-        .first_entrances()
-        .any(|ip| !matches!(explain::forecast(view, me, ip), Forecast::Possible { .. }))
-    {
+    let can_fail_over = |ip| matches!(explain::forecast(view, me, ip), Forecast::Possible { .. });
+    if !view.spec.first_entrances().all(can_fail_over) {
         return Headline::NoFailover;
     }
 

@@ -3,7 +3,7 @@
 use super::prediction::{self, Prediction};
 use crate::evidence::view::View;
 use crate::moves::rule_result::RuleResult;
-use crate::moves::{journal, manual_moves, placement};
+use crate::moves::{journal, manual_moves, owner_state};
 use crate::operator::OperatorRefusal;
 use crate::report::FaultKind;
 use std::time::Duration;
@@ -101,9 +101,10 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         keeps_connections: tries_to_keep && failed_relays.is_empty(),
         failed_relays,
         streams: load.map_or(0, |load| load.streams),
-        stranded_tunnels: load
-            .filter(|_| tries_to_keep)
-            .map_or(0, |load| load.stranded_tunnels),
+        stranded_tunnels: match load {
+            Some(load) if tries_to_keep => load.stranded_tunnels,
+            _ => 0,
+        },
         keepers: loads
             .map(|(node, load)| (node, load.carried))
             .filter(|(_, count)| *count > 0)
@@ -151,7 +152,7 @@ fn outage(
     fence: &MovePlanStep,
 ) -> Prediction {
     let responds = view.owner(&ip.name).is_some_and(|owner| {
-        placement::owner_gone(view, ip, owner).is_err() && view.contact(owner.node).is_heard()
+        !owner_state::of(view, ip, owner).is_gone() && view.contact(owner.node).is_heard()
     });
     if kind.drains() && responds {
         return prediction::after_release(
@@ -175,6 +176,8 @@ fn commit(view: &View<'_>) -> Duration {
     view.timing.heartbeat
 }
 
+/// Plans the fence step: a responding owner releases its token, and the lease of any other owner
+/// must run out.
 fn fence(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -198,33 +201,27 @@ fn fence(
         );
     }
 
-    match placement::owner_gone(view, ip, owner) {
-        Err(_) if view.contact(owner.node).is_heard() => {
-            let what = if kind.drains() {
-                "releases"
-            } else {
-                "can no longer renew, and releases"
-            };
-            step(
-                format!("{name} {what} token {}", owner.token),
-                commit(view) + view.timing.slack,
-            )
-        }
-        _ => {
-            let wait = view
-                .leader_term
-                .lease_manager
-                .fence_at(&ip.name)
-                .max(view.now)
-                .since(view.now);
-            let wait = if view.leader_term.lease_manager.is_released(&ip.name, owner) {
-                Duration::ZERO
-            } else {
-                wait
-            };
-            step(format!("every lease of {name} has ended"), wait)
-        }
+    let responds =
+        !owner_state::of(view, ip, owner).is_gone() && view.contact(owner.node).is_heard();
+    if responds {
+        let what = if kind.drains() {
+            "releases"
+        } else {
+            "can no longer renew, and releases"
+        };
+        return step(
+            format!("{name} {what} token {}", owner.token),
+            commit(view) + view.timing.slack,
+        );
     }
+
+    let leases = &view.leader_term.lease_manager;
+    let wait = if leases.is_released(&ip.name, owner) {
+        Duration::ZERO
+    } else {
+        leases.fence_at(&ip.name).max(view.now).since(view.now)
+    };
+    step(format!("every lease of {name} has ended"), wait)
 }
 
 fn steps(

@@ -31,7 +31,7 @@ impl Prediction {
 }
 
 /// Usual time of a commit: a round trip between two sites, and a write to disk.
-const COMMIT: Duration = Duration::from_millis(10);
+const USUAL_COMMIT_TIME: Duration = Duration::from_millis(10);
 
 /// Estimates the time from the fence until the target holds the address: four commits, and the call
 /// of a provider.
@@ -41,7 +41,7 @@ pub(crate) fn usual_handover(view: &View<'_>, ip: &FloatingIpSpec) -> Duration {
     } else {
         Duration::ZERO
     };
-    4 * COMMIT + provider
+    4 * USUAL_COMMIT_TIME + provider
 }
 
 /// Predicts the outage of a move whose owner releases the address: after a crash, or as planned.

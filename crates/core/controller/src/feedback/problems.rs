@@ -12,6 +12,7 @@ use crate::moves::{provider_calls, rules};
 use crate::report::FaultKind;
 use std::net::SocketAddr;
 use symptoms::Symptom;
+use twinsite_model::released_text::NodeFaultSubject;
 use twinsite_model::{FloatingIpName, NodeId, Revision, SiteName, UpstreamName, Verdict};
 
 /// A cause, and all that follows from it.
@@ -84,6 +85,8 @@ pub enum Repair {
 
 /// Returns the problems, the most important first.
 pub(crate) fn all(view: &View<'_>, me: NodeId) -> Vec<Problem> {
+    // The symptoms come with causes before their effects. So the first remaining symptom starts a
+    // group, and takes all symptoms that its cause explains.
     let mut left = symptoms::all(view, me);
     let mut groups = Vec::new();
     while let Some(first) = left.first().cloned() {
@@ -176,6 +179,7 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
     }
 }
 
+/// Whether a symptom follows from a cause, so that operators see both as one problem.
 fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
     let alarm = symptom.alarm();
     match cause {
@@ -209,7 +213,7 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
                 )
                 || symptom
                     .node_fault()
-                    .is_some_and(|(_, why)| why.contains("certificate"))
+                    .is_some_and(|(_, why)| NodeFaultSubject::of(why).is_certificate())
         }
         Cause::Upstreams(_) => follows_from_upstreams(view, symptom, |_| true),
         Cause::Alarm(Alarm::RedisMissing) => {
@@ -251,14 +255,13 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
         }
         Cause::Vacant(ip) => symptom.unreached() == Some(ip),
         Cause::Alarm(alarm) => {
-            let ip = alarm
-                .ip()
-                .filter(|_| alarm.is_critical() && !matches!(alarm, Alarm::MediaLost { .. }));
-            ip.is_some() && symptom.unreached() == ip
+            let blocks_clients = alarm.is_critical() && !matches!(alarm, Alarm::MediaLost { .. });
+            blocks_clients && alarm.ip().is_some() && symptom.unreached() == alarm.ip()
         }
     }
 }
 
+/// Whether the loss of these nodes, together with their hosts, explains a symptom.
 fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> bool {
     let has_redis = |node: &NodeId| view.spec.redis_server(*node).is_some();
     let went_with_hosts = |site: &SiteName| {
@@ -278,7 +281,8 @@ fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> boo
                 .parse()
                 .is_ok_and(|at: SocketAddr| hosts.contains(&at.ip()))
         };
-        (nodes.peek().is_some() && nodes.all(|node| lost.contains(&node.id)))
+        let is_site_lost = nodes.peek().is_some() && nodes.all(|node| lost.contains(&node.id));
+        is_site_lost
             || view
                 .state
                 .upstreams_at(site, Verdict::Unhealthy)
@@ -395,7 +399,12 @@ fn problem(view: &View<'_>, cause: Cause, symptoms: &[Symptom]) -> Problem {
     let is_critical = !unserved.is_empty()
         || conditions.iter().any(Alarm::is_critical)
         || symptoms.contains(&Symptom::NoCertificate);
-    let repair = repair(view, &cause, ip.as_ref().filter(|_| !unserved.is_empty()));
+    let unserved_ip = if unserved.is_empty() {
+        None
+    } else {
+        ip.as_ref()
+    };
+    let repair = repair(view, &cause, unserved_ip);
     Problem {
         lead: lead(view, &conditions),
         cause,
@@ -411,23 +420,22 @@ fn problem(view: &View<'_>, cause: Cause, symptoms: &[Symptom]) -> Problem {
 fn lead(view: &View<'_>, conditions: &[Alarm]) -> Option<Alarm> {
     let raised = conditions
         .iter()
-        .find(|alarm| view.leader_term.alarms.contains(alarm))?;
+        .find(|alarm| view.leader_term.alarms.raised.contains(alarm))?;
     let has_waited = |since: &_| view.now >= *since + 2 * alarms::delay(view);
-    (Some(raised) == conditions.first()
-        || view
-            .leader_term
-            .pending_alarms
-            .get(raised)
-            .is_none_or(has_waited))
-    .then(|| raised.clone())
+    let is_first = Some(raised) == conditions.first();
+    let since = view.leader_term.alarms.condition_since.get(raised);
+    (is_first || since.is_none_or(has_waited)).then(|| raised.clone())
 }
 
+/// Returns the operator's action that would work now and help against a cause, if there is one.
 fn repair(view: &View<'_>, cause: &Cause, unserved: Option<&FloatingIpName>) -> Option<Repair> {
     match cause {
         Cause::Paused => Some(Repair::Resume),
         Cause::Alarm(Alarm::BreakerOpen { .. }) => Some(Repair::ResetBreaker),
         Cause::Change { later_changes, .. } => {
             let former = view.state.earlier_specs.iter().nth_back(*later_changes)?;
+
+            // A rollback is offered only if it keeps the members.
             let has_all = view
                 .spec
                 .nodes

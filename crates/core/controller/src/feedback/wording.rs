@@ -11,6 +11,7 @@ use super::headline::{Headline, Severity, Summary};
 use super::notice::{Alarm, Drift};
 use super::problems::{Cause, Problem, Repair};
 use std::fmt::Display;
+use twinsite_model::released_text::{self, NodeFaultSubject};
 use twinsite_model::spec::diff;
 use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName, Verdict};
 
@@ -215,11 +216,6 @@ impl Cause {
 }
 
 fn remedy(state: &State, problem: &Problem) -> String {
-    let failover = problem
-        .ip
-        .as_ref()
-        .filter(|_| problem.repair == Some(Repair::Failover));
-
     let text = match &problem.cause {
         Cause::Change { .. } if problem.repair.is_none() => {
             "`twinsite spec history` lists the changes. Apply a file without that one."
@@ -248,10 +244,12 @@ fn remedy(state: &State, problem: &Problem) -> String {
              repeats it."
         }
         Cause::Upstreams(_) => "`twinsite upstream list` shows each probe.",
-        _ if let Some(ip) = failover => {
+        _ if problem.repair == Some(Repair::Failover)
+            && let Some(ip) = &problem.ip =>
+        {
             return format!("`twinsite failover --ip {ip}` moves the address.");
         }
-        Cause::NodeFault { why, .. } if why.contains("certificate") => {
+        Cause::NodeFault { why, .. } if NodeFaultSubject::of(why).is_certificate() => {
             "`twinsite certificate list` shows each host's certificates."
         }
         Cause::NodeFault { .. } => "`twinsite explain` shows each candidate.",
@@ -331,13 +329,13 @@ fn unhealthy(state: &State, upstreams: &[UpstreamName]) -> String {
     let mut all = state.spec.iter().flat_map(|spec| &spec.upstreams);
     let failure = |upstream: &UpstreamName| {
         let mut lines = state.verdicts.get(upstream)?.evidence.iter();
-        lines.find_map(|line| line.split_once(": bad (")?.1.strip_suffix(')'))
+        lines.find_map(|line| released_text::error_of_vote(line))
     };
     let example = upstreams
         .iter()
         .find_map(|upstream| Some(format!(" ({upstream}: {})", failure(upstream)?)));
     let subject = if all.all(|it| state.verdict(&it.name) == Verdict::Unhealthy) {
-        "No upstream is healthy".to_owned()
+        released_text::NO_HEALTHY_UPSTREAM.to_owned()
     } else {
         format!("Unhealthy: {}", list(upstreams))
     };

@@ -6,8 +6,8 @@ use crate::input::{CallId, ProposalId, QuorumRoundError, RoundId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::{
-    BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, LeaseBound, NodeId, Owner,
-    State, Timing, Token,
+    BootTime, DisabledRule, FloatingIpName, Incarnation, LeaseBound, NodeId, Owner, State, Timing,
+    Token,
 };
 
 /// Maximum number of queued renewals, far above one per address and retry. Further renewals are
@@ -28,7 +28,6 @@ pub(crate) struct LeaseManager {
     waiting: Vec<(CallId, Renewal)>,
     round: Option<QuorumRound>,
     addresses: BTreeMap<FloatingIpName, AddressLeases>,
-    faults: DisabledRules,
 }
 
 /// The running quorum round.
@@ -96,7 +95,7 @@ impl GrantOutcome {
 impl LeaseManager {
     /// Creates the state for a new term. `bound` is the longest lease that any leader may have
     /// granted.
-    pub(crate) fn new(elected_at: BootTime, bound: LeaseBound, faults: DisabledRules) -> Self {
+    pub(crate) fn new(elected_at: BootTime, bound: LeaseBound) -> Self {
         let mut lease_manager = Self {
             elected_at,
             earlier_ended: elected_at,
@@ -104,7 +103,6 @@ impl LeaseManager {
             waiting: Vec::new(),
             round: None,
             addresses: BTreeMap::new(),
-            faults,
         };
         lease_manager.extend_wait(bound);
         lease_manager
@@ -113,14 +111,11 @@ impl LeaseManager {
     /// Extends the wait for earlier leaders' grants to `bound`. The specification that allowed such
     /// a lease may have been committed before the election, but applied here only after it.
     pub(crate) fn extend_wait(&mut self, bound: LeaseBound) {
-        if self.faults.has(DisabledRule::NewTermDoesNotWait) {
+        if DisabledRule::NewTermDoesNotWait.is_seeded() {
             return;
         }
-        let wait = if self.faults.has(DisabledRule::WaitWithoutDrift) {
-            bound.lease
-        } else {
-            bound.wait
-        };
+        let wait = DisabledRule::WaitWithoutDrift.hook(bound.wait, bound.lease);
+
         self.earlier_ended = self.earlier_ended.max(self.elected_at + bound.lease);
         self.earlier_fenced = self.earlier_fenced.max(self.elected_at + wait);
     }
@@ -140,33 +135,36 @@ impl LeaseManager {
             grant_outcome.refuse(call, &renewal, RenewalRefusal::Busy);
             return grant_outcome;
         }
-        if self.faults.has(DisabledRule::GrantWithoutRound) {
+        if DisabledRule::GrantWithoutRound.is_seeded() {
             self.answer(now, timing, state, (call, renewal), &mut grant_outcome);
             return grant_outcome;
         }
 
-        let memory = self.addresses.entry(renewal.ip.clone()).or_default();
+        // A waiting renewal shows that the owner lives. But an owner that still has no lease after
+        // a grant does not get the responses. `silent_at` reads both facts.
+        let leases = self.addresses.entry(renewal.ip.clone()).or_default();
         if state
             .owner(&renewal.ip)
             .is_some_and(|owner| is_owner(owner, &renewal))
         {
-            memory.pending_renewals.insert(call, now);
-            let granted = memory
+            leases.pending_renewals.insert(call, now);
+            let granted = leases
                 .grant
                 .is_some_and(|grant| grant.token == renewal.token);
-            memory.unheard_since = match (renewal.holding, granted) {
+            leases.unheard_since = match (renewal.holding, granted) {
                 (true, _) => None,
-                (false, true) => memory.unheard_since.or(Some(now)),
-                (false, false) => memory.unheard_since,
+                (false, true) => leases.unheard_since.or(Some(now)),
+                (false, false) => leases.unheard_since,
             };
         }
 
-        match &mut self.round {
-            Some(running) if self.faults.has(DisabledRule::GrantFromOlderRound) => {
-                running.judged.push((call, renewal));
-            }
-            _ => self.waiting.push((call, renewal)),
+        self.waiting.push((call, renewal));
+        if DisabledRule::GrantFromOlderRound.is_seeded()
+            && let Some(running) = &mut self.round
+        {
+            running.judged.extend(self.waiting.pop());
         }
+
         grant_outcome.start = self.start_round(now, round);
         grant_outcome
     }
@@ -203,7 +201,7 @@ impl LeaseManager {
             match outcome {
                 Ok(()) => self.answer(now, timing, state, (call, renewal), &mut grant_outcome),
                 Err(QuorumRoundError) => {
-                    grant_outcome.refuse(call, &renewal, RenewalRefusal::NoQuorum)
+                    grant_outcome.refuse(call, &renewal, RenewalRefusal::NoQuorum);
                 }
             }
         }
@@ -233,8 +231,8 @@ impl LeaseManager {
     }
 
     fn forget_call(&mut self, ip: &FloatingIpName, call: CallId) {
-        if let Some(memory) = self.addresses.get_mut(ip) {
-            memory.pending_renewals.remove(&call);
+        if let Some(leases) = self.addresses.get_mut(ip) {
+            leases.pending_renewals.remove(&call);
         }
     }
 
@@ -282,48 +280,57 @@ impl LeaseManager {
         }
     }
 
+    /// Checks that the sender is the committed owner, and that its token is neither revoked nor
+    /// released.
     fn check(&self, state: &State, renewal: &Renewal) -> Result<(), RenewalRefusal> {
         let owner = state.owner(&renewal.ip).ok_or(RenewalRefusal::NotOwner)?;
-        let other_incarnation_allowed = self.faults.has(DisabledRule::OldIncarnationRenews)
-            && owner.node == renewal.node
-            && owner.token == renewal.token;
-        if !is_owner(owner, renewal) && !other_incarnation_allowed {
+
+        let is_from_owner = is_owner(owner, renewal);
+        let is_from_owner = DisabledRule::OldIncarnationRenews.hook(
+            is_from_owner,
+            owner.node == renewal.node && owner.token == renewal.token,
+        );
+        if !is_from_owner {
             return Err(RenewalRefusal::NotOwner);
         }
-        if owner.revoked && !self.faults.has(DisabledRule::GrantAfterRevoke) {
+
+        let is_revoked = DisabledRule::GrantAfterRevoke.hook(owner.revoked, false);
+        if is_revoked {
             return Err(RenewalRefusal::Revoked);
         }
 
-        let Some(memory) = self.addresses.get(&renewal.ip) else {
-            return Ok(());
-        };
-        if memory
-            .released
-            .contains_key(&(owner.token, owner.incarnation))
-            && !self.faults.has(DisabledRule::ReleasedGrantedAgain)
-        {
+        let is_released = self.is_released(&renewal.ip, owner);
+        let is_released = DisabledRule::ReleasedGrantedAgain.hook(is_released, false);
+        if is_released {
             return Err(RenewalRefusal::Released);
         }
 
-        let ignores_proposed = self.faults.has(DisabledRule::GrantAfterProposedRevoke)
-            || self.faults.has(DisabledRule::GrantAfterRevoke);
-        if !memory.proposed.is_empty() && !ignores_proposed {
+        // A proposed revocation may already be committed, although the local state does not show
+        // it.
+        let leases = self.addresses.get(&renewal.ip);
+        let is_proposed = leases.is_some_and(|leases| !leases.proposed.is_empty());
+        let is_proposed = DisabledRule::GrantAfterProposedRevoke.hook(is_proposed, false);
+        let is_proposed = DisabledRule::GrantAfterRevoke.hook(is_proposed, false);
+        if is_proposed {
             return Err(RenewalRefusal::MoveProposed);
         }
+
         Ok(())
     }
 
     fn note_grant(&mut self, now: BootTime, timing: &Timing, renewal: &Renewal) {
         let ended = now + timing.lease;
-        let fenced = now + wait(timing, &self.faults);
-        let memory = self.addresses.entry(renewal.ip.clone()).or_default();
-        let before = memory.grant.replace(Grant {
+        let fenced = now + timing.wait();
+        let fenced = DisabledRule::WaitWithoutDrift.hook(fenced, ended);
+
+        let leases = self.addresses.entry(renewal.ip.clone()).or_default();
+        let before = leases.grant.replace(Grant {
             token: renewal.token,
             at: now,
             ended,
             fenced,
         });
-        if let (Some(before), Some(grant)) = (before, &mut memory.grant) {
+        if let (Some(before), Some(grant)) = (before, &mut leases.grant) {
             assert!(before.at <= grant.at, "the leader's clock never goes back");
             grant.ended = grant.ended.max(before.ended);
             grant.fenced = grant.fenced.max(before.fenced);
@@ -332,12 +339,12 @@ impl LeaseManager {
 
     /// Records a final release by an owner or its guardian. Returns whether it was new.
     pub(crate) fn released(&mut self, release: &Release) -> bool {
-        let memory = self.addresses.entry(release.ip.clone()).or_default();
+        let leases = self.addresses.entry(release.ip.clone()).or_default();
         // After a graceful release, the guardian also reports when the process exits. The first
         // report counts.
         let incarnation = (release.token, release.incarnation);
-        let is_news = !memory.released.contains_key(&incarnation);
-        memory.released.entry(incarnation).or_insert(release.by);
+        let is_news = !leases.released.contains_key(&incarnation);
+        leases.released.entry(incarnation).or_insert(release.by);
         is_news
     }
 
@@ -352,16 +359,16 @@ impl LeaseManager {
 
     /// Records that the revocation was applied, or certainly never will be.
     pub(crate) fn revocation_settled(&mut self, ip: &FloatingIpName, ticket: ProposalId) {
-        if let Some(memory) = self.addresses.get_mut(ip) {
-            memory.proposed.remove(&ticket);
+        if let Some(leases) = self.addresses.get_mut(ip) {
+            leases.proposed.remove(&ticket);
         }
     }
 
     /// Drops obsolete records once the address has an owner with this token.
     pub(crate) fn set_owner(&mut self, ip: &FloatingIpName, token: Token) {
-        if let Some(memory) = self.addresses.get_mut(ip) {
-            memory.unheard_since = None;
-            memory
+        if let Some(leases) = self.addresses.get_mut(ip) {
+            leases.unheard_since = None;
+            leases
                 .released
                 .retain(|(released, _), _| *released >= token);
         }
@@ -390,10 +397,10 @@ impl LeaseManager {
     /// Returns the time at which every lease has expired on every clock within the drift bound,
     /// assuming no further grants.
     pub(crate) fn fence_at(&self, ip: &FloatingIpName) -> BootTime {
-        if self.faults.has(DisabledRule::SkipWait) {
+        if DisabledRule::SkipWait.is_seeded() {
             return self.elected_at;
         }
-        let granted = self.addresses.get(ip).and_then(|memory| memory.grant);
+        let granted = self.addresses.get(ip).and_then(|leases| leases.grant);
         granted.map_or(self.earlier_fenced, |grant| {
             grant.fenced.max(self.earlier_fenced)
         })
@@ -401,7 +408,7 @@ impl LeaseManager {
 
     /// Returns the latest [`Self::fence_at`] of any address.
     pub(crate) fn all_fenced_at(&self) -> BootTime {
-        let grants = self.addresses.values().filter_map(|memory| memory.grant);
+        let grants = self.addresses.values().filter_map(|leases| leases.grant);
         grants
             .map(|grant| grant.fenced)
             .fold(self.earlier_fenced, BootTime::max)
@@ -418,22 +425,26 @@ impl LeaseManager {
         seen: BootTime,
         timing: &Timing,
     ) -> BootTime {
-        let memory = self.addresses.get(ip);
-        if let Some(since) = memory.and_then(|memory| memory.unheard_since) {
+        let leases = self.addresses.get(ip);
+        if let Some(since) = leases.and_then(|leases| leases.unheard_since) {
             return since + 2 * timing.lease;
         }
 
-        let granted = memory
-            .and_then(|memory| memory.grant)
-            .filter(|grant| grant.token == owner.token);
-        let last_arrival = memory.and_then(|memory| memory.pending_renewals.values().max());
-        let unborn = seen + timing.lease;
-        let ended = granted.map_or(self.earlier_ended, |grant| {
-            grant.ended.max(self.earlier_ended)
-        });
-        last_arrival
-            .map_or(ended, |arrival| ended.max(*arrival + timing.lease))
-            .max(unborn)
+        // A new owner gets the time of one lease for its first renewal.
+        let mut silent_at = self.earlier_ended.max(seen + timing.lease);
+        let Some(leases) = leases else {
+            return silent_at;
+        };
+
+        if let Some(grant) = leases.grant
+            && grant.token == owner.token
+        {
+            silent_at = silent_at.max(grant.ended);
+        }
+        if let Some(last_arrival) = leases.pending_renewals.values().max() {
+            silent_at = silent_at.max(*last_arrival + timing.lease);
+        }
+        silent_at
     }
 
     /// Rejects all waiting renewals, so that their senders retry at the new leader.
@@ -455,13 +466,4 @@ fn is_owner(owner: &Owner, renewal: &Renewal) -> bool {
     owner.node == renewal.node
         && owner.incarnation == renewal.incarnation
         && owner.token == renewal.token
-}
-
-/// Returns the fencing wait `W`, or just the lease if a seeded fault disables the drift margin.
-fn wait(timing: &Timing, faults: &DisabledRules) -> Duration {
-    if faults.has(DisabledRule::WaitWithoutDrift) {
-        timing.lease
-    } else {
-        timing.wait()
-    }
 }

@@ -8,7 +8,7 @@ use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{BootTime, Owner, Reason};
 
 /// An owner that exits within this time after a takeover counts as killed by it.
-const SHORT_RUN: Duration = Duration::from_mins(1);
+const FATAL_UPTIME_MAX: Duration = Duration::from_mins(1);
 /// Longest time that the address waits for a voter with another version.
 const VOTERS_WAIT: Duration = Duration::from_secs(30);
 
@@ -30,15 +30,13 @@ pub(crate) fn fatal_version<'a>(
     }
 
     let replaced_at = made.steps.first()?.started;
-    let short = ended.since(owner.since) < SHORT_RUN && replaced_at.since(before.since) < SHORT_RUN;
-    short
-        .then(|| {
-            view.state
-                .nodes
-                .get(&owner.node)
-                .map(|recorded| recorded.version.as_str())
-        })
-        .flatten()
+    let short = ended.since(owner.since) < FATAL_UPTIME_MAX
+        && replaced_at.since(before.since) < FATAL_UPTIME_MAX;
+    if !short {
+        return None;
+    }
+
+    Some(&view.state.nodes.get(&owner.node)?.version)
 }
 
 const fn program_ended(reason: Reason) -> bool {

@@ -7,8 +7,9 @@ use crate::evidence::view::View;
 use crate::report::PathFault;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use twinsite_model::released_text;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{DisabledRule, DisabledRules, Format, NodeId, Reason, WallTime};
+use twinsite_model::{DisabledRule, Format, NodeId, Reason, WallTime};
 
 /// Delay for the host's own facts. A carrier may flap for less.
 const SHORT_DELAY: Duration = Duration::from_secs(1);
@@ -23,10 +24,7 @@ const BACK_OFF: [Duration; 3] = [
     Duration::from_mins(10),
 ];
 /// Time without a move that resets the back-off.
-const QUIET: Duration = Duration::from_hours(1);
-/// The line in a move's evidence that marks it as an attempt. Stored histories contain it, so it
-/// must stay the same.
-pub const ATTEMPT: &str = "only probes from outside show this fault";
+const BACK_OFF_RESET_TIME: Duration = Duration::from_hours(1);
 
 /// A fault of the owner, with the candidates that are better.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,12 +33,15 @@ pub(crate) struct Difference {
     pub(crate) better: Vec<NodeId>,
 }
 
-/// Returns the faults of the owner.
+/// Returns the owner's faults that can cause a move, each with the candidates that have a better
+/// grade.
 pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
     let Some(owner) = view.owner(&ip.name).filter(|owner| !owner.revoked) else {
         return Vec::new();
     };
 
+    // A fault of the node counts only while the node holds the address. Older formats cannot store
+    // such a move.
     let is_held = view
         .observed(owner.node, &ip.name)
         .is_some_and(|seen| seen.held == Some(owner.token));
@@ -60,8 +61,8 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
                 let mut found = found.iter().filter(|it| {
                     it.evidence != Evidence::Site || finding.evidence == Evidence::Site
                 });
-                found.all(|it| it.grade > finding.grade)
-                    || DisabledRules::for_thread().has(DisabledRule::MovesWithoutDifference)
+                let is_better = found.all(|it| it.grade > finding.grade);
+                DisabledRule::MovesWithoutDifference.hook(is_better, true)
             };
             Difference {
                 better: grade::others(view, ip, owner.node)
@@ -103,6 +104,7 @@ pub(crate) fn timers(view: &View<'_>, ip: &FloatingIpSpec) -> Option<DifferenceT
 fn running<'a>(view: &View<'a>, ip: &FloatingIpSpec) -> Option<&'a DifferenceTimers> {
     let token = view.owner(&ip.name)?.token;
     view.leader_term
+        .placement
         .differences
         .get(&ip.name)
         .filter(|timers| timers.token == token)
@@ -110,9 +112,12 @@ fn running<'a>(view: &View<'a>, ip: &FloatingIpSpec) -> Option<&'a DifferenceTim
 
 /// Returns the time for which a difference must last.
 fn delay(view: &View<'_>, ip: &FloatingIpSpec, evidence: Evidence) -> Duration {
+    if DisabledRule::DifferenceActsAtOnce.is_seeded() {
+        return Duration::ZERO;
+    }
+
     let long = view.timing.detection_time();
     match evidence {
-        _ if DisabledRules::for_thread().has(DisabledRule::DifferenceActsAtOnce) => Duration::ZERO,
         Evidence::Path(PathFault::NoCarrier | PathFault::LostRoute | PathFault::NoRoute)
             if !ip.provider.is_routed() =>
         {
@@ -135,7 +140,7 @@ fn delay(view: &View<'_>, ip: &FloatingIpSpec, evidence: Evidence) -> Duration {
 pub(crate) fn due(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Difference> {
     let timers = running(view, ip)?;
     let owner = view.owner(&ip.name)?;
-    let reported_at = |node| view.leader_term.report(node).map(|(at, _)| at);
+    let reported_at = |node| view.leader_term.reports.latest(node).map(|(at, _)| at);
     let lasting = current(view, ip).into_iter().filter_map(|mut found| {
         found.better.retain(|node| {
             let due = timers
@@ -154,6 +159,7 @@ pub(crate) fn due(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Difference> {
 pub(crate) fn is_timing(view: &View<'_>) -> bool {
     let mut ends = view
         .leader_term
+        .placement
         .differences
         .values()
         .flat_map(|timers| timers.due.values().flatten());
@@ -188,10 +194,13 @@ impl Difference {
         ip: &FloatingIpSpec,
         node: NodeId,
     ) -> Option<WallTime> {
+        if DisabledRule::BackOffIgnored.is_seeded() {
+            return None;
+        }
+
+        // An owner without a carrier certainly serves no client, so a move can only help.
         let evidence = self.finding.evidence;
-        if evidence == Evidence::Path(PathFault::NoCarrier)
-            || DisabledRules::for_thread().has(DisabledRule::BackOffIgnored)
-        {
+        if evidence == Evidence::Path(PathFault::NoCarrier) {
             return None;
         }
 
@@ -204,11 +213,17 @@ impl Difference {
         let moves =
             moves.filter(|made| matches!(made.reason, Reason::Unreachable | Reason::SiteUnhealthy));
 
+        // The recent moves for faults, the newest first, reach back to the last long pause between
+        // two moves.
         let mut later = view.wall();
         let recent: Vec<_> = moves
             .filter_map(|made| Some((made.from.as_ref()?.node, made.ended?.0, made)))
-            .take_while(|(_, at, _)| std::mem::replace(&mut later, *at).since(*at) < QUIET)
+            .take_while(|(_, at, _)| {
+                std::mem::replace(&mut later, *at).since(*at) < BACK_OFF_RESET_TIME
+            })
             .collect();
+
+        // The back-off counts from the node's last loss of the address, and grows with each loss.
         let losses = || recent.iter().filter(|(from, ..)| *from == node);
         let own = losses()
             .next()
@@ -220,8 +235,8 @@ impl Difference {
                 || Outside::of(view, ip).has_traffic_despite(&self.finding));
         let attempt = recent
             .iter()
-            .find(|(.., made)| is_costly && made.evidence.iter().any(|line| line == ATTEMPT));
-        own.max(attempt.map(|(_, at, _)| at.plus(QUIET)))
+            .find(|(.., made)| is_costly && released_text::is_attempt(&made.evidence));
+        own.max(attempt.map(|(_, at, _)| at.plus(BACK_OFF_RESET_TIME)))
             .filter(|until| view.wall() < *until)
     }
 }

@@ -2,6 +2,7 @@
 //! level-triggered, so that a new leader can resume at any step.
 
 use super::next::NextAction;
+use super::owner_state::{self, OwnerState};
 use super::placement::{self, Preference};
 use super::provider_calls::{self, Route};
 use super::rules::{self, MoveUrgency};
@@ -14,7 +15,7 @@ use twinsite_model::{
     Outcome, Owner, Reason, SafetyRule, Step, StepResult,
 };
 
-/// What a step waits for after an election.
+/// The awaited condition of a step after an election.
 const FIRST_REPORTS: &str = "the nodes to report to the new leader";
 
 /// Timeout for the target to report that it holds the address. The move then continues anyway.
@@ -53,6 +54,8 @@ struct Journal<'a> {
 }
 
 impl Journal<'_> {
+    /// Drains and fences the old owner, and then assigns the address. Until then, the move can
+    /// still change its target.
     fn before_assignment(&self) -> NextAction {
         let target = match self.target_fit() {
             // The target's grade and its replacement both depend on the other candidates.
@@ -77,6 +80,7 @@ impl Journal<'_> {
         }
     }
 
+    /// Confirms the new owner by the steps observe, announce and verify, and then closes the move.
     fn after_assignment(&self) -> NextAction {
         if let Some(why) = self.new_owner_gone() {
             let finish = self
@@ -126,9 +130,9 @@ impl Journal<'_> {
         let Some(from) = &self.operation.from else {
             return begin_fence(StepResult::Skipped, "there was no owner");
         };
-        let silent_at = match placement::owner_gone(self.view, self.ip, from) {
-            Ok(gone) => return begin_fence(StepResult::Skipped, &gone.evidence.join("; ")),
-            Err(silent_at) => silent_at,
+        let silent_at = match owner_state::of(self.view, self.ip, from) {
+            OwnerState::Gone(loss) => return begin_fence(StepResult::Skipped, &loss.evidence),
+            OwnerState::Alive { silent_at } => silent_at,
         };
 
         // Once the owner is fenced, a move to a lost target can no longer be aborted without an
@@ -157,8 +161,8 @@ impl Journal<'_> {
 
     fn fence(&self, target: &Fitness) -> NextAction {
         let (fence, detail) = match fenced(self.view, &self.ip.name, self.operation) {
-            Ok(fenced) => fenced,
-            Err((at, waiting_for)) => return NextAction::wait(Some(at), waiting_for),
+            FenceProgress::Complete(fence, detail) => (fence, detail),
+            FenceProgress::Waiting(wait) => return wait,
         };
         let complete = Command::CompleteFence {
             ip: self.ip.name.clone(),
@@ -182,6 +186,8 @@ impl Journal<'_> {
         }
     }
 
+    /// Observe step: waits until the target holds the address, and a provider routes the address
+    /// there.
     fn observe(&self) -> NextAction {
         let held = self
             .view
@@ -191,74 +197,75 @@ impl Journal<'_> {
         let target = self.view.name(self.operation.target);
         let routed = self.ip.provider.needs_calls();
         let limit = observe_limit(self.view, routed);
-        self.settle(Step::Observe, Some(Step::Announce), limit, || {
-            if held != self.operation.token {
-                Err(format!("{target} to hold the address"))
-            } else if !routed {
-                Ok(format!("{target} is seen to hold the address"))
-            } else if provider_calls::route(self.view, &self.ip.name)
-                == Route::To(self.operation.target)
-            {
-                Ok(format!(
-                    "{target} is seen to hold the address, and the provider to route it there"
-                ))
-            } else {
-                let why = provider_calls::no_caller_reason(self.view, self.ip)
-                    .map(|why| format!(" ({why})"));
-                Err(format!(
-                    "the provider to route the address to {target}{}",
-                    why.unwrap_or_default()
-                ))
-            }
-        })
+
+        let progress = if held != self.operation.token {
+            StepProgress::WaitingFor(format!("{target} to hold the address"))
+        } else if !routed {
+            StepProgress::Done(format!("{target} is seen to hold the address"))
+        } else if provider_calls::route(self.view, &self.ip.name)
+            == Route::To(self.operation.target)
+        {
+            StepProgress::Done(format!(
+                "{target} is seen to hold the address, and the provider to route it there"
+            ))
+        } else {
+            let why = provider_calls::no_caller_reason(self.view, self.ip)
+                .map(|why| format!(" ({why})"))
+                .unwrap_or_default();
+            StepProgress::WaitingFor(format!(
+                "the provider to route the address to {target}{why}"
+            ))
+        };
+
+        self.settle(Step::Observe, Some(Step::Announce), limit, progress)
     }
 
+    /// Announce step: waits until no meeting instance announces a wrong address.
     fn announce(&self) -> NextAction {
-        self.settle(
-            Step::Announce,
-            Some(Step::Verify),
-            announce_limit(self.view),
-            || match misannounced(self.view).first() {
-                None if !self.view.spec.media.enabled => Ok(String::new()),
-                None if self.view.awaits(self.view.serving_nodes()).is_some() => {
-                    Err(FIRST_REPORTS.to_owned())
-                }
-                None => Ok(
-                    "every meeting instance that is read back announces what it should".to_owned(),
-                ),
-                Some(line) => Err(line.clone()),
-            },
-        )
+        let progress = if let Some(line) = misannounced(self.view).first() {
+            StepProgress::WaitingFor(line.clone())
+        } else if !self.view.spec.media.enabled {
+            StepProgress::Done(String::new())
+        } else if self.view.awaits(self.view.serving_nodes()).is_some() {
+            StepProgress::WaitingFor(FIRST_REPORTS.to_owned())
+        } else {
+            let detail = "every meeting instance that is read back announces what it should";
+            StepProgress::Done(detail.to_owned())
+        };
+
+        let limit = announce_limit(self.view);
+        self.settle(Step::Announce, Some(Step::Verify), limit, progress)
     }
 
     /// Verify step: waits until the farthest observer sees the new token, and reaches every port.
     fn verify(&self) -> NextAction {
-        self.settle(
-            Step::Verify,
-            None,
-            self.view.timing.verify_timeout(),
-            || {
-                let can_look = |node: &NodeSpec| grade::can_probe(self.view, self.ip, node);
-                let observers = self.view.spec.nodes.iter().filter(|node| can_look(node));
-                match Outside::of(self.view, self.ip).verifier() {
-                // An observer that has not reported yet may be the farthest.
-                Some(_) if self.view.awaits(observers).is_some() => Err(FIRST_REPORTS.to_owned()),
-                None if self.view.state.closure(&self.ip.name).is_some() => {
-                    Ok("it is closed, so no node probes it".to_owned())
-                }
-                Some(node) => Ok(format!(
-                    "{} reached the address and saw the new token",
-                    node.name
-                )),
-                None if !self.view.spec.nodes.iter().any(can_look) => Ok(
-                    "the provider says so; every node has the address itself, and none can look \
-                     from outside"
-                        .to_owned(),
-                ),
-                None => Err("another node to see the new token through the address".to_owned()),
+        let can_probe = |node: &NodeSpec| grade::can_probe(self.view, self.ip, node);
+        let observers = self.view.spec.nodes.iter().filter(|node| can_probe(node));
+
+        let progress = match Outside::of(self.view, self.ip).verifier() {
+            // An observer that has not reported yet may be the farthest.
+            Some(_) if self.view.awaits(observers).is_some() => {
+                StepProgress::WaitingFor(FIRST_REPORTS.to_owned())
             }
-            },
-        )
+            Some(node) => StepProgress::Done(format!(
+                "{} reached the address and saw the new token",
+                node.name
+            )),
+            None if self.view.state.closure(&self.ip.name).is_some() => {
+                StepProgress::Done("it is closed, so no node probes it".to_owned())
+            }
+            None if !self.view.spec.nodes.iter().any(can_probe) => StepProgress::Done(
+                "the provider says so; every node has the address itself, and none can look \
+                 from outside"
+                    .to_owned(),
+            ),
+            None => StepProgress::WaitingFor(
+                "another node to see the new token through the address".to_owned(),
+            ),
+        };
+
+        let limit = self.view.timing.verify_timeout();
+        self.settle(Step::Verify, None, limit, progress)
     }
 
     /// Finishes a step when its condition holds or its time is up. Then starts the next step or
@@ -268,16 +275,16 @@ impl Journal<'_> {
         step: Step,
         then: Option<Step>,
         limit: Duration,
-        seen: impl FnOnce() -> Result<String, String>,
+        progress: StepProgress,
     ) -> NextAction {
         let limit = self.since() + limit;
-        let (result, detail) = match seen() {
-            Ok(detail) => (StepResult::Done, detail),
-            Err(missing) if self.view.now >= limit => (
+        let (result, detail) = match progress {
+            StepProgress::Done(detail) => (StepResult::Done, detail),
+            StepProgress::WaitingFor(missing) if self.view.now >= limit => (
                 StepResult::TimedOut,
                 format!("waited in vain for {missing}"),
             ),
-            Err(missing) => return NextAction::wait(Some(limit), missing),
+            StepProgress::WaitingFor(missing) => return NextAction::wait(Some(limit), missing),
         };
         let after = match (then, result) {
             (Some(next), _) => self.start(next),
@@ -306,10 +313,10 @@ impl Journal<'_> {
         let ended = self
             .view
             .leader_term
+            .reports
             .has_ended(node.id, self.operation.target_incarnation);
         let draining = self.operation.current() == Some(Step::Drain);
 
-        // Abandon an unready target if the owner still serves, or if another candidate is ready.
         // A move for a fault has compared the grades, and its former owner looks better as soon as
         // it is fenced.
         let is_for_fault = self.operation.reason == Reason::Unreachable;
@@ -328,14 +335,18 @@ impl Journal<'_> {
         } else {
             rules::unready(self.view, self.ip, node)
         };
-        let unready = unready.filter(|_| {
-            draining
-                || self
-                    .other_target(OldSite::Left)
-                    .is_some_and(|(_, _, ready)| ready)
-        });
 
-        match rules::absent(self.view, node).or(unready) {
+        // Abandon an unready target if the owner still serves, or if another candidate is ready.
+        let other_is_ready = || {
+            self.other_target(OldSite::Left)
+                .is_some_and(|(_, _, ready)| ready)
+        };
+        let mut obstacle = rules::absent(self.view, node);
+        if obstacle.is_none() && unready.is_some() && (draining || other_is_ready()) {
+            obstacle = unready;
+        }
+
+        match obstacle {
             None => Fitness::Fit,
             Some(_) if self.operation.overrides.contains(&SafetyRule::TargetReady) && !ended => {
                 Fitness::Fit
@@ -375,7 +386,7 @@ impl Journal<'_> {
         let Some(from) = &self.operation.from else {
             return false;
         };
-        self.operation.fence.is_none() && placement::owner_gone(self.view, self.ip, from).is_err()
+        self.operation.fence.is_none() && !owner_state::of(self.view, self.ip, from).is_gone()
     }
 
     /// Returns the best alternative target and whether it is ready. Prefers a node that passes all
@@ -436,14 +447,18 @@ impl Journal<'_> {
         let Some(owner) = owner.filter(|owner| Some(owner.token) == self.operation.token) else {
             return Some("the new owner is not the owner any more".to_owned());
         };
-        let gone = placement::owner_gone(self.view, self.ip, owner).ok()?;
-        Some(gone.evidence.join("; "))
+
+        match owner_state::of(self.view, self.ip, owner) {
+            OwnerState::Gone(loss) => Some(loss.evidence),
+            OwnerState::Alive { .. } => None,
+        }
     }
 
     /// Returns the time at which this leader first saw the current step.
     fn since(&self) -> BootTime {
         self.view
             .leader_term
+            .timeline
             .step_since(&self.ip.name)
             .unwrap_or(self.view.now)
     }
@@ -506,53 +521,54 @@ enum Fitness {
     Gone(String),
 }
 
-/// Returns how the old owner was fenced. If it is not fenced yet, returns the expected time and the
-/// awaited condition.
-pub(crate) fn fenced(
-    view: &View<'_>,
-    ip: &FloatingIpName,
-    operation: &Operation,
-) -> Result<(Fence, String), (BootTime, String)> {
+/// The state of a step that waits for a condition. The texts go into the journal.
+enum StepProgress {
+    Done(String),
+    WaitingFor(String),
+}
+
+/// The state of the fence step.
+pub(crate) enum FenceProgress {
+    /// The old owner can no longer serve. The text gives the proof.
+    Complete(Fence, String),
+    Waiting(NextAction),
+}
+
+/// Checks whether the old owner is fenced: by its release, by an operator's attestation, or by the
+/// end of its leases.
+pub(crate) fn fenced(view: &View<'_>, ip: &FloatingIpName, operation: &Operation) -> FenceProgress {
     let Some(from) = &operation.from else {
-        return Ok((Fence::NoOwner, "there was no owner".to_owned()));
+        return FenceProgress::Complete(Fence::NoOwner, "there was no owner".to_owned());
     };
 
     let lease_manager = &view.leader_term.lease_manager;
     if lease_manager.is_released(ip, from) {
-        return Ok((
-            Fence::Released,
-            format!("token {} was released", from.token),
-        ));
+        let detail = format!("token {} was released", from.token);
+        return FenceProgress::Complete(Fence::Released, detail);
     }
-    if view.leader_term.attested.get(ip) == Some(&operation.id) {
-        return Ok((
-            Fence::Attested,
-            format!("{} attested that the machine is off", operation.by),
-        ));
+    if view.leader_term.placement.attested.get(ip) == Some(&operation.id) {
+        let detail = format!("{} attested that the machine is off", operation.by);
+        return FenceProgress::Complete(Fence::Attested, detail);
     }
 
-    let at = lease_manager.fence_at(ip);
-    if view.now < at {
-        let what = format!(
+    let leases_end = lease_manager.fence_at(ip);
+    if view.now < leases_end {
+        let awaited = format!(
             "{} to release token {}, or its lease to end",
             view.name(from.node),
             from.token
         );
-        return Err((at, what));
+        return FenceProgress::Waiting(NextAction::wait(Some(leases_end), awaited));
     }
 
+    // An entry that is not applied yet may have allowed a longer lease.
     if !view.leader_term.caught_up {
-        // An entry that is not applied yet may have allowed a longer lease.
-        return Err((
-            at,
-            "this leader to apply the entries committed before its election".to_owned(),
-        ));
+        let awaited = "this leader to apply the entries committed before its election";
+        return FenceProgress::Waiting(NextAction::wait(Some(leases_end), awaited));
     }
 
-    Ok((
-        Fence::LeaseEnded,
-        format!("every lease of token {} has ended", from.token),
-    ))
+    let detail = format!("every lease of token {} has ended", from.token);
+    FenceProgress::Complete(Fence::LeaseEnded, detail)
 }
 
 /// Whether a command revokes the owner's right to renew.

@@ -1,5 +1,6 @@
 //! Moves requested by an operator: target selection and the reasons for a rejection.
 
+use super::owner_state;
 use super::placement::{self, Candidate, Preference};
 use super::rules::{self, MoveUrgency};
 use crate::evidence::leader_term::Subject;
@@ -62,7 +63,11 @@ fn idle_address<'a>(
     if let Some(running) = view.operation(&ip.name) {
         return Err(OperatorRefusal::OperationRunning(running.id));
     }
-    if view.leader_term.is_busy(&Subject::Journal(ip.name.clone())) {
+    if view
+        .leader_term
+        .proposals
+        .is_busy(&Subject::Journal(ip.name.clone()))
+    {
         return Err(OperatorRefusal::Deciding(ip.name.clone()));
     }
     Ok(ip)
@@ -84,7 +89,7 @@ pub(crate) fn choose(
         return Err(OperatorRefusal::LeaderYoung);
     }
 
-    let gone = owner.is_none_or(|owner| placement::owner_gone(view, ip, owner).is_ok());
+    let gone = owner.is_none_or(|owner| owner_state::of(view, ip, owner).is_gone());
     let kind = match request.kind {
         MoveKind::Switchover => OperationKind::Switchover,
         MoveKind::Failover => OperationKind::Failover,
@@ -100,15 +105,19 @@ pub(crate) fn choose(
         unserved: gone,
         reason: Reason::Operator,
     };
+
+    // The first node that passes all rules is the target. Otherwise the refusal describes the best
+    // node.
     let mut unfit = Vec::new();
     for node in wanted {
-        let ready = request.overrides.contains(&SafetyRule::TargetReady);
+        let ignores_readiness = request.overrides.contains(&SafetyRule::TargetReady);
+        // Any running node is better than an owner that is gone.
         let obstacle = if gone {
             rules::absent(view, node)
         } else {
             rules::unfit(view, ip, node)
         };
-        if let Some(why) = obstacle.filter(|_| !ready) {
+        if !ignores_readiness && let Some(why) = obstacle {
             unfit.push(why);
             continue;
         }
@@ -124,6 +133,7 @@ pub(crate) fn choose(
         }
         choice.target.get_or_insert(candidate);
     }
+
     if unfit.is_empty() && choice.target.is_none() {
         let holder = owner.map_or_else(String::new, |owner| {
             format!("{} owns it already, and ", view.name(owner.node))
@@ -132,6 +142,7 @@ pub(crate) fn choose(
             "{holder}no other node may own it there; name another site with `--to`"
         ));
     }
+
     choice.refusal = choice.refusal.or_else(|| {
         Some(match &choice.target {
             Some(best) => OperatorRefusal::RulesFailed(best.rules.clone()),

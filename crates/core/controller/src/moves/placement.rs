@@ -2,8 +2,10 @@
 
 use super::crash_loop;
 use super::difference::{self, Difference};
+use super::owner_state::{self, OwnerState, has_successor};
 use super::rule_result::RuleResult;
 use super::rules::{self, MoveUrgency};
+use super::wait_reason::WaitReason;
 use crate::evidence::grade::{self, Evidence, Grade, Impact};
 use crate::evidence::view::View;
 use crate::feedback::notice::Decision;
@@ -11,17 +13,18 @@ use crate::lease::messages::ReleaseSource;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use twinsite_model::released_text;
 use twinsite_model::spec::{Failback, FloatingIpSpec, NodeSpec};
 use twinsite_model::{
-    BootTime, Command, DisabledRule, DisabledRules, FailedOwners, Format, Incarnation, NodeId,
-    OperationKind, Owner, Reason, SafetyRule, SiteName, Step, StepRecord, StepResult,
+    BootTime, Command, DisabledRule, FailedOwners, Format, Incarnation, NodeId, OperationKind,
+    Owner, Reason, SafetyRule, SiteName, Step, StepRecord, StepResult,
 };
 
 /// Time for which non-urgent moves are suppressed after an operator aborted a move.
-pub(crate) const CALLED_OFF: Duration = Duration::from_mins(10);
+pub(crate) const RETRY_DELAY_AFTER_ABORT: Duration = Duration::from_mins(10);
 
 /// Maximum time that a service manager takes to restart a node after a crash.
-const RESTART: Duration = Duration::from_secs(10);
+const RESTART_WAIT: Duration = Duration::from_secs(10);
 
 /// A reason to move, with its evidence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,16 +105,31 @@ pub(crate) struct BlockedMove {
 /// Placement decision for an address without a running move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PlacementDecision {
-    /// No move is needed. Holds the earliest time at which that may change without new input.
-    Stay(Option<BootTime>),
-    /// A move is needed, but the leader waits for more reports until this time.
-    Listen(BootTime),
-    /// A non-urgent move is needed, but an operator aborted the last one.
-    CalledOff(BootTime),
+    /// No move is needed. Without new input, that stays so until this time.
+    Stay { until: BootTime },
+    /// A move is needed, but the leader waits, at most until this time.
+    Wait { reason: WaitReason, until: BootTime },
     /// Begin this move.
     Move(Box<ProposedMove>),
     /// A move is needed, but not possible.
     Blocked(Box<BlockedMove>),
+}
+
+/// Whether an address needs a move.
+enum MoveNeed {
+    Now(Cause),
+    /// No reason to move can arise before this time without new input.
+    NotBefore(BootTime),
+}
+
+/// Result of the search for a target.
+enum TargetChoice {
+    Found(Candidate),
+    /// No node passes. The fields are those of [`BlockedMove`].
+    Missing {
+        rules: Vec<RuleResult>,
+        unfit: Vec<String>,
+    },
 }
 
 /// Preferences for ranking the candidates.
@@ -155,56 +173,75 @@ struct Rank {
 
 /// Decides the placement of an address without a running move.
 pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision {
+    let wait = |reason, until| PlacementDecision::Wait { reason, until };
+
     let owner = view.owner(&ip.name);
-    let cause = match cause(view, ip, owner) {
-        Ok(cause) => cause,
-        Err(wake) => return PlacementDecision::Stay(wake),
+    let mut cause = match move_need(view, ip, owner) {
+        MoveNeed::Now(cause) => cause,
+        MoveNeed::NotBefore(until) => return PlacementDecision::Stay { until },
     };
 
-    // A candidate that is silent while a whole process starts is probably down.
+    // The choice needs every candidate's report. But a candidate that has been silent while the
+    // owner's whole process restarted is probably down.
     let is_replaced = cause.reason == Reason::OwnerStopped
         && owner.is_some_and(|owner| has_successor(view, owner));
     if !is_replaced && let Some(until) = view.awaits(view.spec.candidates(ip)) {
-        return PlacementDecision::Listen(until);
+        return wait(WaitReason::FirstReports, until);
     }
+
     if !cause.is_outage()
-        && let Some(at) = view.leader_term.called_off.get(&ip.name)
-        && view.now < *at + CALLED_OFF
+        && let Some(aborted_at) = view.leader_term.placement.aborted_at.get(&ip.name)
+        && view.now < *aborted_at + RETRY_DELAY_AFTER_ABORT
     {
-        return PlacementDecision::CalledOff(*at + CALLED_OFF);
+        return wait(
+            WaitReason::RecentAbort,
+            *aborted_at + RETRY_DELAY_AFTER_ABORT,
+        );
     }
 
-    if let Some(until) = owner
-        .filter(|_| cause.unserved)
-        .and_then(|owner| crash_loop::waits_until(view, ip, owner, cause.reason))
+    if cause.unserved
+        && let Some(owner) = owner
+        && let Some(until) = crash_loop::waits_until(view, ip, owner, cause.reason)
     {
-        return PlacementDecision::Listen(until);
+        return wait(WaitReason::OtherVersion, until);
     }
 
-    let cause = match owner {
-        Some(owner) => match after_crash(view, ip, owner, cause) {
-            Ok(cause) => cause,
-            Err(until) => return PlacementDecision::Listen(until),
-        },
-        None => cause,
+    // A restart needs no call to the provider, so it is quicker than the move of a routed address.
+    let has_crashed = cause.reason == Reason::OwnerReleased;
+    if has_crashed
+        && ip.provider.is_routed()
+        && let Some(owner) = owner
+    {
+        if has_successor(view, owner) {
+            let line = format!("{} runs again after a crash", view.name(owner.node));
+            cause = Cause::unserved(Reason::OwnerRestarted, line);
+        } else if let Some(until) = restart_deadline(view, ip, owner) {
+            return wait(WaitReason::OwnerRestart, until);
+        }
+    }
+
+    let target = match choose(view, ip, owner, &cause) {
+        TargetChoice::Found(target) => target,
+        TargetChoice::Missing { rules, unfit } => {
+            if let Some(until) = owner.and_then(|owner| reload_deadline(view, ip, owner)) {
+                return wait(WaitReason::OwnerReload, until);
+            }
+            return PlacementDecision::Blocked(Box::new(BlockedMove {
+                cause,
+                rules,
+                unfit,
+            }));
+        }
     };
 
-    let reload_ends = owner.and_then(|owner| reload_deadline(view, ip, owner));
-    match choose(view, ip, owner, &cause) {
-        Err(_) if let Some(until) = reload_ends => PlacementDecision::Listen(until),
-        Ok(target) if let Some(until) = retry_at(view, owner, &cause, target.node) => {
-            PlacementDecision::Listen(until)
-        }
-        Ok(target) if awaits_probes(view, ip, &target) => {
-            PlacementDecision::Listen(view.ready_at())
-        }
-        Ok(target) => PlacementDecision::Move(Box::new(ProposedMove { cause, target })),
-        Err((rules, unfit)) => PlacementDecision::Blocked(Box::new(BlockedMove {
-            cause,
-            rules,
-            unfit,
-        })),
+    if let Some(until) = retry_at(view, owner, &cause, target.node) {
+        return wait(WaitReason::RetryDelay, until);
     }
+    if awaits_probes(view, ip, &target) {
+        return wait(WaitReason::FirstProbes, view.ready_at());
+    }
+
+    PlacementDecision::Move(Box::new(ProposedMove { cause, target }))
 }
 
 /// Returns the time before which a process gets no further token, because it has given up its last
@@ -245,39 +282,12 @@ fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bo
     view.now < view.ready_at() && (is_founding || view.node(target.node).is_some_and(is_starting))
 }
 
-/// Delays the move of a routed address after a crash, to wait for the node's restart. The new
-/// incarnation needs no provider call, which takes longer than a restart. Returns the end of the
-/// wait as the error.
-fn after_crash(
-    view: &View<'_>,
-    ip: &FloatingIpSpec,
-    owner: &Owner,
-    cause: Cause,
-) -> Result<Cause, BootTime> {
-    if !ip.provider.is_routed() || cause.reason != Reason::OwnerReleased {
-        return Ok(cause);
-    }
-    if has_successor(view, owner) {
-        let line = format!("{} runs again after a crash", view.name(owner.node));
-        return Ok(Cause::unserved(Reason::OwnerRestarted, line));
-    }
-
-    let until = view
-        .leader_term
-        .lease_manager
-        .last_grant(&ip.name, owner.token)
-        .map(|seen| seen + RESTART);
-    until
-        .filter(|until| view.now < *until)
-        .map_or(Ok(cause), Err)
-}
-
-/// Whether the owner's node runs as a later incarnation.
-fn has_successor(view: &View<'_>, owner: &Owner) -> bool {
-    view.state
-        .nodes
-        .get(&owner.node)
-        .is_some_and(|recorded| recorded.incarnation > owner.incarnation)
+/// Returns the time until which a routed address waits for the restart of its crashed owner, if
+/// that is still to come.
+fn restart_deadline(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<BootTime> {
+    let leases = &view.leader_term.lease_manager;
+    let until = leases.last_grant(&ip.name, owner.token)? + RESTART_WAIT;
+    (view.now < until).then_some(until)
 }
 
 /// Returns the time until which a routed address waits for the successor of its reloading owner, if
@@ -291,95 +301,41 @@ fn reload_deadline(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Optio
         .last_grant(&ip.name, owner.token)
         .unwrap_or(term.elected_at)
         + view.timing.lease
-        + RESTART;
+        + RESTART_WAIT;
     (is_reloading && view.now < until).then_some(until)
 }
 
-/// Returns the reason to move the address. Otherwise returns the time at which one may arise
-/// without new input.
-fn cause(
-    view: &View<'_>,
-    ip: &FloatingIpSpec,
-    owner: Option<&Owner>,
-) -> Result<Cause, Option<BootTime>> {
+/// Finds the most urgent reason to move an address.
+fn move_need(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Owner>) -> MoveNeed {
     let Some(owner) = owner else {
-        let reason = if view.state.generation.0 > 1 && view.state.history.is_empty() {
+        let is_recovered = view.state.generation.0 > 1 && view.state.history.is_empty();
+        let reason = if is_recovered {
             Reason::Recovery
         } else {
             Reason::NoOwner
         };
-        return Ok(Cause::unserved(
-            reason,
-            "nobody owns the address".to_owned(),
-        ));
+        let line = "nobody owns the address".to_owned();
+        return MoveNeed::Now(Cause::unserved(reason, line));
     };
 
-    let silent_at = match owner_gone(view, ip, owner) {
-        Ok(cause) => return Ok(cause),
-        Err(silent_at) => silent_at,
+    let silent_at = match owner_state::of(view, ip, owner) {
+        OwnerState::Gone(loss) => {
+            return MoveNeed::Now(Cause::unserved(loss.reason, loss.evidence));
+        }
+        OwnerState::Alive { silent_at } => silent_at,
     };
-    if let Some(cause) = owner_ineligible(view, ip, owner) {
-        return Ok(cause);
-    }
 
-    let cause = broken_owner(view, ip, owner).or_else(|| preference(view, ip, owner));
+    let cause = owner_ineligible(view, ip, owner)
+        .or_else(|| broken_owner(view, ip, owner))
+        .or_else(|| failback(view, ip, owner));
     if let Some(cause) = cause {
-        return Ok(cause);
+        return MoveNeed::Now(cause);
     }
 
-    let attached_by = view
-        .leader_term
-        .unattached
-        .get(&ip.name)
-        .map(|(_, since)| *since + unattached_limit(view));
-    Err([Some(silent_at), attached_by].into_iter().flatten().min())
-}
-
-/// Returns the reason why the owner can no longer serve, or else the time at which it will count as
-/// silent.
-pub(crate) fn owner_gone(
-    view: &View<'_>,
-    ip: &FloatingIpSpec,
-    owner: &Owner,
-) -> Result<Cause, BootTime> {
-    let name = view.name(owner.node);
-    match view.leader_term.lease_manager.released_by(&ip.name, owner) {
-        Some(ReleaseSource::Holder) => {
-            let line = format!("{name} has let go of token {}", owner.token);
-            return Ok(Cause::unserved(Reason::OwnerStopped, line));
-        }
-        Some(ReleaseSource::ReloadingHolder) => {
-            return Ok(Cause::unserved(
-                Reason::OwnerStopped,
-                format!("{name} has replaced its process in a reload"),
-            ));
-        }
-        Some(ReleaseSource::Guardian) => {
-            let line = format!(
-                "the guardian of {name} saw the holder of token {} end",
-                owner.token
-            );
-            return Ok(Cause::unserved(Reason::OwnerReleased, line));
-        }
-        None => {}
+    match view.leader_term.placement.unattached.get(&ip.name) {
+        Some((_, since)) => MoveNeed::NotBefore(silent_at.min(*since + unattached_limit(view))),
+        None => MoveNeed::NotBefore(silent_at),
     }
-
-    if has_successor(view, owner) {
-        return Ok(Cause::unserved(
-            Reason::OwnerRestarted,
-            format!("{name} runs as a later incarnation"),
-        ));
-    }
-
-    let silent_at = view.silent_at(&ip.name, owner);
-    if view.now >= silent_at {
-        let line = format!(
-            "no grant to {name} can be valid any more: it is silent, or receives no messages"
-        );
-        return Ok(Cause::unserved(Reason::OwnerSilent, line));
-    }
-
-    Err(silent_at)
 }
 
 /// Time for which an owner may have a lease without holding the address before it is replaced.
@@ -394,7 +350,7 @@ fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
         return Some(Cause::served(Reason::OwnerIneligible, line));
     }
 
-    let (_, since) = view.leader_term.unattached.get(&ip.name)?;
+    let (_, since) = view.leader_term.placement.unattached.get(&ip.name)?;
     (view.now >= *since + unattached_limit(view)).then(|| {
         Cause::unserved(
             Reason::OwnerIneligible,
@@ -416,7 +372,7 @@ fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<C
         ),
     };
     if difference.finding.evidence.is_from_observers() {
-        cause.evidence.push(difference::ATTEMPT.to_owned());
+        cause.evidence.push(released_text::ATTEMPT.to_owned());
     }
 
     Some(Cause {
@@ -427,7 +383,7 @@ fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<C
 
 /// Returns a cause if the preferred site has been fully healthy for the configured time. This uses
 /// the wall clock, because safety does not depend on it.
-fn preference(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
+fn failback(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
     let Failback::After(stable) = ip.failback else {
         return None;
     };
@@ -533,7 +489,8 @@ fn failures(view: &View<'_>, ip: &FloatingIpSpec) -> FailedOwners {
 
     let mut failures = entry.failed_owners.clone();
     let gone = |owner: &&Owner| {
-        owner_gone(view, ip, owner).is_ok() && !view.state.has_served(&ip.name, owner, view.wall())
+        owner_state::of(view, ip, owner).is_gone()
+            && !view.state.has_served(&ip.name, owner, view.wall())
     };
     if let Some(owner) = entry.owner.as_ref().filter(gone)
         && !failures.contains(owner.node, owner.incarnation)
@@ -551,49 +508,62 @@ fn has_failed(view: &View<'_>, failures: &FailedOwners, node: &NodeSpec) -> bool
         .nodes
         .get(&node.id)
         .map(|recorded| recorded.incarnation);
-    recorded.is_some_and(|recorded| failures.contains(node.id, recorded))
-        && !DisabledRules::for_thread().has(DisabledRule::FailedOwnersForgotten)
+    let has_failed = recorded.is_some_and(|recorded| failures.contains(node.id, recorded));
+    DisabledRule::FailedOwnersForgotten.hook(has_failed, false)
 }
 
-/// Returns the best target for a move with this cause. Otherwise returns the rule results of the
-/// best candidate, and the reasons that exclude the other nodes.
+/// Finds the best node that remedies the cause and passes all safety rules.
 fn choose(
     view: &View<'_>,
     ip: &FloatingIpSpec,
     owner: Option<&Owner>,
     cause: &Cause,
-) -> Result<Candidate, (Vec<RuleResult>, Vec<String>)> {
+) -> TargetChoice {
     let owner_node = owner.map(|owner| owner.node);
     let owner_site = owner_node.and_then(|node| view.site_of(node));
-    let leaves = cause.reason == Reason::SiteUnhealthy;
-    let preferred = view.spec.owner_sites(ip).first().copied();
-    let preference = Preference {
-        near: owner_site.filter(|_| !leaves && cause.reason != Reason::Preference),
-        // A restarted node gets its address back. An owner that failed in another way is the last
-        // choice.
-        first: owner_node.filter(|_| cause.reason == Reason::OwnerRestarted),
-        last: owner_node.filter(|_| cause.reason != Reason::OwnerRestarted),
+    let preferred_site = view.spec.owner_sites(ip).first().copied();
+
+    let mut preference = Preference {
         fatal_version: owner
             .and_then(|owner| crash_loop::fatal_version(view, ip, owner, cause.reason)),
+        ..Preference::default()
     };
+    if !matches!(cause.reason, Reason::SiteUnhealthy | Reason::Preference) {
+        preference.near = owner_site;
+    }
+    // A restarted node gets its address back. An owner that failed in another way is the last
+    // choice.
+    if cause.reason == Reason::OwnerRestarted {
+        preference.first = owner_node;
+    } else {
+        preference.last = owner_node;
+    }
 
     let reloading = owner.filter(|owner| reload_deadline(view, ip, owner).is_some());
     let mut unfit = Vec::new();
-
     let mut best = None;
     for node in ranked(view, ip, preference) {
-        if reloading.is_some_and(|owner| node.id != owner.node || !has_successor(view, owner))
-            || (leaves && Some(&node.site) == owner_site)
-            || (cause.reason == Reason::Preference && Some(&node.site) != preferred)
-            || (cause.reason == Reason::OwnerIneligible && Some(node.id) == owner_node)
-            || cause
-                .difference
-                .as_ref()
-                .is_some_and(|found| !found.better.contains(&node.id))
-        {
+        // During a reload, only the owner's next process may get the address.
+        if reloading.is_some_and(|owner| node.id != owner.node || !has_successor(view, owner)) {
             continue;
         }
 
+        let remedies_cause = match cause.reason {
+            Reason::SiteUnhealthy => Some(&node.site) != owner_site,
+            Reason::Preference => Some(&node.site) == preferred_site,
+            Reason::OwnerIneligible => Some(node.id) != owner_node,
+            _ => true,
+        };
+        let is_better = cause
+            .difference
+            .as_ref()
+            .is_none_or(|found| found.better.contains(&node.id));
+        if !remedies_cause || !is_better {
+            continue;
+        }
+
+        // An unserved address takes any running node. A move for a fault has compared the grades
+        // already, and any other move needs a node without a drawback.
         let obstacle = match cause.difference {
             _ if cause.unserved && reloading.is_none() => rules::absent(view, node),
             None if !cause.unserved => rules::unfit(view, ip, node),
@@ -618,11 +588,15 @@ fn choose(
         };
 
         if candidate.passes() {
-            return Ok(candidate);
+            return TargetChoice::Found(candidate);
         }
         best.get_or_insert(candidate.rules);
     }
-    Err((best.unwrap_or_default(), unfit))
+
+    TargetChoice::Missing {
+        rules: best.unwrap_or_default(),
+        unfit,
+    }
 }
 
 /// Returns the reason for skipping a node that recently failed to serve the address. All other
@@ -678,6 +652,7 @@ fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
         .is_some_and(|made| made.steps.iter().any(is_held));
     let repaired = view
         .leader_term
+        .reports
         .repaired
         .get(&node.id)
         .is_some_and(|at| view.now.since(*at) < view.timing.takeover_limit());
@@ -759,7 +734,6 @@ impl ProposedMove {
             target_incarnation: self.target.incarnation,
             overrides,
             detection: owner
-                .filter(|_| view.state.format >= Format::RECORDS)
                 .and_then(|owner| self.detection(view, ip, owner))
                 .unwrap_or_default(),
         }
@@ -768,10 +742,16 @@ impl ProposedMove {
     /// Returns for how long the address has been unserved; `None` if it is served, or its owner has
     /// reported its end.
     fn detection(&self, view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Duration> {
+        // Older formats cannot store this time.
+        if view.state.format < Format::RECORDS {
+            return None;
+        }
+
         if let Some(found) = &self.cause.difference {
-            return found
-                .lasted(view, ip, self.target.node)
-                .filter(|_| self.cause.is_outage());
+            if !self.cause.is_outage() {
+                return None;
+            }
+            return found.lasted(view, ip, self.target.node);
         }
 
         let renewed = view

@@ -14,8 +14,8 @@ use crate::report::{ProviderDigest, ProviderView, RoutingView};
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    BootTime, Command, DisabledRule, DisabledRules, FloatingIpName, Format, NodeId, Owner,
-    ProviderCall, ProviderCallId, ProviderCallOutcome,
+    BootTime, Command, DisabledRule, FloatingIpName, Format, NodeId, Owner, ProviderCall,
+    ProviderCallId, ProviderCallOutcome,
 };
 
 /// Pause between provider calls, so that a rejecting provider is not flooded. It is longer once
@@ -30,7 +30,7 @@ pub(crate) fn move_limit(view: &View<'_>) -> Duration {
 }
 
 /// Returns the next action for the routing of an address.
-pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, faults: &DisabledRules) -> NextAction {
+pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec) -> NextAction {
     if view.state.format < Format::PROVIDER_CALLS || view.spec.policy.observe_only {
         return NextAction::default();
     }
@@ -39,24 +39,21 @@ pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, faults: &DisabledRules)
     };
 
     match &entry.call {
-        Some(call) => track_call(view, &ip.name, call, faults),
+        Some(call) => track_call(view, &ip.name, call),
         None => match &entry.owner {
             // The survivor of a forced recovery does not know which calls were made under newer
             // tokens of the previous generation. An owner of that generation is replaced soon.
             Some(owner) if !owner.revoked && owner.token.generation == view.state.generation => {
-                compare(view, &ip.name, owner, entry.last_call)
+                call_if_misrouted(view, &ip.name, owner, entry.last_call)
             }
             Some(_) | None => NextAction::default(),
         },
     }
 }
 
-fn track_call(
-    view: &View<'_>,
-    ip: &FloatingIpName,
-    call: &ProviderCall,
-    faults: &DisabledRules,
-) -> NextAction {
+/// Ends a call whose outcome is reported. A call that is obsolete, or whose node is lost, is first
+/// cancelled and then waited out, because its request may still reach the provider.
+fn track_call(view: &View<'_>, ip: &FloatingIpName, call: &ProviderCall) -> NextAction {
     let end = |end| {
         NextAction::propose([Command::EndProviderCall {
             ip: ip.clone(),
@@ -68,11 +65,17 @@ fn track_call(
         return end(outcome);
     }
 
-    let since = view.leader_term.provider_call_since(ip).unwrap_or(view.now);
+    let since = view
+        .leader_term
+        .timeline
+        .provider_call_since(ip)
+        .unwrap_or(view.now);
     let over = since + view.timing.outlast(call.timeout);
     if call.recalled {
         // No call starts after the cancellation, and any earlier call has timed out on every clock.
-        if view.now >= over || faults.has(DisabledRule::ProviderCallNotAwaited) {
+        let has_timed_out = view.now >= over;
+        let has_timed_out = DisabledRule::ProviderCallNotAwaited.hook(has_timed_out, true);
+        if has_timed_out {
             return end(ProviderCallOutcome::WaitedOut);
         }
         return NextAction::wait(
@@ -110,7 +113,7 @@ fn reported_outcome(
     ip: &FloatingIpName,
     call: &ProviderCall,
 ) -> Option<ProviderCallOutcome> {
-    let (_, report) = view.leader_term.report(call.by)?;
+    let (_, report) = view.leader_term.reports.latest(call.by)?;
     let (id, end) = report.floating_ips.get(ip)?.call?;
     (report.incarnation == call.incarnation && id == call.id).then_some(end)
 }
@@ -123,7 +126,7 @@ fn routing_reports<'a>(
 ) -> impl Iterator<Item = (NodeId, RoutingView)> + use<'a> {
     view.spec.nodes.iter().filter_map(move |node| {
         let routing = view.observed(node.id, ip)?.routing.as_ref()?;
-        let (arrived, _) = view.leader_term.report(node.id)?;
+        let (arrived, _) = view.leader_term.reports.latest(node.id)?;
         Some((node.id, routing.older_by(view.now.since(arrived))))
     })
 }
@@ -211,7 +214,11 @@ pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> 
 
 /// Returns the reason why an address is not yet routed to its committed owner, if that is the case.
 pub(crate) fn pending(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
-    let owner = view.owner(&ip.name).filter(|_| ip.provider.needs_calls())?;
+    if !ip.provider.needs_calls() {
+        return None;
+    }
+
+    let owner = view.owner(&ip.name)?;
     let routed = match route(view, &ip.name) {
         Route::To(node) if node == owner.node => return None,
         Route::To(node) => format!("the provider routes it to {}", view.name(node)),
@@ -248,12 +255,14 @@ pub(crate) fn route(view: &View<'_>, ip: &FloatingIpName) -> Route {
 /// Returns the node that gets the packets of an address. That is the former owner while a provider
 /// still routes them there.
 pub(crate) fn receiver(view: &View<'_>, ip: &FloatingIpSpec) -> Option<NodeId> {
-    let routed = ip
-        .provider
-        .needs_calls()
-        .then(|| newest(view, &ip.name)?.to)
-        .flatten();
-    routed.or_else(|| Some(view.owner(&ip.name)?.node))
+    if ip.provider.needs_calls()
+        && let Some(routing) = newest(view, &ip.name)
+        && let Some(node) = routing.to
+    {
+        return Some(node);
+    }
+
+    view.owner(&ip.name).map(|owner| owner.node)
 }
 
 /// Returns the summary of all reports about providers.
@@ -268,26 +277,29 @@ pub(crate) fn digest(view: &View<'_>) -> ProviderDigest {
         let Some(seen) = newest(view, &ip.name) else {
             continue;
         };
-        if let (true, Route::To(node)) = (seen.is_current(), route(view, &ip.name)) {
+        if seen.is_current()
+            && let Route::To(node) = route(view, &ip.name)
+        {
             digest.routes.insert(ip.name.clone(), node);
         }
         digest.views.insert(ip.name.clone(), seen);
     }
 
-    for (_, report) in view.leader_term.reports() {
+    for (_, report) in view.leader_term.reports.all() {
         digest.requests.merge(&report.provider_requests);
     }
     digest.requests.prune(view.wall());
     digest
 }
 
-fn compare(
+/// Assigns the next call to a node, unless the provider routes the address to its owner already.
+fn call_if_misrouted(
     view: &View<'_>,
     ip: &FloatingIpName,
     owner: &Owner,
     last: ProviderCallId,
 ) -> NextAction {
-    let since = view.leader_term.provider_call_since(ip);
+    let since = view.leader_term.timeline.provider_call_since(ip);
     match route(view, ip) {
         Route::To(node) if node == owner.node => return NextAction::default(),
         Route::To(_) | Route::Elsewhere => {}
@@ -295,9 +307,10 @@ fn compare(
             // If no node can read, the last call counts as done after the usual duration of a move.
             let is_unread =
                 newest(view, ip).is_some_and(|seen| seen.after < last || !seen.is_current());
-            let overdue = since
-                .filter(|_| is_unread)
-                .map(|since| since + move_limit(view));
+            let overdue = match since {
+                Some(since) if is_unread => Some(since + move_limit(view)),
+                _ => None,
+            };
             if overdue.is_none_or(|overdue| view.now < overdue) {
                 return NextAction::wait(
                     overdue,

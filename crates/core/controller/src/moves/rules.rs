@@ -8,7 +8,7 @@ use crate::evidence::view::View;
 use crate::redis;
 use crate::report::{FaultKind, StoreView};
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
-use twinsite_model::{DisabledRule, DisabledRules, Format, OperationKind, Reason, SafetyRule};
+use twinsite_model::{DisabledRule, Format, OperationKind, Reason, SafetyRule};
 
 /// Urgency and origin of the move that the rules evaluate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,25 +57,25 @@ pub(crate) fn evaluate(
     SafetyRule::ALL.into_iter().map(result).collect()
 }
 
-const NO_LOGINS: &str = "the Redis of the logins does not respond, so every participant who reconnects would be \
-     thrown out; repair Redis first";
+const NO_LOGINS: &str = "the Redis of the logins does not respond, so every participant who \
+     reconnects would be thrown out; repair Redis first";
 /// Suffix for a finding that does not block the move, because the address is unserved.
-const BETTER_THAN_NOBODY: &str = "; allowed because the address is currently unserved";
+const UNSERVED_SUFFIX: &str = "; allowed because the address is currently unserved";
 
 fn target_healthy(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (bool, String) {
     let site = &target.site;
     let healthy = view.health(site).healthy;
     let wanted = view.healthy_min();
     let found = format!("site {site} has {healthy} healthy upstreams; {wanted} are needed");
-    match healthy >= wanted {
-        true => (true, found),
-        false
-            if urgency.unserved
-                && !DisabledRules::for_thread().has(DisabledRule::UnhealthySiteNeverOwns) =>
-        {
-            (true, found + BETTER_THAN_NOBODY)
-        }
-        false => (false, found),
+    if healthy >= wanted {
+        return (true, found);
+    }
+
+    let is_exempt = DisabledRule::UnhealthySiteNeverOwns.hook(urgency.unserved, false);
+    if is_exempt {
+        (true, found + UNSERVED_SUFFIX)
+    } else {
+        (false, found)
     }
 }
 
@@ -89,7 +89,7 @@ fn target_ready(
         return (false, why);
     }
     match unready(view, ip, target) {
-        Some(why) if urgency.unserved => (true, why + BETTER_THAN_NOBODY),
+        Some(why) if urgency.unserved => (true, why + UNSERVED_SUFFIX),
         Some(why) => (false, why),
         None => (true, format!("{} reports and is ready", target.name)),
     }
@@ -134,7 +134,7 @@ fn target_reaches_store(
             if lacks_store(view, target) {
                 let found = format!("{} does not reach the session store: {detail}", target.name);
                 if urgency.unserved {
-                    (true, found + BETTER_THAN_NOBODY)
+                    (true, found + UNSERVED_SUFFIX)
                 } else {
                     (false, found)
                 }
@@ -163,7 +163,8 @@ pub(crate) fn absent(view: &View<'_>, node: &NodeSpec) -> Option<String> {
     let used = view.state.format;
     if let Some((_, report)) = view
         .leader_term
-        .report(node.id)
+        .reports
+        .latest(node.id)
         .filter(|(_, report)| report.format_max < used)
     {
         let reads = report.format_max.0;
@@ -239,28 +240,30 @@ fn breaker_closed(
     urgency: MoveUrgency,
 ) -> (bool, String) {
     let policy = &view.spec.policy;
-    let counted =
-        breaker::counted(view.state, policy, view.wall()) + view.leader_term.failovers_under_way();
+    let counted = breaker::counted(view.state, policy, view.wall())
+        + view.leader_term.proposals.failovers_under_way();
     let detail = format!(
         "{counted} automatic failovers within {}; {} are allowed",
         policy.failover_window, policy.failovers_max
     );
     let open = counted >= policy.failovers_max as usize;
-    if !open
-        || !urgency.automatic
-        || !matches!(kind, OperationKind::Failover | OperationKind::Failback)
-    {
+    let is_limited =
+        urgency.automatic && matches!(kind, OperationKind::Failover | OperationKind::Failback);
+    if !open || !is_limited {
         return (true, detail);
     }
 
-    let owner = view.owner(&ip.name);
-    // A limit of zero is an operator's decision, so it blocks every automatic failover.
-    let can_wait = view.state.format < Format::AVAILABILITY && kind == OperationKind::Failover
-        || policy.failovers_max == 0
-        || DisabledRules::for_thread().has(DisabledRule::LostOwnerWaitsForBreaker)
-        || urgency.reason.leaves_living_owner()
+    // A limit of zero is an operator's decision, so it blocks every automatic failover. So do older
+    // formats.
+    let blocks_all = policy.failovers_max == 0
+        || (view.state.format < Format::AVAILABILITY && kind == OperationKind::Failover);
+    let owner_still_serves = urgency.reason.leaves_living_owner()
         || (urgency.reason == Reason::Unreachable && !urgency.unserved);
+    let can_wait = blocks_all || owner_still_serves;
+    let can_wait = DisabledRule::LostOwnerWaitsForBreaker.hook(can_wait, true);
 
+    // One loss that moves several addresses counts only once.
+    let owner = view.owner(&ip.name);
     let same_loss =
         owner.is_some_and(|owner| view.state.is_counted(owner, urgency.reason, view.wall()));
     if can_wait && !same_loss {

@@ -2,9 +2,10 @@
 //! A move first fences the last token. The specification then takes effect: a changed address goes
 //! to its target, and the move of a removed address is aborted.
 
+use super::journal::{self, FenceProgress};
 use super::next::NextAction;
 use super::placement::{self, Preference};
-use super::{journal, rules};
+use super::rules;
 use crate::evidence::view::View;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
@@ -133,6 +134,8 @@ fn placeholder_target(view: &View<'_>, owner: &Owner) -> Option<(NodeId, Incarna
     living.min_by_key(|(node, _)| (*node != owner.node, *node))
 }
 
+/// Drives a running move to the point at which no node may serve the address. The move skips every
+/// step but the fence.
 fn end(
     view: &View<'_>,
     ip: &FloatingIpName,
@@ -178,7 +181,7 @@ fn end(
 
     match operation.current() {
         Some(Step::Fence) => match journal::fenced(view, ip, operation) {
-            Ok((fence, detail)) => {
+            FenceProgress::Complete(fence, detail) => {
                 // Propose only the fence, because a move aborted before its fence completes would
                 // restart endlessly. The journal of a changed address continues from here.
                 NextAction::propose([Command::CompleteFence {
@@ -188,7 +191,7 @@ fn end(
                     detail,
                 }])
             }
-            Err((at, what)) => NextAction::wait(Some(at), what),
+            FenceProgress::Waiting(wait) => wait,
         },
         step => {
             let start = Command::StartStep {

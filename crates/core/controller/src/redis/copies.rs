@@ -5,17 +5,17 @@
 //! an operator may discard a silent server's data in favour of an empty or stale copy.
 
 use super::servers::{
-    COUNTS_WITHIN, has_followed, is_at_owner, last_primary_contact, server, servers,
+    REPLICA_SILENCE_MAX, has_followed, is_at_owner, last_primary_contact, server, servers,
 };
 use crate::evidence::view::View;
 use crate::report::{RedisRole, RedisServerView};
 use std::cmp::Reverse;
 use std::time::Duration;
-use twinsite_model::{DisabledRule, DisabledRules, NodeId, NodeName, RedisMode, RedisPrimary};
+use twinsite_model::{DisabledRule, NodeId, NodeName, RedisMode, RedisPrimary};
 
 /// A server is in step if it has all writes that are older than this. The time covers the detection
 /// of a fault, an election and the first pause between takeovers. Long leases extend it.
-const IN_STEP_WITHIN: Duration = Duration::from_secs(30);
+const IN_STEP_LAG_MAX: Duration = Duration::from_secs(30);
 const IN_STEP_LEASES: u32 = 10;
 
 /// Whether a server is known to lack at most the last primary's most recent writes.
@@ -24,17 +24,17 @@ pub(super) fn is_in_step(
     last: &RedisPrimary,
     (node, seen): (NodeId, RedisServerView),
 ) -> bool {
-    let mut limit = IN_STEP_WITHIN.max(view.timing.lease.saturating_mul(IN_STEP_LEASES));
+    let mut limit = IN_STEP_LAG_MAX.max(view.timing.lease.saturating_mul(IN_STEP_LEASES));
     if view.state.redis.switch.is_some() {
         // No server falls further behind while all commands wait.
-        limit += view.now.since(view.leader_term.redis_since());
+        limit += view.now.since(view.leader_term.timeline.redis_since());
     }
 
     // Replication may work while the probes that measure its progress fail. The primary then judges
     // the lag.
     let is_counted = last.mode == RedisMode::Paired
         && (is_pair(view) || seen.condition.progress.is_none())
-        && has_followed(view, last, (node, seen), COUNTS_WITHIN)
+        && has_followed(view, last, (node, seen), REPLICA_SILENCE_MAX)
         && last_primary_contact(view, node, seen)
             .is_some_and(|heard| view.now.since(heard) <= limit);
     !lacks_all_keys(view, last, seen)
@@ -63,6 +63,7 @@ fn is_pair(view: &View<'_>) -> bool {
 fn lacks_all_keys(view: &View<'_>, last: &RedisPrimary, seen: RedisServerView) -> bool {
     let primary = view
         .leader_term
+        .reports
         .redis_last_seen(last.node, last.incarnation);
     let has_copied = seen.offset > 0 && seen.silence.is_some();
     seen.keys == 0 && (!has_copied || primary.is_some_and(|(_, primary)| primary.keys > 0))
@@ -94,9 +95,9 @@ fn lag(
 pub(super) fn awaited<'v>(view: &View<'v>) -> Option<&'v NodeName> {
     let last = view.state.redis.primary.as_ref();
     let best = best(view, last)?;
-    if last.is_some_and(|last| is_good(view, last, best))
-        || DisabledRules::for_thread().has(DisabledRule::RedisSilentCopyIgnored)
-    {
+    let has_good_copy = last.is_some_and(|last| is_good(view, last, best));
+    let has_good_copy = DisabledRule::RedisSilentCopyIgnored.hook(has_good_copy, true);
+    if has_good_copy {
         return None;
     }
 
@@ -137,7 +138,7 @@ pub(super) fn best(
             (Some(last), RedisRole::Replica { .. })
                 if last.mode == RedisMode::Paired
                     && server.keys > 0
-                    && has_followed(view, last, (*node, *server), COUNTS_WITHIN) =>
+                    && has_followed(view, last, (*node, *server), REPLICA_SILENCE_MAX) =>
             {
                 (2, server.offset)
             }

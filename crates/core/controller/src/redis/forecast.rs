@@ -11,12 +11,18 @@ const NOT_IN_STEP: &str =
 
 /// Returns why the managed Redis would be unusable if this node's host were lost.
 pub(crate) fn obstacle_after_loss_of(view: &View<'_>, node: NodeId) -> Option<String> {
+    if !super::is_managed(view) {
+        return None;
+    }
+
     let seen = |node| Some(&view.contact(node).heard()?.redis);
     let last = view.state.redis.primary.as_ref();
     let is_good = |server| last.is_some_and(|last| super::copies::is_good(view, last, server));
-    super::is_managed(view).then(|| obstacle(view.spec, node, seen, is_good))?
+    obstacle(view.spec, node, seen, is_good)
 }
 
+/// Returns the first surviving server's fault, unless any surviving server could take over. `seen`
+/// gives a node's report, and `is_good` judges a server's copy of the data.
 fn obstacle<'r>(
     spec: &ClusterSpec,
     lost: NodeId,
@@ -149,7 +155,7 @@ mod tests {
         );
 
         let full = both(|seen| {
-            seen.server.as_mut().unwrap().condition.disk_failing = Some(Duration::ZERO)
+            seen.server.as_mut().unwrap().condition.disk_failing = Some(Duration::ZERO);
         });
         assert!(full.contains("cannot write to its disk"), "{full}");
 

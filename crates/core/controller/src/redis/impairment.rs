@@ -12,19 +12,14 @@ use crate::report::{
     NodeReport, RedisAccess, RedisMemory, RedisRole, RedisServerView, redis_impairments,
 };
 use std::time::Duration;
-use twinsite_model::{DisabledRule, DisabledRules, NodeId, RedisPrimary, RedisSwitch};
+use twinsite_model::released_text::RedisSwitchKind;
+use twinsite_model::{DisabledRule, NodeId, RedisPrimary, RedisSwitch};
 
-/// Start of the reason of every takeover. Later leaders recognise takeovers in the state by it.
-const TAKEOVER_PREFIX: &str = "the primary is impaired: ";
 /// Pause after a takeover. Each further recent takeover multiplies it by four, up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_secs(15);
 const BACKOFF_MAX: Duration = Duration::from_mins(10);
 /// Time for which a takeover counts as recent.
 const BACKOFF_WINDOW: Duration = Duration::from_mins(30);
-
-fn is_disabled(rule: DisabledRule) -> bool {
-    DisabledRules::for_thread().has(rule)
-}
 
 /// Returns the time for which a fault must last before it changes the primary.
 fn takeover_delay(view: &View<'_>) -> Duration {
@@ -52,20 +47,24 @@ fn owner_access(view: &View<'_>, node: NodeId) -> Option<RedisAccess> {
 }
 
 fn is_unreached(view: &View<'_>, node: NodeId) -> bool {
-    matches!(owner_access(view, node), Some(RedisAccess::Failed { lasted, .. }) if lasted >= takeover_delay(view))
+    match owner_access(view, node) {
+        Some(RedisAccess::Failed { lasted, .. }) => lasted >= takeover_delay(view),
+        Some(RedisAccess::Reached) | None => false,
+    }
 }
 
 /// Whether a server has no known fault that would make it an impaired primary. Memory does not
 /// count, because all servers hold the same data.
 pub(super) fn is_fit(view: &View<'_>, node: NodeId, server: RedisServerView) -> bool {
     let is_reached = !matches!(owner_access(view, node), Some(RedisAccess::Failed { .. }));
-    (is_reached && server.condition.disk_failing.is_none())
-        || is_disabled(DisabledRule::RedisSuccessorUnchecked)
+    let is_fit = is_reached && server.condition.disk_failing.is_none();
+    DisabledRule::RedisSuccessorUnchecked.hook(is_fit, true)
 }
 
 /// Whether a replica may replace a running primary without a hand-over.
 fn keeps_data(view: &View<'_>, primary: &RedisPrimary, replica: (NodeId, RedisServerView)) -> bool {
-    copies::is_in_step(view, primary, replica) || is_disabled(DisabledRule::RedisStaleTakesOver)
+    let is_in_step = copies::is_in_step(view, primary, replica);
+    DisabledRule::RedisStaleTakesOver.hook(is_in_step, true)
 }
 
 /// Returns the replica that should replace an impaired primary, with the reason.
@@ -102,7 +101,7 @@ pub(super) fn takeover(
     } else {
         return None;
     };
-    (!backs_off(view)).then(|| (to, format!("{TAKEOVER_PREFIX}{why}")))
+    (!backs_off(view)).then(|| (to, RedisSwitchKind::Takeover.reason(&why)))
 }
 
 /// Returns the owner if neither its endpoint nor its probes reach the primary. The endpoint also
@@ -114,10 +113,10 @@ fn waiting_owner(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
     let is_moving = view
         .operation(&view.spec.floating_ips.first()?.name)
         .is_some();
-    (is_unreached(view, primary.node)
-        && !is_moving
-        && !is_disabled(DisabledRule::RedisUnreachedStays))
-    .then_some(owner.node)
+
+    let is_waiting = is_unreached(view, primary.node) && !is_moving;
+    let is_waiting = DisabledRule::RedisUnreachedStays.hook(is_waiting, false);
+    is_waiting.then_some(owner.node)
 }
 
 fn rejects_writes(view: &View<'_>, seen: RedisServerView) -> bool {
@@ -125,9 +124,12 @@ fn rejects_writes(view: &View<'_>, seen: RedisServerView) -> bool {
         .condition
         .disk_failing
         .is_some_and(|lasted| lasted >= takeover_delay(view));
-    (is_failing && !is_disabled(DisabledRule::RedisDiskIgnored))
-        || (seen.condition.memory == RedisMemory::Exhausted
-            && is_disabled(DisabledRule::RedisMovesForMemory))
+
+    let is_failing = DisabledRule::RedisDiskIgnored.hook(is_failing, false);
+    DisabledRule::RedisMovesForMemory.hook(
+        is_failing,
+        is_failing || seen.condition.memory == RedisMemory::Exhausted,
+    )
 }
 
 /// Whether the last takeover is too recent for another one. Failed attempts count too, because each
@@ -138,7 +140,7 @@ fn backs_off(view: &View<'_>) -> bool {
         .redis
         .moves
         .iter()
-        .filter(|change| change.why.starts_with(TAKEOVER_PREFIX));
+        .filter(|change| RedisSwitchKind::of(&change.why) == RedisSwitchKind::Takeover);
     let mut ages = takeovers
         .rev()
         .map(|change| view.wall().since(change.ended));
@@ -148,7 +150,8 @@ fn backs_off(view: &View<'_>) -> bool {
 
     let earlier = ages.filter(|age| *age < BACKOFF_WINDOW);
     let backoff = earlier.fold(BACKOFF_MIN, |backoff, _| (4 * backoff).min(BACKOFF_MAX));
-    newest < backoff && !is_disabled(DisabledRule::RedisTakeoversUnlimited)
+    let is_too_recent = newest < backoff;
+    DisabledRule::RedisTakeoversUnlimited.hook(is_too_recent, false)
 }
 
 /// Whether the target of a takeover becomes primary even without a hand-over, because the owner's
@@ -159,7 +162,7 @@ pub(super) fn is_forced(
     switch: &RedisSwitch,
     to: NodeId,
 ) -> bool {
-    switch.why.starts_with(TAKEOVER_PREFIX)
+    RedisSwitchKind::of(&switch.why) == RedisSwitchKind::Takeover
         && is_unreached(view, last.node)
         && server(view, to)
             .is_some_and(|target| is_fit(view, to, target) && keeps_data(view, last, (to, target)))

@@ -7,7 +7,7 @@ use twinsite_model::{BootTime, NodeId, RedisPrimary};
 
 /// A replica that has been silent for longer does not count for its primary
 /// (`min-replicas-max-lag`).
-pub(super) const COUNTS_WITHIN: Duration = Duration::from_secs(3);
+pub(super) const REPLICA_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// Returns a node's Redis server from its fresh report.
 pub(super) fn server(view: &View<'_>, node: NodeId) -> Option<RedisServerView> {
@@ -62,7 +62,7 @@ pub(super) fn follows_closely(server: RedisServerView) -> bool {
     server.part == RedisRole::Replica { linked: true }
         && server
             .silence
-            .is_some_and(|silence| silence <= COUNTS_WITHIN)
+            .is_some_and(|silence| silence <= REPLICA_SILENCE_MAX)
 }
 
 /// Returns a lower bound on a replica's last contact with its primary. The data that it received
@@ -72,6 +72,9 @@ pub(super) fn last_primary_contact(
     node: NodeId,
     server: RedisServerView,
 ) -> Option<BootTime> {
-    let (seen, server) = view.leader_term.redis_last_seen(node, server.incarnation)?;
+    let (seen, server) = view
+        .leader_term
+        .reports
+        .redis_last_seen(node, server.incarnation)?;
     Some(seen - server.silence?)
 }

@@ -39,12 +39,12 @@ pub fn redis_impairments(state: &State, reports: &[&NodeReport], node: NodeId) -
         .collect()
 }
 
-pub(crate) const DISK_FAILS: &str = "it cannot write to its disk; free space in its `dir`, then send it `BGREWRITEAOF`, and see \
-     `journalctl -u redis-server@twinsite`";
-const MEMORY_EXHAUSTED: &str = "it has reached `maxmemory` and rejects writes; raise `maxmemory` on all servers, or delete \
-     keys";
-const MEMORY_LOW: &str = "it is close to `maxmemory`, where it evicts keys or rejects writes; raise `maxmemory` on \
-     all servers";
+pub(crate) const DISK_FAILS: &str = "it cannot write to its disk; free space in its `dir`, then \
+     send it `BGREWRITEAOF`, and see `journalctl -u redis-server@twinsite`";
+const MEMORY_EXHAUSTED: &str = "it has reached `maxmemory` and rejects writes; raise \
+     `maxmemory` on all servers, or delete keys";
+const MEMORY_LOW: &str = "it is close to `maxmemory`, where it evicts keys or rejects writes; \
+     raise `maxmemory` on all servers";
 
 /// Describes why the meeting servers on a host cannot use a server.
 fn host_fault(host: &str, seen: &RedisView, node: NodeId, is_primary: bool) -> Option<String> {

@@ -99,7 +99,8 @@ fn a_follower_that_started_with_a_wrong_clock_keeps_the_pause() {
     );
 
     let elected = cluster.core.begin_term(WITNESS);
-    (cluster.core.leader, cluster.wall_ahead) = (follower, YEAR);
+    cluster.core.leader = follower;
+    cluster.wall_ahead = YEAR;
     cluster.send(elected);
     assert_pause_keeps_its_length(&mut cluster, began);
 }

@@ -401,7 +401,8 @@ impl Cluster {
         if self.deaf.contains(&node) {
             report.applied = Revision(1);
         }
-        (report.site_reachable, report.load.tunnels) = (self.site_reachable, self.tunnels);
+        report.site_reachable = self.site_reachable;
+        report.load.tunnels = self.tunnels;
         if self.announcement_reader.is_none_or(|reader| reader == node) {
             report.announced.clone_from(&self.announced);
         }

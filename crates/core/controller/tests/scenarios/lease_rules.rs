@@ -9,8 +9,8 @@ use twinsite_controller::{
     OperatorAction, OperatorRequest, ReleaseSource, RenewalAnswer,
 };
 use twinsite_model::{
-    BootTime, Command, DisabledRule, DisabledRules, Incarnation, MoveKind, MoveTarget, Owner,
-    Profile, Timing, Token, WallTime,
+    BootTime, Command, DisabledRule, Incarnation, MoveKind, MoveTarget, Owner, Profile, Timing,
+    Token, WallTime,
 };
 
 /// A rule, and a property that depends on it.
@@ -72,9 +72,9 @@ fn every_lease_rule_holds_and_is_needed() {
         DisabledRule::ALL[..DisabledRule::OF_CONTROLLER]
     );
     for (fault, holds) in CASES {
-        DisabledRules::set_for_thread(None);
+        DisabledRule::set_for_thread(None);
         assert!(holds(), "the code has the mistake {fault:?}");
-        DisabledRules::set_for_thread(Some(fault));
+        DisabledRule::set_for_thread(Some(fault));
         assert!(!holds(), "{fault:?} is not noticed");
     }
 }

@@ -137,14 +137,16 @@ fn a_move_can_be_aborted_until_the_assignment() {
         Err(OperatorRefusal::NoOperation(_))
     ));
 
-    (cluster.drains, cluster.lets_go) = (true, false);
+    cluster.drains = true;
+    cluster.lets_go = false;
     cluster.request(request()).unwrap();
     cluster.run_until("the fence", |cluster| cluster.step() == Some(Step::Fence));
     assert!(cluster.owner().unwrap().revoked);
     cluster.request(abort()).unwrap();
     assert_eq!(cluster.owner(), owner, "the right to renew is back");
 
-    (cluster.lets_go, cluster.outside) = (true, false);
+    cluster.lets_go = true;
+    cluster.outside = false;
     cluster.request(request()).unwrap();
     cluster.run_until("the proof", |cluster| cluster.step() == Some(Step::Verify));
     let operation = cluster.running().unwrap().id;
@@ -167,7 +169,13 @@ fn an_abort_suppresses_non_urgent_moves() {
         (cluster.owner_node(), cluster.running()),
         (Some(GRA_1), None)
     );
-    assert_eq!(cluster.explain().quiet, [NoMoveReason::AbortedByHand]);
+    assert!(matches!(
+        cluster.explain().quiet[..],
+        [NoMoveReason::Waiting {
+            reason: twinsite_controller::WaitReason::RecentAbort,
+            ..
+        }]
+    ));
     assert!(matches!(
         cluster.explain().failover,
         Forecast::Possible { .. }

@@ -73,8 +73,8 @@ impl Network {
             return;
         }
 
-        (report.load.is_full, report.load.is_busy) =
-            (self.full.contains(&me), self.busy.contains(&me));
+        report.load.is_full = self.full.contains(&me);
+        report.load.is_busy = self.busy.contains(&me);
         if self.without_files.contains(&me) {
             report
                 .faults
@@ -94,8 +94,8 @@ impl Network {
                 why: fault.as_str().to_owned(),
             };
             seen.path = self.faults.get(&me).map_or(PathView::Good, broken);
-            (seen.observer.beyond_router, seen.observer.has_reached) =
-                (Some(self.far_observer == Some(me)), true);
+            seen.observer.beyond_router = Some(self.far_observer == Some(me));
+            seen.observer.has_reached = true;
             let Some(owner) = state.owner(&ip.name) else {
                 continue;
             };

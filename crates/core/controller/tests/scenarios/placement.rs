@@ -93,8 +93,8 @@ fn an_exited_owner_is_replaced_immediately() {
 #[test]
 fn an_unhealthy_site_is_the_last_resort() {
     let mut cluster = Cluster::new(|spec| {
-        (spec.timing.lease, spec.timing.slack) =
-            (Some(HumanDuration(400 * MS)), Some(HumanDuration(90 * MS)));
+        spec.timing.lease = Some(HumanDuration(400 * MS));
+        spec.timing.slack = Some(HumanDuration(90 * MS));
     });
     cluster.lets_go = false;
     cluster.fail_upstreams("gra");

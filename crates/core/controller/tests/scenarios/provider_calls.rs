@@ -90,7 +90,8 @@ fn a_move_is_observed_when_the_provider_has_done_it() {
     cluster.run(Duration::from_secs(5));
     assert_eq!(cluster.step(), Some(Step::Observe));
     assert_eq!(sent(&cluster).len(), 2, "a running call is awaited");
-    (cluster.provider.busy, cluster.provider.to) = (false, Some(SBG_1));
+    cluster.provider.busy = false;
+    cluster.provider.to = Some(SBG_1);
     cluster.run_until("the move", Cluster::is_settled);
     assert_eq!(sent(&cluster).len(), 2);
 }
@@ -368,7 +369,8 @@ fn provider_routing_verifies_a_move_without_external_probes() {
         spec.floating_ips[0].provider = ProviderKind::Ovh;
         spec.floating_ips[0].interface = None;
         let gra = spec.nodes[0].site.clone();
-        (spec.nodes[4].site, spec.nodes[4].kind) = (gra, NodeKind::Proxy);
+        spec.nodes[4].site = gra;
+        spec.nodes[4].kind = NodeKind::Proxy;
         spec.sites.pop();
     });
     cluster.run_until("the routing", |cluster| cluster.provider.to == Some(GRA_1));

@@ -100,10 +100,10 @@ impl Servers {
     fn reconcile(&mut self, node: NodeId, state: &State) -> RedisView {
         let redis = &state.redis;
         let stopped = redis.switch.is_some() && !self.deaf.contains(&node);
-        let endpoint = match redis.token().filter(|_| stopped) {
+        let endpoint = match redis.token() {
             _ if self.without_endpoint.contains(&node) => EndpointView::None,
-            Some(token) => EndpointView::Stopped(token),
-            None => EndpointView::InUse,
+            Some(token) if stopped => EndpointView::Stopped(token),
+            _ => EndpointView::InUse,
         };
         let hands_over = redis
             .switch
@@ -111,7 +111,7 @@ impl Servers {
             .filter(|switch| switch.fenced)
             .and_then(|switch| switch.to);
 
-        let hands_over = hands_over.filter(|_| !self.unlinked);
+        let hands_over = if self.unlinked { None } else { hands_over };
         let leads = hands_over.filter(|to| self.is_primary(*to) && !self.outdated.contains(to));
         let leads = leads.or(redis.primary.as_ref().map(|primary| primary.node));
         let followed = leads.filter(|node| self.is_primary(*node) && !self.unlinked);
@@ -126,16 +126,15 @@ impl Servers {
             u32::try_from(replicas).unwrap()
         };
 
-        let Some(server) = self
-            .known
-            .get_mut(&node)
-            .filter(|_| !self.dead.contains(&node))
-        else {
-            return RedisView {
-                endpoint,
-                server: None,
-                ..RedisView::default()
-            };
+        let server = match self.known.get_mut(&node) {
+            Some(server) if !self.dead.contains(&node) => server,
+            _ => {
+                return RedisView {
+                    endpoint,
+                    server: None,
+                    ..RedisView::default()
+                };
+            }
         };
 
         if self.outdated.contains(&node) {
@@ -394,8 +393,8 @@ fn an_outage_of_an_external_redis_postpones_a_failback() {
     for (serve_stale, owner_in_outage) in [(None, SBG_1), (Some(HumanDuration(minute)), GRA_1)] {
         let mut cluster = Cluster::new(|spec| {
             spec.floating_ips[0].failback = Failback::After(HumanDuration(minute));
-            (spec.redis.url, spec.redis.serve_stale) =
-                (Some("redis://10.3.0.9:6379".to_owned()), serve_stale);
+            spec.redis.url = Some("redis://10.3.0.9:6379".to_owned());
+            spec.redis.serve_stale = serve_stale;
         });
         cluster.silent.extend([GRA_1, GRA_2]);
         cluster.run_until("a failover", |cluster| {
@@ -690,7 +689,8 @@ fn a_redis_outage_moves_no_address_until_the_instances_had_time_to_recover() {
 #[test]
 fn open_tunnels_keep_the_address_until_their_upstreams_are_gone() {
     let mut cluster = Cluster::new(|_| ());
-    (cluster.site_reachable, cluster.tunnels) = (true, 12);
+    cluster.site_reachable = true;
+    cluster.tunnels = 12;
     cluster.fail_upstreams("gra");
     cluster.run(Duration::from_secs(30));
     assert_eq!(cluster.explain().quiet, [NoMoveReason::OpenTunnels]);

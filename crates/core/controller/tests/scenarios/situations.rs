@@ -186,7 +186,8 @@ fn unplaced() -> Cluster {
         spec.nodes.retain(|node| ALL.contains(&node.id));
         spec.floating_ips[0].ports = vec![80, 443];
     });
-    (cluster.time_step, cluster.network.far_observer) = (SECOND / 4, Some(WITNESS));
+    cluster.time_step = SECOND / 4;
+    cluster.network.far_observer = Some(WITNESS);
     cluster
 }
 

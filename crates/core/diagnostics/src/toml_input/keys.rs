@@ -44,7 +44,7 @@ impl<'a> KeyPositions<'a> {
         Diagnostic {
             position,
             key: Some(key.to_owned()),
-            message: message.into(),
+            ..Diagnostic::new(message)
         }
     }
 
@@ -61,7 +61,8 @@ impl<'a> KeyPositions<'a> {
                 break;
             };
 
-            (value, offset) = (child, Some(found.span().start));
+            value = child;
+            offset = Some(found.span().start);
             let number = part
                 .split(['[', ']'])
                 .nth(1)
@@ -69,7 +70,8 @@ impl<'a> KeyPositions<'a> {
             if let Some(item) =
                 number.and_then(|number| value.get_ref().as_array()?.get(number.checked_sub(1)?))
             {
-                (value, offset) = (item, Some(item.span().start));
+                value = item;
+                offset = Some(item.span().start);
             }
         }
         offset

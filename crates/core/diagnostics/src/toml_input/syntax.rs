@@ -79,7 +79,9 @@ fn outside_strings(line: &str) -> String {
     }
 
     // A string that is not closed may end with a typographic quote.
-    code.extend(line.trim_end().chars().last().filter(|_| quote.is_some()));
+    if quote.is_some() {
+        code.extend(line.trim_end().chars().last());
+    }
     code
 }
 

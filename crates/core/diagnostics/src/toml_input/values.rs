@@ -3,10 +3,13 @@
 /// Minimum Jaro similarity of a suggestion.
 const SIMILARITY_MIN: f64 = 0.8;
 
+/// The start of serde's message about an unknown key. serde gives its errors only as text.
+pub(super) const UNKNOWN_FIELD: &str = "unknown field `";
+
 /// Returns the problem and the remedy. `line` is the line of the mistake. Messages of our own types
 /// pass unchanged.
 pub(super) fn explain(problem: &str, key: &str, line: &str) -> String {
-    if let Some(rest) = problem.strip_prefix("unknown field `") {
+    if let Some(rest) = problem.strip_prefix(UNKNOWN_FIELD) {
         unknown("key", rest)
     } else if let Some(rest) = problem.strip_prefix("unknown variant `") {
         unknown("value", rest)

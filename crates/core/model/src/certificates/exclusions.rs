@@ -2,6 +2,7 @@
 
 use crate::certificates::{CertificateSerial, Withdrawal};
 use crate::ids::{NodeId, NodeName};
+use crate::released_text::PeerRefusal;
 use crate::state::State;
 use std::collections::BTreeMap;
 
@@ -25,12 +26,12 @@ pub struct Credential {
 /// The reason for which a certificate is no longer accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Exclusion {
-    #[error("certificate {serial} was withdrawn by {by}")]
+    #[error("certificate {serial} {} by {by}", PeerRefusal::CertificateWithdrawn.words())]
     Withdrawn {
         serial: CertificateSerial,
         by: String,
     },
-    #[error("node {0} was removed from the cluster")]
+    #[error("node {0} {words} from the cluster", words = PeerRefusal::NodeRemoved.words())]
     Removed(NodeId),
 }
 

@@ -193,7 +193,7 @@ impl Invitation {
                     Ok(Ok(Some(certificate))) => return Ok((from, certificate)),
                     Ok(Ok(None)) => wrong += 1,
                     Ok(Err(error)) => {
-                        tracing::debug!(%from, %error, "invitation connection failed")
+                        tracing::debug!(%from, %error, "invitation connection failed");
                     }
                     Err(_) => tracing::debug!(%from, "invitation connection timed out"),
                 }

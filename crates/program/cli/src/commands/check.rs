@@ -142,12 +142,17 @@ fn show(
         let wait_ms = timing.wait().as_secs_f64() * 1e3;
         let round_trip_max_ms = timing.round_trip_max().as_secs_f64() * 1e3;
         crate::output::json(&json!({
-            "ok": holds, "reached": reached, "problems": problems, "warnings": warnings, "wait_ms": wait_ms,
-            "round_trip_max_ms": round_trip_max_ms, "timing": rules,
+            "ok": holds,
+            "reached": reached,
+            "problems": problems,
+            "warnings": warnings,
+            "wait_ms": wait_ms,
+            "round_trip_max_ms": round_trip_max_ms,
+            "timing": rules,
             "takeover_limit_ms": timing.takeover_limit().as_secs_f64() * 1e3,
             "detection_time_ms": timing.detection_time().as_secs_f64() * 1e3,
             "attempt_limit_ms": timing.attempt_limit().as_secs_f64() * 1e3,
-            "measured": measured.and_then(Result::ok).map(|measured| measured.to_json())
+            "measured": measured.and_then(Result::ok).map(|measured| measured.to_json()),
         }))?;
     } else {
         if let Some((loaded, fits)) = of {

@@ -95,7 +95,11 @@ pub(super) fn find(name: Option<&LabName>) -> Result<RegisteredLab, CliError> {
 
 /// Returns the lab's record, if its supervisor is running.
 fn running_record(found: &RegisteredLab) -> Result<&Record, CliError> {
-    let record = found.record.as_ref().filter(|_| found.is_supervised());
+    let record = if found.is_supervised() {
+        found.record.as_ref()
+    } else {
+        None
+    };
     record.ok_or_else(|| CliError::Unreachable(supervisor_gone_message(found)))
 }
 
@@ -167,8 +171,8 @@ fn link(arguments: &LinkArguments) -> Result<Exit, CliError> {
         (Some(from), Some(to)) => {
             let change = &arguments.change;
             if change.is_empty() {
-                let problem = "specify a change to the link: --delay, --jitter, --loss, --rate, --cut or \
-                     --heal";
+                let problem = "specify a change to the link: --delay, --jitter, --loss, --rate, \
+                     --cut or --heal";
                 return Err(CliError::Usage(problem.to_owned()));
             }
 
@@ -306,7 +310,7 @@ fn take_down(found: &RegisteredLab) -> Result<(), CliError> {
     }
 
     let was_kept = found.is_supervised();
-    if let Some(record) = found.record.as_ref().filter(|_| was_kept) {
+    if was_kept && let Some(record) = found.record.as_ref() {
         stop_supervisor(found, record.supervisor)?;
     }
 

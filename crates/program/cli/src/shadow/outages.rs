@@ -59,7 +59,8 @@ impl OutageTracker {
 
     /// Discards an ongoing outage, because the target's state is unknown.
     pub(super) fn forget(&mut self) {
-        (self.since, self.has_answered) = (None, false);
+        self.since = None;
+        self.has_answered = false;
     }
 
     /// Returns the totals of the outages that have ended.

@@ -324,7 +324,11 @@ impl ShadowReporter {
 }
 
 fn numbers(sum: OutageTotals) -> Value {
-    json!({ "times": sum.count, "longest_ms": millis(sum.longest), "together_ms": millis(sum.together) })
+    json!({
+        "times": sum.count,
+        "longest_ms": millis(sum.longest),
+        "together_ms": millis(sum.together),
+    })
 }
 
 fn millis(duration: Duration) -> u64 {

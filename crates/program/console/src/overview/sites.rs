@@ -5,6 +5,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use twinsite_api::v1;
 use twinsite_api::view::ClusterView;
+use twinsite_model::released_text;
 
 /// Maximum number of listed upstreams of one site. Those that are not healthy come first.
 const UPSTREAMS_MAX: usize = 24;
@@ -149,14 +150,16 @@ fn node(
         Severity::Good.of("up")
     };
 
-    let counts = counts.filter(|_| node.kind != "witness");
+    let counts = if node.kind == "witness" { None } else { counts };
     NodeSummary {
         name: node.name.clone(),
         kind: node.kind.clone(),
         status,
-        rooms: counts
-            .filter(|_| !view.state.without_media)
-            .map(|counts| counts.rooms),
+        rooms: if view.state.without_media {
+            None
+        } else {
+            counts.map(|counts| counts.rooms)
+        },
         connections: counts.map(|counts| counts.upstreams.iter().map(|it| it.connections).sum()),
         carrying: view.carried(node.id).map(twinsite_api::view::carrying),
     }
@@ -168,7 +171,10 @@ fn upstream(upstream: &v1::UpstreamState, connections: Option<u32>) -> UpstreamS
         v1::Verdict::Draining => Severity::Warning.of("draining"),
         v1::Verdict::Unhealthy if upstream.not_primary => Severity::Good.of("not primary"),
         v1::Verdict::Unhealthy => {
-            let evidence = upstream.evidence.iter().find(|line| line.contains(": bad"));
+            let evidence = upstream
+                .evidence
+                .iter()
+                .find(|line| released_text::error_of_vote(line).is_some());
             Severity::Critical.of(evidence.map_or_else(
                 || "unhealthy".to_owned(),
                 |line| format!("unhealthy; {line}"),

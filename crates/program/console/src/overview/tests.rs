@@ -291,11 +291,9 @@ fn top_shows_the_address_the_problems_and_the_sites() {
         round_trip_us: 9_800,
     });
     let forecast = leader.explanations[0].failover.as_mut().unwrap();
-    (
-        forecast.target,
-        forecast.after_crash_ms,
-        forecast.after_silence_ms,
-    ) = (2, 60, 540);
+    forecast.target = 2;
+    forecast.after_crash_ms = 60;
+    forecast.after_silence_ms = 540;
     let upstreams = vec![v1::UpstreamConnections {
         upstream: "gra-meet-1".into(),
         connections: 12,

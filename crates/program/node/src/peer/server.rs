@@ -9,6 +9,7 @@ use twinsite_cluster_tasks::{Connections, NodeRuntime, PeerRequestHandler, SyncE
 use twinsite_consensus::grpc::PeerIdentityCache;
 use twinsite_consensus::{ProposeError, ReadError, TokioRuntime};
 use twinsite_model::acme::AcmeCommand;
+use twinsite_model::released_text::PeerRefusal;
 use twinsite_model::{ClusterName, Command, NodeId, Proposal, encoding};
 use twinsite_notify::LocalTargets;
 use twinsite_proxy::Proxy;
@@ -141,13 +142,17 @@ impl NodePeerService {
 /// Checks the membership, because a certificate stays valid after its node is removed.
 fn check_member(node: NodeId, is_retired: bool, is_known: bool) -> Result<(), Status> {
     if is_retired {
-        let mut status = Status::permission_denied(format!("node {node} was removed permanently"));
+        let mut status = Status::permission_denied(format!(
+            "node {node} {} permanently",
+            PeerRefusal::NodeRemoved.words()
+        ));
         status.metadata_mut().insert(REMOVED, node.0.into());
         return Err(status);
     }
     if !is_known {
         return Err(Status::permission_denied(format!(
-            "node {node} is not in the specification"
+            "node {node} {}",
+            PeerRefusal::NodeUnknown.words()
         )));
     }
     Ok(())

@@ -64,11 +64,11 @@ pub(super) fn windows(run: &RunReport) -> (Window, Option<Window>) {
     let phases = spans.phases.iter().map(|phase| phase.to_ms);
 
     // Without a move, the pauses between responses are not worth a close-up.
-    let gaps = spans
-        .gaps
-        .iter()
-        .map(|gap| gap.to_ms)
-        .filter(|_| !spans.phases.is_empty());
+    if spans.phases.is_empty() {
+        return (whole, None);
+    }
+
+    let gaps = spans.gaps.iter().map(|gap| gap.to_ms);
     let Some(end) = phases.chain(gaps).max() else {
         return (whole, None);
     };

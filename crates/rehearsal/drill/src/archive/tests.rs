@@ -19,42 +19,59 @@ pub(super) fn report(name: &str, began_ms: u64) -> DrillReport {
         "limits": [{ "name": "http_gap", "median_ms": 61, "limit_ms": 500 }],
         "counts": [{ "name": "failed_requests", "highest": 0, "limit": 0 }],
         "audit": Audit::clean(),
-        "runs": [{
-            "run": 1,
-            "gap_ms": { "http": 61, "keep_alive": 58, "websocket": 160 },
-            "phases_ms": { "detect": 12, "fence": 1, "move": 9, "announce": 11, "verify": 21 },
-            "requests": { "ok": 400, "failed": 0, "retried": 8, "failures": {} },
-            "connects": { "ok": 900, "failed": 20, "retried": 0, "failures": { "refused": 20 } },
-            "attempts": { "refused": 20, "broken": 0 },
-            "tunnels": { "lost": 20, "back": 20, "longest_ms": 170 },
-            "owner_before": "gra-1 (1.1)",
-            "owner_after": "sbg-1 (1.2)",
-            "expectations": [{ "name": "owner", "holds": true, "line": "the owner is sbg-1 (1.2) after gra-1 (1.1), as expected" }],
-            "broken": [],
-            "spans": {
-                "observed_ms": 1_900,
-                "phases": [
-                    { "of_move": 1, "phase": "detect", "from_ms": 0, "to_ms": 12 },
-                    { "of_move": 1, "phase": "fence", "from_ms": 12, "to_ms": 13 },
-                    { "of_move": 1, "phase": "move", "from_ms": 14, "to_ms": 23 },
-                    { "of_move": 1, "phase": "announce", "from_ms": 23, "to_ms": 34 },
-                    { "of_move": 1, "phase": "verify", "from_ms": 34, "to_ms": 55 },
+        "runs": [
+            {
+                "run": 1,
+                "gap_ms": { "http": 61, "keep_alive": 58, "websocket": 160 },
+                "phases_ms": { "detect": 12, "fence": 1, "move": 9, "announce": 11, "verify": 21 },
+                "requests": { "ok": 400, "failed": 0, "retried": 8, "failures": {} },
+                "connects": {
+                    "ok": 900,
+                    "failed": 20,
+                    "retried": 0,
+                    "failures": { "refused": 20 },
+                },
+                "attempts": { "refused": 20, "broken": 0 },
+                "tunnels": { "lost": 20, "back": 20, "longest_ms": 170 },
+                "owner_before": "gra-1 (1.1)",
+                "owner_after": "sbg-1 (1.2)",
+                "expectations": [
+                    {
+                        "name": "owner",
+                        "holds": true,
+                        "line": "the owner is sbg-1 (1.2) after gra-1 (1.1), as expected",
+                    },
                 ],
-                "gaps": [
-                    { "clients": "new connections", "from_ms": -1, "to_ms": 60 },
-                    { "clients": "WebSocket", "from_ms": -4, "to_ms": 156 },
-                ],
-                "nodes": [
-                    { "node": "gra-1", "answered": [[-1_300, -1]] },
-                    { "node": "sbg-1", "answered": [[60, 1_900]] },
+                "broken": [],
+                "spans": {
+                    "observed_ms": 1_900,
+                    "phases": [
+                        { "of_move": 1, "phase": "detect", "from_ms": 0, "to_ms": 12 },
+                        { "of_move": 1, "phase": "fence", "from_ms": 12, "to_ms": 13 },
+                        { "of_move": 1, "phase": "move", "from_ms": 14, "to_ms": 23 },
+                        { "of_move": 1, "phase": "announce", "from_ms": 23, "to_ms": 34 },
+                        { "of_move": 1, "phase": "verify", "from_ms": 34, "to_ms": 55 },
+                    ],
+                    "gaps": [
+                        { "clients": "new connections", "from_ms": -1, "to_ms": 60 },
+                        { "clients": "WebSocket", "from_ms": -4, "to_ms": 156 },
+                    ],
+                    "nodes": [
+                        { "node": "gra-1", "answered": [[-1_300, -1]] },
+                        { "node": "sbg-1", "answered": [[60, 1_900]] },
+                    ],
+                },
+                "timeline": [
+                    { "at_ms": 0, "source": "drill", "what": "kill -9: node gra-1" },
+                    {
+                        "at_ms": 12,
+                        "source": "cluster",
+                        "what": "failover to sbg-1 begins: owner-released",
+                    },
+                    { "at_ms": 60, "source": "clients", "what": "first answer from sbg-1 (1.2)" },
                 ],
             },
-            "timeline": [
-                { "at_ms": 0, "source": "drill", "what": "kill -9: node gra-1" },
-                { "at_ms": 12, "source": "cluster", "what": "failover to sbg-1 begins: owner-released" },
-                { "at_ms": 60, "source": "clients", "what": "first answer from sbg-1 (1.2)" },
-            ],
-        }],
+        ],
     });
     serde_json::from_value(value).unwrap()
 }

@@ -36,8 +36,8 @@ pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioEr
         guards.leader,
         LeaderRequirement::Owner | LeaderRequirement::AtOwnerSite
     ) {
-        let problem = "on a live cluster the leader may not be at the owner's site, where a failure costs \
-             most; use any or away-from-owner-site";
+        let problem = "on a live cluster the leader may not be at the owner's site, where a \
+             failure costs most; use any or away-from-owner-site";
         findings.add(None, "guards.leader", problem);
     }
 
@@ -98,8 +98,8 @@ impl Findings<'_> {
 
 /// Checks whether an action is allowed. The error holds its key and the reason.
 fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
-    const PROCESS: &str = "a drill may not touch a live cluster's processes; run it in a lab, or with `twinsite \
-         demo`";
+    const PROCESS: &str = "a drill may not touch a live cluster's processes; run it in a lab, \
+         or with `twinsite demo`";
     const NETWORK: &str =
         "a drill may not touch a live cluster's network; run it in a lab, or with `twinsite demo`";
     const HOST: &str = "a drill may not touch a live cluster's hosts; run it in a lab";

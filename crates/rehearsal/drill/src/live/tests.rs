@@ -128,7 +128,7 @@ async fn an_address_that_was_moved_away_is_moved_back() {
 
     let there = scenario(THERE);
     let done = run(&there, &drill_context, &fake, &fake, &mut |progress| {
-        phases.push(progress.phase)
+        phases.push(progress.phase);
     })
     .await;
     assert_eq!(
@@ -151,7 +151,7 @@ async fn an_address_that_was_moved_away_is_moved_back() {
 async fn a_limit_that_breaks_ends_the_drill_and_the_address_goes_back() {
     let fake = FakeLiveCluster::new();
     fake.after("switchover sbg", |fake| {
-        fake.world().seen.gap = Duration::from_secs(2)
+        fake.world().seen.gap = Duration::from_secs(2);
     });
     fake.world().move_takes = Duration::from_millis(20);
     fake.world().forward_only = true;
@@ -219,7 +219,7 @@ async fn a_real_failover_ends_the_drill_which_leaves_the_address_alone() {
          [[step]]\n\
          do.wait = { until = \"owner-at-other-site\", within = \"30s\" }\n";
     fake.after("pause", |fake| {
-        fake.move_to(OperationKind::Failover, "sbg-2")
+        fake.move_to(OperationKind::Failover, "sbg-2");
     });
 
     let LiveDrillResult { outcome, report } = drill(&fake, &scenario(steps)).await;
@@ -242,7 +242,7 @@ async fn a_foreign_move_or_pause_aborts_the_drill() {
     let fake = FakeLiveCluster::new();
     let waiting = "[[step]]\ndo.wait = { until = \"owner-at-other-site\", within = \"30s\" }\n";
     fake.after("begin", |fake| {
-        fake.move_to(OperationKind::Switchover, "gra-2")
+        fake.move_to(OperationKind::Switchover, "gra-2");
     });
     let done = drill(&fake, &scenario(waiting)).await;
     assert!(
@@ -254,7 +254,7 @@ async fn a_foreign_move_or_pause_aborts_the_drill() {
 
     let fake = FakeLiveCluster::new();
     fake.after("begin", |fake| {
-        fake.world().status.paused_by = Some("operator bob".to_owned())
+        fake.world().status.paused_by = Some("operator bob".to_owned());
     });
     let done = drill(&fake, &scenario(waiting)).await;
     assert!(
@@ -325,7 +325,7 @@ async fn an_externally_ended_drill_moves_back_unless_another_runs() {
     let fake = FakeLiveCluster::new();
     fake.world().move_takes = Duration::from_millis(20);
     fake.after("switchover sbg", |fake| {
-        fake.world().status.drill = Some(twinsite_model::DrillId(8))
+        fake.world().status.drill = Some(twinsite_model::DrillId(8));
     });
     let done = drill(&fake, &scenario(&forever)).await;
     assert_eq!(done.outcome, DrillOutcome::Aborted);

@@ -24,7 +24,12 @@ pub fn failing_periods(downloads: &[Download]) -> Vec<Period> {
     let mut periods: Vec<Period> = Vec::new();
     let mut complete = COMPLETE_IN_A_ROW;
     for Download { began, is_complete } in downloads {
-        match periods.last_mut().filter(|_| complete < COMPLETE_IN_A_ROW) {
+        let open_period = if complete < COMPLETE_IN_A_ROW {
+            periods.last_mut()
+        } else {
+            None
+        };
+        match open_period {
             Some(period) if !is_complete || complete == 0 => period.to = began,
             None if !is_complete => periods.push(Period {
                 from: began,

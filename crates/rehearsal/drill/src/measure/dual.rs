@@ -93,7 +93,7 @@ pub fn find(
                 tenures.insert(token, leader_term);
             }
             Some(leader_term) if leader_term.node == identity.node => {
-                leader_term.last = answer.received
+                leader_term.last = answer.received;
             }
             Some(leader_term) => {
                 let overlap = answer.received.duration_since(leader_term.first);

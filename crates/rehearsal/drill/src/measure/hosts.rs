@@ -194,7 +194,7 @@ impl HostProbeLog {
         let fits = frames.len() < SPANS_MAX;
         match frames.last_mut() {
             Some(together) if seen.duration_since(together.last) <= TOGETHER => {
-                together.last = seen
+                together.last = seen;
             }
             _ if fits => frames.push(Frames {
                 first: seen,

@@ -7,6 +7,7 @@ use crate::audit::{self, Audit};
 use crate::check::Check;
 use crate::cluster_api::{ClusterStatus, DrillEvent};
 use crate::scenario::{Limits, OwnerExpectation, Scenario, ScenarioExpectations};
+use crate::statistics;
 use crate::time::whole_ms;
 use twinsite_model::{Event, NodeName, Profile, SiteName, WallTime};
 
@@ -133,27 +134,29 @@ pub fn judge_on(
             let measured = runs.iter().map(|run| measured(run, name)).collect();
             LimitReport {
                 name: name.into(),
-                median_ms: median(measured),
+                median_ms: median_if_complete(measured),
                 limit_ms: whole_ms(limit),
             }
         })
         .collect();
 
     // The medians of an aborted drill are shown but not enforced.
-    for limit in limits.iter().filter(|_| !on.aborted) {
-        match limit.median_ms {
-            Some(median) if median > limit.limit_ms => {
-                let line = format!(
-                    "{}: median {median} ms, limit {} ms",
-                    limit.name, limit.limit_ms
-                );
-                broken.note(median_means_nothing, line);
+    if !on.aborted {
+        for limit in &limits {
+            match limit.median_ms {
+                Some(median) if median > limit.limit_ms => {
+                    let line = format!(
+                        "{}: median {median} ms, limit {} ms",
+                        limit.name, limit.limit_ms
+                    );
+                    broken.note(median_means_nothing, line);
+                }
+                Some(_) => {}
+                None => broken.note(
+                    median_means_nothing,
+                    format!("{}: no measurement", limit.name),
+                ),
             }
-            Some(_) => {}
-            None => broken.note(
-                median_means_nothing,
-                format!("{}: no measurement", limit.name),
-            ),
         }
     }
 
@@ -314,10 +317,9 @@ fn measured(run: &RunReport, limit: &str) -> Option<u64> {
 }
 
 /// Returns the median (the higher of two middle values), or `None` unless every run has a value.
-fn median(values: Vec<Option<u64>>) -> Option<u64> {
-    let mut values = values.into_iter().collect::<Option<Vec<_>>>()?;
-    values.sort_unstable();
-    values.get(values.len() / 2).copied()
+fn median_if_complete(values: Vec<Option<u64>>) -> Option<u64> {
+    let values: Option<Vec<_>> = values.into_iter().collect();
+    statistics::median(values?)
 }
 
 #[cfg(test)]
@@ -327,10 +329,10 @@ mod tests {
 
     #[test]
     fn the_median_needs_every_run() {
-        assert_eq!(median(vec![Some(3), Some(1), Some(2)]), Some(2));
-        assert_eq!(median(vec![Some(1), Some(2)]), Some(2));
-        assert_eq!(median(vec![Some(1), None]), None);
-        assert_eq!(median(vec![]), None);
+        assert_eq!(median_if_complete(vec![Some(3), Some(1), Some(2)]), Some(2));
+        assert_eq!(median_if_complete(vec![Some(1), Some(2)]), Some(2));
+        assert_eq!(median_if_complete(vec![Some(1), None]), None);
+        assert_eq!(median_if_complete(vec![]), None);
     }
 
     /// Returns the verdict for runs with these gaps and machine stalls, in milliseconds. The gap

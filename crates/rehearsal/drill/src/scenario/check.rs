@@ -53,7 +53,7 @@ impl ScenarioError {
             diagnostic: Diagnostic {
                 position,
                 key: Some(key.to_owned()),
-                message,
+                ..Diagnostic::new(message)
             },
         }
     }
@@ -379,8 +379,8 @@ impl Findings<'_> {
                 );
             }
             Action::Provider(_) | Action::HealProvider if scenario.topology.provider.is_none() => {
-                let problem_of_plan = "no provider routes the address; set topology.provider, as in { api = \
-                     \"ovh\" }";
+                let problem_of_plan = "no provider routes the address; set topology.provider, \
+                     as in { api = \"ovh\" }";
                 problem(".do.provider", problem_of_plan);
             }
             Action::Wait(wait)

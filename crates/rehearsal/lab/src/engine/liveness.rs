@@ -388,7 +388,8 @@ fn outages(
         if at.duration_since(last) > than {
             found.push((Period { from: last, to: at }, owner));
         }
-        (last, owner) = (at, by.or(owner));
+        last = at;
+        owner = by.or(owner);
     }
 
     found

@@ -67,7 +67,9 @@ pub fn kill_processes_in(namespaces: &[String]) -> BTreeSet<u32> {
 
 /// Kills a process in these namespaces, unless its PID has been reused.
 fn kill(pid: u32, namespaces: &[String]) {
-    if let Some(identity) = ProcessIdentity::of(pid).filter(|_| is_in(pid, &places(namespaces))) {
+    if let Some(identity) = ProcessIdentity::of(pid)
+        && is_in(pid, &places(namespaces))
+    {
         // If the kill fails, the next scan finds the process again.
         identity.signal(Signal::KILL).ok();
     }

@@ -253,7 +253,12 @@ async fn forward_frames(
             }
             learned.insert(by, here);
             // Flood multicast frames and frames for unknown hosts.
-            learned.get(&to).copied().filter(|_| to[0] & 1 == 0)
+            let is_multicast = to[0] & 1 == 1;
+            if is_multicast {
+                None
+            } else {
+                learned.get(&to).copied()
+            }
         };
 
         let now = Instant::now();

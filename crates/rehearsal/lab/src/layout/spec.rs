@@ -161,17 +161,16 @@ impl Layout {
             peer: SocketAddr::new(node.ip, PEER_PORT),
             api: self.api(node),
             http: serves.then(|| self.own_http(node)).into_iter().collect(),
-            https: self
-                .https
-                .as_ref()
-                .filter(|_| serves)
-                .map(|_| https)
-                .into_iter()
-                .collect(),
-            provider_server: self
-                .provider
-                .filter(|_| node.kind.may_own())
-                .map(|api| server_name(api, self, node)),
+            https: if serves && self.https.is_some() {
+                vec![https]
+            } else {
+                Vec::new()
+            },
+            provider_server: if node.kind.may_own() {
+                self.provider.map(|api| server_name(api, self, node))
+            } else {
+                None
+            },
         }
     }
 }

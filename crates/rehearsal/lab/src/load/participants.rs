@@ -314,11 +314,14 @@ impl RoomConnection {
             .tunnel_message_received(self.tunnel, received);
 
         let own = heard.from.as_deref() == Some(&self.me);
-        let number = heard
-            .data
-            .as_deref()
-            .and_then(|data| data.parse::<u64>().ok())
-            .filter(|_| own);
+        let number = if own {
+            heard
+                .data
+                .as_deref()
+                .and_then(|data| data.parse::<u64>().ok())
+        } else {
+            None
+        };
 
         let mut sent = None;
         if let Some(number) = number {

@@ -130,7 +130,12 @@ impl Participant {
     }
 
     fn wrap(&self, text: &str) -> Utf8Bytes {
-        let wrapped = json!({"type": "message", "instance": self.instance.name, "from": self.peer, "data": text});
+        let wrapped = json!({
+            "type": "message",
+            "instance": self.instance.name,
+            "from": self.peer,
+            "data": text,
+        });
         Utf8Bytes::from(wrapped.to_string())
     }
 }

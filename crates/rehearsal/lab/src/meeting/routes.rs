@@ -28,8 +28,8 @@ pub(crate) const LARGE_PATH: &str = "/large";
 static LARGE_BODY: [u8; 32 * 1024] = [0; 32 * 1024];
 const SESSION_COOKIE: &str = "meeting.sid";
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const PAGE: &str = "<!doctype html><title>Meeting</title><h1>Meeting</h1><p>A sample meeting instance. Rooms \
-     are at /socket.io/?roomId=ROOM&amp;peerId=YOU over WebSocket.</p>\n";
+const PAGE: &str = "<!doctype html><title>Meeting</title><h1>Meeting</h1><p>A sample meeting \
+     instance. Rooms are at /socket.io/?roomId=ROOM&amp;peerId=YOU over WebSocket.</p>\n";
 
 pub(super) async fn answer(instance: Arc<Instance>, request: Request<Incoming>) -> Response<Body> {
     let session = Session::of(request.headers());

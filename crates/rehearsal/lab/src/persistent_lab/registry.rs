@@ -184,7 +184,9 @@ impl LabRegistry {
                 .file_name()
                 .to_str()
                 .and_then(|name| LabName::new(name).ok());
-            names.extend(name.filter(|_| entry.file_type().is_ok_and(|kind| kind.is_dir())));
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                names.extend(name);
+            }
         }
         names.into_iter().map(|name| self.read(name)).collect()
     }

@@ -95,7 +95,7 @@ pub struct Children {
     group: Pid,
     running: BTreeMap<ProcessName, RunningChild>,
     pids: PidTable,
-    /// The last exit of each process that nobody had ordered.
+    /// The last unordered exit of each process.
     unordered_exits: BTreeMap<ProcessName, ExitStatus>,
 }
 

@@ -312,7 +312,11 @@ impl Cluster {
     /// Returns the kernels of the lab hosts that may hold the floating address. Empty with a
     /// provider, because a routed address is on all hosts.
     pub fn kernels(&self) -> Result<Vec<(NodeName, HostKernel)>, LabError> {
-        let lab = self.lab.as_ref().filter(|_| self.provider.is_none());
+        if self.provider.is_some() {
+            return Ok(Vec::new());
+        }
+
+        let lab = self.lab.as_ref();
         lab.map_or(Ok(Vec::new()), |lab| {
             host_kernel::of_owners(&self.layout, lab.hosts())
         })
@@ -331,7 +335,11 @@ impl Cluster {
     /// Starts probing every host for the floating address. Returns `None` outside a lab, and with a
     /// provider, because every host would answer then.
     pub fn prober(&self) -> Result<Option<Prober>, ProcessError> {
-        let lab = self.lab.as_ref().filter(|_| self.provider.is_none());
+        if self.provider.is_some() {
+            return Ok(None);
+        }
+
+        let lab = self.lab.as_ref();
         Ok(lab.map(|lab| lab.prober(&self.layout)).transpose()?)
     }
 

@@ -239,13 +239,15 @@ impl Files {
             &authority.node(node.id, &layout.addresses_of(node))?,
         )?;
 
-        let instances = layout
-            .instances_at(&node.site)
-            .filter(|_| node.kind.votes())
-            .map(|instance| InstanceFile {
-                upstream: &instance.name,
-                announced_file: Path::new("../announced").join(instance.name.as_str()),
-            });
+        let instances = if node.kind.votes() {
+            layout.instances_at(&node.site).collect()
+        } else {
+            Vec::new()
+        };
+        let instances = instances.into_iter().map(|instance| InstanceFile {
+            upstream: &instance.name,
+            announced_file: Path::new("../announced").join(instance.name.as_str()),
+        });
 
         let file = NodeFile {
             node: &node.name,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
-use twinsite_http_server::Limits;
+use twinsite_connector::http_server::{self, Limits};
 
 /// The longest notification, in bytes.
 const BODY_MAX: usize = 64 * 1024;
@@ -88,7 +88,7 @@ impl Drop for Webhook {
 }
 
 async fn serve(listener: TcpListener, alarms: Arc<Mutex<OpenAlarms>>) {
-    twinsite_http_server::serve(listener, LIMITS, move |request| {
+    http_server::serve(listener, LIMITS, move |request| {
         receive(request, Arc::clone(&alarms))
     })
     .await;

@@ -22,16 +22,22 @@ fn shown(chat: &str, body: &str) -> Option<String> {
         "discord" => within("content", 2_000),
         // A Matrix event has at most 65,536 bytes.
         "matrix" => {
-            within("html", 30_000).filter(|_| body.len() < 65_536 && json["text"].is_string())
+            if body.len() < 65_536 && json["text"].is_string() {
+                within("html", 30_000)
+            } else {
+                None
+            }
         }
         _ => {
             let attachment = &json["attachments"][0];
             let is_card = json["type"] == "message"
                 && attachment["contentType"] == "application/vnd.microsoft.card.adaptive"
                 && attachment["content"]["type"] == "AdaptiveCard";
-            let blocks = attachment["content"]["body"]
-                .as_array()
-                .filter(|_| is_card && body.len() <= 28_000)?;
+            if !is_card || body.len() > 28_000 {
+                return None;
+            }
+
+            let blocks = attachment["content"]["body"].as_array()?;
             blocks
                 .iter()
                 .map(|block| Some(format!("{}\n", block["inlines"][0]["text"].as_str()?)))

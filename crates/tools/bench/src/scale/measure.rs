@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::statistics;
 use twinsite_model::RoomKey;
 
 /// Time over which the idle cluster is measured.
@@ -133,8 +134,9 @@ pub(super) async fn measure(
         )));
     }
 
-    let killed =
-        |time: fn(&Takeover) -> Duration| median(takeovers[..ROUNDS].iter().map(time).collect());
+    let killed = |time: fn(&Takeover) -> Duration| {
+        median_millis(takeovers[..ROUNDS].iter().map(time).collect())
+    };
     let spread = |it: &Takeover| it.all.saturating_sub(it.first);
     let has_spread = rig.spec.floating_ips.len() > 1;
 
@@ -149,16 +151,15 @@ pub(super) async fn measure(
     Ok(ScaleRow {
         series,
         size,
-        apply_ms: Some(median(applied)),
+        apply_ms: Some(median_millis(applied)),
         decide_ms: Some(killed(|takeover| takeover.decided)),
         killed_ms: killed(|takeover| takeover.all),
         spread_ms: has_spread.then(|| killed(spread)),
-        spread_max_ms: takeovers
-            .iter()
-            .map(spread)
-            .max()
-            .filter(|_| has_spread)
-            .map(millis),
+        spread_max_ms: if has_spread {
+            takeovers.iter().map(spread).max().map(millis)
+        } else {
+            None
+        },
         frozen_ms: Some(millis(takeovers[ROUNDS].all)),
         start_ms: millis(start),
         cpu_percent: busiest.unwrap_or_default().as_secs_f64() / seconds * 100.0,
@@ -172,9 +173,8 @@ pub(super) fn millis(time: Duration) -> f64 {
 }
 
 /// Returns the median in milliseconds.
-fn median(mut times: Vec<Duration>) -> f64 {
-    times.sort_unstable();
-    millis(times[times.len() / 2])
+fn median_millis(times: Vec<Duration>) -> f64 {
+    statistics::median(times).map_or(f64::NAN, millis)
 }
 
 async fn open_sockets(rig: &Rig, count: usize) -> Result<Vec<TcpStream>, BenchError> {

@@ -92,7 +92,7 @@ impl SoakFault {
             Self::UpstreamKilled => {
                 rig.cluster
                     .kill(&ProcessName::Instance(instance.clone()))
-                    .await?
+                    .await?;
             }
             Self::UpstreamErrors => rig.cluster.set_answers(instance, ResponseMode::Errors)?,
             Self::RedisKilled => rig.cluster.kill(&ProcessName::Redis).await?,

@@ -28,20 +28,16 @@ impl SimulationRun {
                 ..plan.clone()
             }
             .without_random_failures();
-            (
-                plan.managed,
-                plan.rooms.redis,
-                plan.drift_ppm,
-                plan.snapshot_after,
-            ) = (None, false, 0, 1_000);
-            (
-                plan.network_conditions.delay_min,
-                plan.network_conditions.delay_max,
-            ) = (5 * MS, 6 * MS);
+            plan.managed = None;
+            plan.rooms.redis = false;
+            plan.drift_ppm = 0;
+            plan.snapshot_after = 1_000;
+            plan.network_conditions.delay_min = 5 * MS;
+            plan.network_conditions.delay_max = 6 * MS;
 
             // A measurement opens its own rooms.
-            (plan.rooms.visit_every, plan.rooms.keep_interval) =
-                (Duration::from_hours(24 * 365), Duration::from_secs(5));
+            plan.rooms.visit_every = Duration::from_hours(24 * 365);
+            plan.rooms.keep_interval = Duration::from_secs(5);
         });
         cluster.watches = Watches::without_records();
         cluster.found();
@@ -61,7 +57,7 @@ impl SimulationRun {
         } = self;
 
         executor.run_until(Executor::now() + time, |_| {
-            addresses.check(nodes, Executor::now(), trace, oracle)
+            addresses.check(nodes, Executor::now(), trace, oracle);
         });
         files.take_written();
         oracle

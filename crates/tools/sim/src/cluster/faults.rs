@@ -16,6 +16,7 @@ use super::world::disk::SimDisk;
 use super::world::node::Node;
 use super::world::operators::operate;
 use crate::clock::{MS, TrueTime, nanos};
+use crate::random::random_subset;
 use crate::runtime::{Executor, spawn};
 use kinds::ClusterFault;
 use obstacles::Obstacle;
@@ -74,7 +75,7 @@ impl SimulationRun {
             ClusterFault::Drift => {
                 let rate = self.plan.rate(&mut self.random);
                 Executor::change_clock(self.nodes[node].machine, |clock, now| {
-                    clock.set_rate(now, rate)
+                    clock.set_rate(now, rate);
                 });
             }
             ClusterFault::WallClock => {
@@ -84,7 +85,7 @@ impl SimulationRun {
                     self.random.i64(-3_600_000..=3_600_000)
                 };
                 Executor::change_clock(self.nodes[node].machine, |clock, _| {
-                    clock.set_wall_error(error)
+                    clock.set_wall_error(error);
                 });
             }
             ClusterFault::OneWayCut => {
@@ -104,7 +105,7 @@ impl SimulationRun {
             }
             ClusterFault::Split | ClusterFault::Bridge => {
                 let part: Vec<_> = self.nodes.iter().map(|node| node.id).collect();
-                let part: Vec<_> = part.into_iter().filter(|_| self.random.bool()).collect();
+                let part = random_subset(part, || self.random.bool());
                 self.split(&part, (which == ClusterFault::Bridge).then_some(id));
             }
             ClusterFault::Ring => self.ring(),
@@ -370,7 +371,7 @@ impl SimulationRun {
             closes: false,
         };
         drop(spawn(process, async move {
-            drop(operate(&controller, OperatorAction::Move(request)).await)
+            drop(operate(&controller, OperatorAction::Move(request)).await);
         }));
         spec.site(site)
             .map(|site| self.nodes_of(site))

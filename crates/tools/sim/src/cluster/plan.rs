@@ -13,6 +13,7 @@ use super::world::net::NetworkConditions;
 use super::world::paths::HostProbes;
 use super::world::provider::ProviderBehaviour;
 use crate::clock::{TrueTime, nanos};
+use crate::random::random_subset;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -125,8 +126,8 @@ impl Plan {
         // seed.
         let mut apart = fastrand::Rng::with_seed(!random.get_seed());
         let few = random.u32(1..=3);
-        let fault_kinds = ALL.into_iter().filter(|_| random.u32(..4) < few);
-        let mut fault_kinds: Vec<_> = fault_kinds.collect();
+        let mut fault_kinds = random_subset(ALL, || random.u32(..4) < few);
+
         let rooms = RoomsPlan {
             redis: random.bool(),
             settle: Duration::from_millis(random.u64(500..=5_000)),
@@ -165,11 +166,8 @@ impl Plan {
             )
         };
 
-        if let Some(call) = spec
-            .timing
-            .provider_call
-            .as_mut()
-            .filter(|_| spec.profile == Profile::Wan)
+        if spec.profile == Profile::Wan
+            && let Some(call) = spec.timing.provider_call.as_mut()
         {
             // The time of a call includes its confirmation by a quorum, which takes a follower up
             // to three round trips.
@@ -183,9 +181,7 @@ impl Plan {
         });
         if managed.is_some() {
             specify(&mut spec);
-            let several = ManagedRedisFault::ALL
-                .into_iter()
-                .filter(|_| fault_random.bool());
+            let several = random_subset(ManagedRedisFault::ALL, || fault_random.bool()).into_iter();
             fault_kinds.extend(several.map(ClusterFault::Managed));
         }
 
@@ -276,8 +272,9 @@ impl Plan {
             doubled: 0,
         };
 
-        (self.behaviour, self.operator_requests, self.format) =
-            (ProviderBehaviour::CALM, 0, Format::NEWEST);
+        self.behaviour = ProviderBehaviour::CALM;
+        self.operator_requests = 0;
+        self.format = Format::NEWEST;
         self.older_reporters = 0;
         self
     }
@@ -395,8 +392,9 @@ impl Plan {
                 ClusterFault::SiteIsolation,
                 ClusterFault::MovedByHand,
             ];
-            (plan.lasting, plan.every, plan.behaviour.restless) =
-                (None, Duration::from_millis(400), 6);
+            plan.lasting = None;
+            plan.every = Duration::from_millis(400);
+            plan.behaviour.restless = 6;
         }
 
         match mistake {
@@ -700,12 +698,8 @@ impl RedisImpairment {
             return;
         }
 
-        plan.fault_kinds.extend(
-            Self::OF_SERVICE
-                .into_iter()
-                .filter(|_| random.u32(..3) == 0)
-                .map(Self::fault),
-        );
+        let chosen = random_subset(Self::OF_SERVICE, || random.u32(..3) == 0);
+        plan.fault_kinds.extend(chosen.into_iter().map(Self::fault));
         if plan.lasting.is_some() && random.bool() {
             Self::OF_SERVICE[random.usize(..Self::OF_SERVICE.len())].make_lasting(plan);
         }
@@ -724,7 +718,8 @@ impl RedisImpairment {
     /// Makes this the plan's only fault. Drills are disabled, because the primary would follow
     /// their moves.
     pub(super) const fn make_lasting(self, plan: &mut Plan) {
-        (plan.lasting, plan.drills) = (Some(self.fault()), 0);
+        plan.lasting = Some(self.fault());
+        plan.drills = 0;
     }
 }
 
@@ -739,12 +734,9 @@ impl PartialFailure {
             HostProbes::OnlyTarget,
         ][random.usize(..4)];
         if random.u32(..3) == 0 {
-            plan.fault_kinds.extend(
-                PARTIAL_FAILURES
-                    .into_iter()
-                    .filter(|_| random.u32(..4) == 0)
-                    .map(ClusterFault::Partial),
-            );
+            let chosen = random_subset(PARTIAL_FAILURES, || random.u32(..4) == 0);
+            plan.fault_kinds
+                .extend(chosen.into_iter().map(ClusterFault::Partial));
         }
 
         if plan.lasting.is_none() && random.u32(..5) == 0 {

@@ -126,7 +126,11 @@ impl Server {
         }
 
         let kept = self.data.token.map(|(token, _)| token);
-        let created = created.filter(|_| matches!(answer, Answer::New(_)));
+        let created = if matches!(answer, Answer::New(_)) {
+            created
+        } else {
+            None
+        };
         self.note(StoreEvent::Accepted {
             by,
             token: call.token,
@@ -160,7 +164,8 @@ impl Server {
     fn end(&mut self, down_for: TrueTime) {
         self.incarnation += 1;
         self.down_until = Executor::now() + down_for;
-        (self.hangs_until, self.refuses) = (0, None);
+        self.hangs_until = 0;
+        self.refuses = None;
     }
 }
 
@@ -293,7 +298,9 @@ impl Redis {
     /// Clears all faults.
     pub(super) fn heal(&self) {
         let mut server = self.server();
-        (server.down_until, server.hangs_until, server.refuses) = (0, 0, None);
+        server.down_until = 0;
+        server.hangs_until = 0;
+        server.refuses = None;
     }
 
     /// Draws the delay of a message to or from the server; `None` if it is lost.
@@ -360,7 +367,8 @@ impl Redis {
                     return;
                 }
                 SimRuntime::sleep(again).await;
-                (begun, again) = (Executor::now(), again * 2);
+                begun = Executor::now();
+                again *= 2;
             };
             let arrives = begun + nanos(way);
             SimRuntime::sleep(Duration::from_nanos(

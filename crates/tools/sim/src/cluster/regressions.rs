@@ -104,7 +104,7 @@ fn the_reported_loss_holds_in_a_slow_network() {
         let (leader, _, process) = cluster.some_leader().unwrap();
         let witness = cluster.nodes[2].id;
         drop(spawn(process, async move {
-            leader.transfer_leadership(witness).await.unwrap()
+            leader.transfer_leadership(witness).await.unwrap();
         }));
         let (_, primary, replica) = cluster.wait_for_pair().unwrap();
         for node in &cluster.nodes {
@@ -144,10 +144,8 @@ fn the_reported_loss_holds_in_a_slow_network() {
 fn a_running_cluster_changes_its_profile_in_both_directions() {
     let mut plan = Plan::fixed(&[1, 2, 3, 4, 5]);
     Arc::make_mut(&mut plan.spec).profile = Profile::Wan;
-    (
-        plan.network_conditions.delay_min,
-        plan.network_conditions.delay_max,
-    ) = (5 * MS, 6 * MS);
+    plan.network_conditions.delay_min = 5 * MS;
+    plan.network_conditions.delay_max = 6 * MS;
 
     check(plan, |cluster| {
         let owner = cluster.wait_for_service(20_000 * MS);
@@ -184,10 +182,8 @@ fn a_running_cluster_changes_its_profile_in_both_directions() {
 fn a_profile_for_a_shorter_distance_can_be_undone() {
     let mut plan = Plan::fixed(&[1, 3, 5]);
     Arc::make_mut(&mut plan.spec).profile = Profile::Wan;
-    (
-        plan.network_conditions.delay_min,
-        plan.network_conditions.delay_max,
-    ) = (60 * MS, 61 * MS);
+    plan.network_conditions.delay_min = 60 * MS;
+    plan.network_conditions.delay_max = 61 * MS;
 
     check(plan, |cluster| {
         cluster.wait_for_service(30_000 * MS);
@@ -375,11 +371,9 @@ fn only_the_sites_of_a_routed_address_carry_it() {
     let mut plan = Plan::fixed(&[1, 3, 5]);
     let spec = Arc::make_mut(&mut plan.spec);
     let ip = &mut spec.floating_ips[0];
-    (ip.provider, ip.address, ip.sites) = (
-        ProviderKind::Ovh,
-        [203, 0, 113, 10].into(),
-        vec!["gra".parse().unwrap()],
-    );
+    ip.provider = ProviderKind::Ovh;
+    ip.address = [203, 0, 113, 10].into();
+    ip.sites = vec!["gra".parse().unwrap()];
 
     let ip = ip.name.clone();
     spec.nodes
@@ -409,7 +403,7 @@ fn only_the_sites_of_a_routed_address_carry_it() {
         });
         let (_, controller, process) = cluster.some_leader().unwrap();
         drop(spawn(process, async move {
-            drop(operate(&controller, change).await)
+            drop(operate(&controller, change).await);
         }));
         cluster.provider.slow_down(Duration::from_secs(3));
         cluster.wait_for("the new route", 10_000 * MS, |cluster| {

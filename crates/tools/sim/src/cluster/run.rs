@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use tokio::runtime::RngSeed;
 use tokio::task::unconstrained;
-use twinsite_model::DisabledRules;
+use twinsite_model::DisabledRule;
 
 impl Run {
     /// Returns the default run of a seed.
@@ -43,7 +43,7 @@ impl Run {
     }
 
     pub fn execute(&self) -> SeedReport {
-        DisabledRules::set_for_thread(if let Some(SeededBug::Rule(fault)) = self.mistake {
+        DisabledRule::set_for_thread(if let Some(SeededBug::Rule(fault)) = self.mistake {
             Some(fault)
         } else {
             None

@@ -234,7 +234,9 @@ impl SimulationRun {
             }
         }
 
-        if let Some(wrong) = wrong.filter(|_| self.oracle.has_no_violation()) {
+        if self.oracle.has_no_violation()
+            && let Some(wrong) = wrong
+        {
             let detail = format!("did not converge in time: {wrong};{}", self.describe());
             self.oracle.report(Rule::Recovers, Executor::now(), detail);
         }
@@ -272,26 +274,27 @@ impl SimulationRun {
 
     /// Lets a leader that runs an older program begin a change of the voters, and not finish it.
     fn leave_joint_configuration(&mut self) {
-        let Some((raft, _, process)) = self
-            .some_leader()
-            .filter(|_| self.plan.format < Format::NEWEST)
-        else {
+        let Some((raft, _, process)) = self.some_leader() else {
             return;
         };
+        if self.plan.format >= Format::NEWEST {
+            return;
+        }
 
         let voter = raft
             .status()
             .borrow()
             .voters()
             .find(|voter| *voter != raft.node());
-        let Some(voter) =
-            voter.filter(|_| self.replacement.is_none() && self.disaster.lost.is_empty())
-        else {
+        if self.replacement.is_some() || !self.disaster.lost.is_empty() {
+            return;
+        }
+        let Some(voter) = voter else {
             return;
         };
 
         drop(spawn(process, async move {
-            drop(raft.begin_joint_promotion(voter).await)
+            drop(raft.begin_joint_promotion(voter).await);
         }));
         self.advance(self.plan.network_conditions.delay_min);
     }
@@ -640,7 +643,7 @@ impl SimulationRun {
             .flatten();
         let recorded = &self.oracle.recorded;
         let is_late = !recorded.contains(&id) && 2 * recorded.len() > self.nodes.len();
-        if let Some(RaftStopReason::Undecodable { why, .. }) = stopped.filter(|_| !is_late) {
+        if !is_late && let Some(RaftStopReason::Undecodable { why, .. }) = stopped {
             self.oracle
                 .report(Rule::Readable, Executor::now(), format!("{id}: {why}"));
         }

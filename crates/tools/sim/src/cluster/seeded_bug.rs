@@ -1,6 +1,6 @@
 //! Deliberate bugs, which show whether the checks work.
 
-use twinsite_model::{DisabledRule, DisabledRules};
+use twinsite_model::DisabledRule;
 
 /// A deliberate bug that shows whether the checks detect it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,10 +125,11 @@ impl SeededBug {
             Self::KeptSocketNotBound,
         ];
 
-        let rules = DisabledRule::ALL
-            .into_iter()
-            .filter(|_| DisabledRules::AVAILABLE)
-            .map(Self::Rule);
+        if !DisabledRule::AVAILABLE {
+            return own.into();
+        }
+
+        let rules = DisabledRule::ALL.into_iter().map(Self::Rule);
         own.into_iter().chain(rules).collect()
     }
 }

@@ -307,7 +307,7 @@ mod tests {
     fn the_first_half_hour_has_every_kind_of_event() {
         let mut samples = Vec::new();
         simulate_year(Duration::from_mins(30), |sample| {
-            samples.push(sample.clone())
+            samples.push(sample.clone());
         })
         .unwrap();
         let [first, _, last] = &samples[..] else {

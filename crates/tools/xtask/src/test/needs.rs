@@ -1,4 +1,4 @@
-//! What each test needs besides Rust. A test whose tool is missing here is skipped, which fails
+//! The tools that each test needs. A test whose tool is missing here is skipped, which fails
 //! under `CI`.
 
 use crate::prerequisites::Need::{

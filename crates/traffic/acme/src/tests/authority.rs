@@ -20,7 +20,11 @@ use tokio_rustls::TlsAcceptor;
 pub(super) fn problem(status: u16, kind: &str, detail: &str) -> (u16, Value) {
     (
         status,
-        json!({ "type": format!("urn:ietf:params:acme:error:{kind}"), "detail": detail, "status": status }),
+        json!({
+            "type": format!("urn:ietf:params:acme:error:{kind}"),
+            "detail": detail,
+            "status": status,
+        }),
     )
 }
 
@@ -53,19 +57,33 @@ impl MockState {
             path.ends_with("/challenge") || (self.is_triggered && !path.ends_with("/new-order"));
         let (base, resource) = path.rsplit_once('/').unwrap();
         let url = |resource| format!("{origin}{base}/{resource}");
+        let error = if self.is_triggered {
+            self.challenge_error.as_ref()
+        } else {
+            None
+        };
         let challenge = json!({
             "type": "http-01", "url": url("challenge"), "token": "token",
             "status": if self.is_triggered { "processing" } else { "pending" },
-            "error": self.challenge_error.as_ref().filter(|_| self.is_triggered),
+            "error": error,
         });
 
         let body = match resource {
             "directory" => {
-                json!({ "newNonce": url("nonce"), "newAccount": url("new-account"), "newOrder": url("new-order"), "keyChange": url("key-change") })
+                json!({
+                    "newNonce": url("nonce"),
+                    "newAccount": url("new-account"),
+                    "newOrder": url("new-order"),
+                    "keyChange": url("key-change"),
+                })
             }
             "nonce" | "new-account" | "account" | "key-change" => json!({ "status": "valid" }),
             "new-order" | "order" => {
-                json!({ "status": "pending", "authorizations": [url("authorization")], "finalize": url("finalize") })
+                json!({
+                    "status": "pending",
+                    "authorizations": [url("authorization")],
+                    "finalize": url("finalize"),
+                })
             }
             "authorization" => {
                 self.deactivations += usize::from(payload["status"] == "deactivated");

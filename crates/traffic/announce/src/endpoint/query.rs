@@ -43,7 +43,7 @@ impl AnnounceQuery {
         for (key, value) in form_urlencoded::parse(query.as_bytes()) {
             match &*key {
                 "upstream" => {
-                    upstream = Some(UpstreamName::new(&*value).map_err(|_| QueryError::Name)?)
+                    upstream = Some(UpstreamName::new(&*value).map_err(|_| QueryError::Name)?);
                 }
                 "after" => after = Some(value.into_owned()).filter(|after| !after.is_empty()),
                 "wait" => {
@@ -56,7 +56,7 @@ impl AnnounceQuery {
                     let is_any = value.is_empty()
                         || is_host_name(&value)
                         || value.parse::<std::net::IpAddr>().is_ok();
-                    announces = Some(value.into_owned()).filter(|_| is_any);
+                    announces = is_any.then(|| value.into_owned());
                     announces.as_ref().ok_or(QueryError::Announces)?;
                 }
                 _ => {} // a parameter of a later version

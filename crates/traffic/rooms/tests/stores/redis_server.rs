@@ -202,7 +202,8 @@ fn log(folder: &Path) -> String {
 pub(crate) fn config(url: &str, ca_file: Option<&Path>) -> RedisConfig {
     let mut config =
         RedisConfig::new(ClusterName::new("meet").unwrap(), NodeId(1), url, ca_file).unwrap();
-    (config.response_timeout, config.settle) = (3 * TIMEOUT, 3 * TIMEOUT);
+    config.response_timeout = 3 * TIMEOUT;
+    config.settle = 3 * TIMEOUT;
     config.beat_interval = Duration::from_millis(100);
     config.backoff_max = Duration::from_millis(200);
     config

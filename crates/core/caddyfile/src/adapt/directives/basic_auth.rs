@@ -12,7 +12,7 @@ pub(crate) fn read(
     arguments: &[Word],
     notes: &mut Diagnostics,
 ) -> Option<BasicAuthSpec> {
-    let Some(lines) = directive.block.as_ref().filter(|_| arguments.len() <= 2) else {
+    let (Some(lines), 0..=2) = (&directive.block, arguments.len()) else {
         return line::usage_error(directive, "basic_auth { USER HASH }", notes);
     };
     if let Some(other) = arguments

@@ -16,8 +16,8 @@ use twinsite_model::spec::{ErrorPageSpec, StatusPattern, Template};
 const ERRORS: Range<u16> = 400..600;
 const STATUS: [&str; 2] = ["{err.status_code}", "{http.error.status_code}"];
 const REASON: [&str; 2] = ["{err.status_text}", "{http.error.status_text}"];
-const MATCHER_REMEDY: &str = "select by status, as in `handle_errors 404 5xx {`, or `@name expression {err.status_code} \
-     in [502, 503]`";
+const MATCHER_REMEDY: &str = "select by status, as in `handle_errors 404 5xx {`, or `@name \
+     expression {err.status_code} in [502, 503]`";
 
 type Statuses = BTreeSet<u16>;
 
@@ -228,7 +228,7 @@ impl Draft {
         match (one.name.text.as_str(), arguments) {
             ("root", [root]) => self.root = files::root(root, notes)?,
             ("rewrite", [path]) => {
-                self.path = Some(template::literal(&with_page_variables(path), notes)?)
+                self.path = Some(template::literal(&with_page_variables(path), notes)?);
             }
             ("header", _) => {
                 let changes = HeaderChanges::read(
@@ -262,7 +262,8 @@ impl Draft {
                     "Location".to_owned().try_into().ok()?,
                     fixed(&redirect.to, place, notes)?,
                 );
-                (self.page.status, self.is_complete) = (Some(redirect.status), true);
+                self.page.status = Some(redirect.status);
+                self.is_complete = true;
             }
             ("respond", _) => {
                 let arguments = match arguments {
@@ -275,7 +276,8 @@ impl Draft {
                     .last()
                     .and_then(|word| word.text.parse().ok())
                     .filter(|it| *it == respond.status);
-                (self.page.body, self.is_complete) = (fixed(&respond.body, place, notes)?, true);
+                self.page.body = fixed(&respond.body, place, notes)?;
+                self.is_complete = true;
             }
             ("file_server", []) => self.serve_file(one, notes)?,
             (name, _) => {
@@ -297,7 +299,7 @@ impl Draft {
         for one in server.block.iter().flatten() {
             match one.name.text.as_str() {
                 "root" => {
-                    self.root = files::root(line::one(one, "root /DIRECTORY", notes)?, notes)?
+                    self.root = files::root(line::one(one, "root /DIRECTORY", notes)?, notes)?;
                 }
                 "status" => {
                     self.page.status = Some(

@@ -161,28 +161,31 @@ impl HeaderChanges {
         notes: &mut Diagnostics,
     ) {
         let mut is_lost = false;
-        for (_, what) in self.list.iter_mut().filter(|_| !self.is_deferred) {
-            let (HeaderOp::Add(value) | HeaderOp::Set(value) | HeaderOp::Replace(_, value)) = what
-            else {
-                continue;
-            };
+        if !self.is_deferred {
+            for (_, what) in &mut self.list {
+                let (HeaderOp::Add(value) | HeaderOp::Set(value) | HeaderOp::Replace(_, value)) =
+                    what
+                else {
+                    continue;
+                };
 
-            value.change_variables(|variable| match variable {
-                Variable::Uri if is_first => *variable = Variable::OriginalUri,
-                Variable::Path if is_first => *variable = Variable::OriginalPath,
-                Variable::Query if is_first => *variable = Variable::OriginalQuery,
-                Variable::Uri | Variable::Path => is_lost = true,
-                Variable::Query | Variable::Parameter(_) => {
-                    is_lost |= rewrite::changes_query(rewrite)
-                }
-                _ => {}
-            });
+                value.change_variables(|variable| match variable {
+                    Variable::Uri if is_first => *variable = Variable::OriginalUri,
+                    Variable::Path if is_first => *variable = Variable::OriginalPath,
+                    Variable::Query if is_first => *variable = Variable::OriginalQuery,
+                    Variable::Uri | Variable::Path => is_lost = true,
+                    Variable::Query | Variable::Parameter(_) => {
+                        is_lost |= rewrite::changes_query(rewrite);
+                    }
+                    _ => {}
+                });
+            }
         }
 
         if is_lost {
             let what = "a later rewrite changes the value of a placeholder in this header";
-            let remedy = "use `{http.request.orig_uri}`, or set the header after the last rewrite, in a \
-                 `route` block";
+            let remedy = "use `{http.request.orig_uri}`, or set the header after the last \
+                 rewrite, in a `route` block";
             notes.error::<()>(&self.place, what, remedy);
         }
     }
@@ -276,9 +279,9 @@ impl HeaderChanges {
                 "`{name}` is set on answers here, which only shows clients their own data; it \
                  was omitted"
             );
-            let remedy = "remove it, or write `header_up` in `reverse_proxy` if it was meant for the \
-                 upstream; twinsite sends X-Forwarded-For, -Proto, -Host, -Port and X-Real-IP to \
-                 upstreams automatically";
+            let remedy = "remove it, or write `header_up` in `reverse_proxy` if it was meant \
+                 for the upstream; twinsite sends X-Forwarded-For, -Proto, -Host, -Port and \
+                 X-Real-IP to upstreams automatically";
             notes.warn(&field.place, what, remedy);
             return None;
         }

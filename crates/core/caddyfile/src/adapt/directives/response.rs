@@ -117,7 +117,9 @@ pub(crate) fn respond(
     )?;
 
     // RFC 9110 sections 15.3.5, 15.3.6 and 15.4.5.
-    if let (204 | 205 | 304, Some(body)) = (status, body.filter(|_| !text.parts().is_empty())) {
+    if !text.parts().is_empty()
+        && let (204 | 205 | 304, Some(body)) = (status, body)
+    {
         return notes.error(
             &body.place,
             format!("an answer of status {status} has no body"),
@@ -215,8 +217,8 @@ pub(crate) fn request_body(
     let mut max = 0;
     for one in lines {
         if one.name.text != "max_size" {
-            let remedy = "remove it; only `max_size` is supported, and a route's `body_idle_timeout` \
-                 ends a stalled body";
+            let remedy = "remove it; only `max_size` is supported, and a route's \
+                 `body_idle_timeout` ends a stalled body";
             return line::unknown("option", &one.name, remedy, notes);
         }
         let size = line::one(one, "max_size 10MB", notes)?;

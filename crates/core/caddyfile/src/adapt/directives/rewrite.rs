@@ -29,7 +29,9 @@ pub(crate) fn rewrite(
     let file = conditions
         .flat_map(|condition| &condition.tables)
         .find_map(|table| table.file.clone());
-    if let Some(file) = file.filter(|_| FOUND_FILE.contains(&to.text.as_str())) {
+    if FOUND_FILE.contains(&to.text.as_str())
+        && let Some(file) = file
+    {
         return Some(RewriteSpec {
             root: Some(file.root),
             try_files: file.try_files,
@@ -60,7 +62,7 @@ pub(crate) fn uri(
             return strip_prefix(&format!("/{}", text.trim_start_matches('/')), prefix, notes);
         }
         ("strip_suffix", [suffix]) => {
-            rewrite.strip_suffix = Some(template::literal(suffix, notes)?)
+            rewrite.strip_suffix = Some(template::literal(suffix, notes)?);
         }
         ("replace", [find, replace, limit @ ..]) if limit.len() <= 1 => {
             rewrite.find = Some(template::literal(find, notes)?);
@@ -148,10 +150,12 @@ pub(crate) fn before_rewrites(
     }
 
     let mut kept = wanted;
-    let mut changed = Condition::default();
-    changed.paths = std::mem::take(&mut kept.paths);
-    changed.excluded = std::mem::take(&mut kept.excluded);
-    changed.tables = std::mem::take(&mut kept.tables);
+    let mut changed = Condition {
+        paths: std::mem::take(&mut kept.paths),
+        excluded: std::mem::take(&mut kept.excluded),
+        tables: std::mem::take(&mut kept.tables),
+        ..Condition::default()
+    };
     if rewrites.iter().any(changes_query) {
         changed.query = std::mem::take(&mut kept.query);
     }

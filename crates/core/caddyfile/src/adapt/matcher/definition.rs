@@ -102,9 +102,9 @@ impl ParsedMatcher {
             "path" | "host" | "method" | "header" | "query" | "protocol" | "path_regexp"
             | "header_regexp" | "remote_ip" | "client_ip" => {}
             _ => {
-                let remedy = "say the same with path, path_regexp, host, method, header, header_regexp, \
-                     query, protocol, remote_ip, client_ip, file and not; for alternatives, \
-                     repeat the directive";
+                let remedy = "say the same with path, path_regexp, host, method, header, \
+                     header_regexp, query, protocol, remote_ip, client_ip, file and not; for \
+                     alternatives, repeat the directive";
                 return line::unknown("matcher", kind, remedy, notes);
             }
         }
@@ -179,8 +179,8 @@ impl ParsedMatcher {
             _ => None,
         };
         if let Some(problem) = problem {
-            let remedy = "write it as in `/health`, `/static/*`, `*.js` or `/rooms/*/files`, or use \
-                 `path_regexp`";
+            let remedy = "write it as in `/health`, `/static/*`, `*.js` or `/rooms/*/files`, or \
+                 use `path_regexp`";
             return notes.error(
                 &value.place,
                 format!("`{}`: {problem}", shown(text)),
@@ -196,7 +196,7 @@ impl ParsedMatcher {
         let mut table = MatchSpec::default();
         match (kind.text.as_str(), values) {
             ("path_regexp", [regex] | [_, regex]) => {
-                table.path_regex = Some(line::regex(regex, notes)?)
+                table.path_regex = Some(line::regex(regex, notes)?);
             }
             ("header_regexp", [field, regex] | [_, field, regex]) => {
                 table
@@ -220,8 +220,8 @@ impl ParsedMatcher {
     fn addresses(&mut self, kind: &Word, values: &[Word], notes: &mut Diagnostics) {
         match values {
             [first, words @ ..] if first.text == "forwarded" && !words.is_empty() => {
-                let what = "Caddy believes any `X-Forwarded-For` here; twinsite believes only trusted \
-                     proxies";
+                let what = "Caddy believes any `X-Forwarded-For` here; twinsite believes only \
+                     trusted proxies";
                 notes.warn(
                     &first.place,
                     what,
@@ -230,7 +230,7 @@ impl ParsedMatcher {
                 ranges::add(words, &mut self.addresses.client_ips, notes);
             }
             _ if kind.text == "client_ip" => {
-                ranges::add(values, &mut self.addresses.client_ips, notes)
+                ranges::add(values, &mut self.addresses.client_ips, notes);
             }
             _ => ranges::add(values, &mut self.addresses.remote_ips, notes),
         }
@@ -406,7 +406,11 @@ impl ParsedMatcher {
             })?;
         }
 
-        let only_path = self.paths.pop().filter(|_| self.paths.is_empty());
+        let only_path = if self.paths.len() == 1 {
+            self.paths.pop()
+        } else {
+            None
+        };
         (all.len() <= ALTERNATIVES_MAX).then_some(Matcher {
             alternatives: all,
             only_path,

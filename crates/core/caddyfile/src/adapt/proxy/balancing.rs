@@ -99,8 +99,8 @@ fn plain(name: &Word, options: &[Word], notes: &mut Diagnostics) -> Option<Balan
             Balance::RoundRobin
         }
         _ => {
-            let remedy = "use ip_hash, round_robin, weighted_round_robin, least_conn, first, cookie, \
-                 header, query or uri_hash";
+            let remedy = "use ip_hash, round_robin, weighted_round_robin, least_conn, first, \
+                 cookie, header, query or uri_hash";
             return line::unknown("policy", name, remedy, notes);
         }
     };

@@ -119,8 +119,8 @@ impl Health {
     /// Merges the settings of one `reverse_proxy`. Earlier values win.
     pub(crate) fn add(&mut self, parsed: ParsedHealth, notes: &mut Diagnostics) {
         if let (Some((_, place)), None) = (&parsed.eject_after, &parsed.eject_for) {
-            let what = "without `fail_duration` Caddy counts no failures; twinsite counts them, and \
-                 ejects an upstream for 5s";
+            let what = "without `fail_duration` Caddy counts no failures; twinsite counts them, \
+                 and ejects an upstream for 5s";
             notes.warn(place, what, "write `fail_duration`, or remove `max_fails`");
         }
 

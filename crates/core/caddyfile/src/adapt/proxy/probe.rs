@@ -105,7 +105,9 @@ pub(crate) fn hoist(upstreams: &mut [UpstreamSpec], health: &mut HealthSpec) {
         upstream.health = ProbeOverrides::default();
     }
     health.probe = common.probe.unwrap_or_default();
-    (health.host, health.port, health.status) = (common.host, common.port, common.status);
+    health.host = common.host;
+    health.port = common.port;
+    health.status = common.status;
     if let Some(path) = common.path {
         health.path = path;
     }
@@ -154,7 +156,7 @@ fn status(line: &Directive, notes: &mut Diagnostics) -> Option<Vec<u16>> {
 }
 
 fn host(line: &Directive, notes: &mut Diagnostics) -> Option<String> {
-    let Some(headers) = line.block.as_ref().filter(|_| line.arguments.is_empty()) else {
+    let (Some(headers), []) = (&line.block, &line.arguments[..]) else {
         return line::usage_error(line, "health_headers { Host NAME }", notes);
     };
 

@@ -97,7 +97,8 @@ pub(crate) fn keep_together_on_whole_sites(
         let is_by_address =
             spec.balance == Balance::IpHash && spec.hash_key.is_none() && spec.sticky.is_none();
         if is_by_address && !adapt_options.keep_ip_hash {
-            (spec.room_query, spec.sticky) = (Some(ROOM.to_owned()), Some(Sticky::Websocket));
+            spec.room_query = Some(ROOM.to_owned());
+            spec.sticky = Some(Sticky::Websocket);
             let what = format!(
                 "{SPLITS_ROOMS}; this route takes `{SOCKET_IO}` too, so it got `room_query = \
                  \"{ROOM}\"` and `sticky = \"websocket\"`"
@@ -183,7 +184,8 @@ pub(crate) fn keep_logins_with_rooms(routes: &mut [Route]) {
                 && spec.hosts == hosts
                 && spec.upstreams == upstreams
             {
-                (spec.room_query, spec.sticky) = (Some(ROOM.to_owned()), Some(Sticky::Websocket));
+                spec.room_query = Some(ROOM.to_owned());
+                spec.sticky = Some(Sticky::Websocket);
             }
         }
     }

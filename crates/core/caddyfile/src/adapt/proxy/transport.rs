@@ -197,7 +197,7 @@ impl Transport {
                 notes.warn(place, what, "remove it");
             }
             "keepalive_idle_conns" | "keepalive_idle_conns_per_host" => {
-                self.idle_connections(one, notes)?
+                self.idle_connections(one, notes)?;
             }
             "compression" => {
                 let word = line::one(one, "compression off", notes)?;
@@ -224,8 +224,8 @@ impl Transport {
             match version.text.as_str() {
                 "1.1" => self.allows_http1 = true,
                 "2" if one.arguments.iter().all(|other| other.text == "2") => {
-                    let what = "twinsite speaks only HTTP/1.1 to an upstream with TLS, so gRPC cannot \
-                         pass";
+                    let what = "twinsite speaks only HTTP/1.1 to an upstream with TLS, so gRPC \
+                         cannot pass";
                     notes.warn(
                         &version.place,
                         what,
@@ -272,8 +272,8 @@ impl Transport {
     fn set_read_timeout(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         let silence = duration::of_line(one, SECOND..=WEEK, notes)?;
         if silence > HOUR {
-            let what = "`read_timeout`: only a WebSocket may be idle for that long; a body may be idle \
-                 for at most an hour";
+            let what = "`read_timeout`: only a WebSocket may be idle for that long; a body may \
+                 be idle for at most an hour";
             notes.warn(
                 &one.name.place,
                 what,

@@ -42,8 +42,8 @@ pub(crate) struct Address {
 /// Parses a backend address. A port range gives several addresses.
 pub(crate) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Address>> {
     let wrong = |what: &str, notes: &mut Diagnostics| {
-        let remedy = "write `host:port`, `http://host:port`, `https://host:port`, `h2c://host:port` or \
-             `host:3443-3445`";
+        let remedy = "write `host:port`, `http://host:port`, `https://host:port`, \
+             `h2c://host:port` or `host:3443-3445`";
         notes.error(
             &word.place,
             format!("`{}`: {what}", shown(&word.text)),

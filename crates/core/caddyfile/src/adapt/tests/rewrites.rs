@@ -13,7 +13,9 @@ fn assert_route(directives: &str, keys: &str) {
     if !route.upstreams.is_empty() {
         expected.upgrades = vec!["*".to_owned()];
     }
-    (route.hosts, route.upstreams, route.matches.scheme) = (Vec::new(), Vec::new(), None);
+    route.hosts = Vec::new();
+    route.upstreams = Vec::new();
+    route.matches.scheme = None;
     expected.normalize_path = expected.path != "/*";
 
     if !keys.contains("balance") {

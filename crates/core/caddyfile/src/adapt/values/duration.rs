@@ -64,7 +64,11 @@ fn parse(text: &str) -> Option<Duration> {
     }
 
     // An empty string is not a duration.
-    let nanos = u64::try_from(nanos).ok().filter(|_| !text.is_empty())?;
+    if text.is_empty() {
+        return None;
+    }
+
+    let nanos = u64::try_from(nanos).ok()?;
     Some(Duration::from_nanos(nanos))
 }
 

@@ -2,7 +2,7 @@
 
 use crate::report::PathFault;
 use strum::IntoStaticStr;
-use twinsite_model::{DisabledRule, DisabledRules};
+use twinsite_model::DisabledRule;
 
 /// How well a candidate serves an address, or would. The worst comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
@@ -59,15 +59,17 @@ impl Evidence {
         self == other || (is_inbound(self) && is_inbound(other))
     }
 
+    /// Whether a seeded bug ignores this evidence.
     pub(super) fn is_disabled(self) -> bool {
-        DisabledRules::for_thread().has(match self {
+        let rule = match self {
             Self::Path(_) => DisabledRule::OwnPathIgnored,
             Self::Silence | Self::UnlocatedSilence => DisabledRule::SilenceMovesNothing,
             Self::Loss => DisabledRule::LossIgnored,
             Self::Unable => DisabledRule::UnableOwnerStays,
             Self::Upstreams => DisabledRule::OwnProbesIgnored,
             Self::Files | Self::Program | Self::Site => return false,
-        })
+        };
+        rule.is_seeded()
     }
 }
 

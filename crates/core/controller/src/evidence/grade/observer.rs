@@ -3,7 +3,7 @@
 use crate::evidence::view::View;
 use crate::report::{NodeReport, ObserverView, OutsideView, PathFault, PathQuality, PathView};
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
-use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, Owner};
+use twinsite_model::{BootTime, DisabledRule, NodeId, Owner};
 
 /// Whether a node can probe an address from outside. Candidates for a routed address cannot,
 /// because they have it bound locally.
@@ -43,6 +43,7 @@ pub(super) struct Observer<'a> {
 }
 
 impl<'a> Observer<'a> {
+    /// Returns a node as an observer of an address, if the node has fresh results from outside.
     pub(super) fn of(view: &View<'a>, ip: &'a FloatingIpSpec, node: &'a NodeSpec) -> Option<Self> {
         let owner = view.owner(&ip.name);
         let NodeReport {
@@ -51,11 +52,13 @@ impl<'a> Observer<'a> {
             ..
         } = view.contact(node.id).heard()?;
 
-        let is_other = owner.is_none_or(|owner| owner.node != node.id);
-        let seen = floating_ips
-            .get(&ip.name)
-            .filter(|_| is_other && can_probe(view, ip, node))?;
-        let (reported_at, _) = view.leader_term.report(node.id)?;
+        let is_owner = owner.is_some_and(|owner| owner.node == node.id);
+        if is_owner || !can_probe(view, ip, node) {
+            return None;
+        }
+
+        let seen = floating_ips.get(&ip.name)?;
+        let (reported_at, _) = view.leader_term.reports.latest(node.id)?;
         let has_carrier = !matches!(
             seen.path,
             PathView::Broken {
@@ -78,8 +81,8 @@ impl<'a> Observer<'a> {
     }
 
     pub(super) fn is_far(&self) -> bool {
-        self.results.beyond_router == Some(true)
-            && !DisabledRules::for_thread().has(DisabledRule::FarObserversIgnored)
+        let is_beyond_router = self.results.beyond_router == Some(true);
+        DisabledRule::FarObserversIgnored.hook(is_beyond_router, false)
     }
 
     /// A firewall may never have admitted a far observer. It then outweighs no other.

@@ -8,24 +8,24 @@ use crate::report::{FloatingIpView, OutsideView, PathQuality};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeKind, NodeSpec};
-use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, Outcome};
+use twinsite_model::{BootTime, DisabledRule, NodeId, Outcome};
 
 /// Age up to which a new connection proves a port. Each one restarts the delay of a move, so a
 /// short time is enough.
-const CONNECTION_PROVES: Duration = Duration::from_secs(1);
+const PROVING_CONNECTION_AGE_MAX: Duration = Duration::from_secs(1);
 /// Age up to which traffic overrules the host's own facts.
-const TRAFFIC_IS_FRESH: Duration = Duration::from_secs(2);
+const FRESH_TRAFFIC_AGE_MAX: Duration = Duration::from_secs(2);
 /// Age up to which traffic outweighs one observer. Socket.IO pings a quiet client every 25 s.
-const TRAFFIC_COUNTS: Duration = Duration::from_secs(30);
+const RELEVANT_TRAFFIC_AGE_MAX: Duration = Duration::from_secs(30);
 /// Age up to which traffic confirms the service without any observer.
-const TRAFFIC_CONFIRMS: Duration = Duration::from_secs(10);
+const CONFIRMING_TRAFFIC_AGE_MAX: Duration = Duration::from_secs(10);
 /// Traffic that ended within this time before an observer's failure has stopped with it.
-const SAME_MOMENT: Duration = Duration::from_secs(5);
+const COINCIDENCE_WINDOW: Duration = Duration::from_secs(5);
 /// Time that traffic gets to contradict one observer, before the headline or an alarm reports its
 /// failure.
-const GRACE: Duration = Duration::from_secs(3);
+const GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// Time for which an owner announces an address again for an observer that is itself the suspect.
-const REPAIR_FOR: Duration = Duration::from_mins(1);
+const REANNOUNCE_PERIOD: Duration = Duration::from_mins(1);
 
 /// How far the only failing observer of a probe is believed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,8 +42,8 @@ enum Credibility {
 
 impl Credibility {
     fn counts(self) -> bool {
-        matches!(self, Self::Uncontested | Self::ConfirmedByTraffic)
-            || DisabledRules::for_thread().has(DisabledRule::ObserverAlwaysTrusted)
+        let counts = matches!(self, Self::Uncontested | Self::ConfirmedByTraffic);
+        DisabledRule::ObserverAlwaysTrusted.hook(counts, true)
     }
 }
 
@@ -89,6 +89,7 @@ impl<'a> Outside<'a> {
         }
     }
 
+    /// Returns the faults of a candidate that the probes from outside show.
     pub(super) fn findings(&self, node: NodeId) -> Vec<Finding> {
         let is_owner = self
             .view
@@ -100,21 +101,23 @@ impl<'a> Outside<'a> {
             self.standby_finding(node).into_iter().collect()
         };
 
-        // A client that uses a node up would follow the address.
+        // An overloaded node fails probes too. That is no reason to move, because the load would
+        // follow the address.
         let report = self.view.contact(node).heard();
-        let rules = DisabledRules::for_thread();
-        let is_full = report.is_some_and(|it| it.load.is_full)
-            && !rules.has(DisabledRule::FullNodeCountsAsBroken);
+        let is_full = report.is_some_and(|it| it.load.is_full);
+        let is_full = DisabledRule::FullNodeCountsAsBroken.hook(is_full, false);
         let is_busy = report.is_some_and(|it| it.load.is_busy);
         for finding in &mut found {
             if report.is_none() || is_full || (is_busy && finding.evidence == Evidence::Loss) {
                 finding.grade = Grade::Unknown;
             }
         }
-        found.retain(|_| !rules.has(DisabledRule::GreenWithoutOutsideView));
-        found
+
+        DisabledRule::GreenWithoutOutsideView.hook(found, Vec::new())
     }
 
+    /// Returns the owner's worst silent port, and its loss of large packets. Without either fault,
+    /// an owner that no probe confirms gets an unknown grade.
     fn owner_findings(&self) -> Vec<Finding> {
         let mut silent: Vec<_> = self
             .known_ports()
@@ -123,6 +126,7 @@ impl<'a> Outside<'a> {
         let is_total = silent.len() == self.known_ports().count();
         silent.sort_by_key(|finding| (finding.grade, finding.evidence));
 
+        // The owner is dead only if all of its ports are silent.
         let silence = silent
             .into_iter()
             .next()
@@ -147,11 +151,14 @@ impl<'a> Outside<'a> {
         }
 
         if self.is_reached() {
-            let awaited = self.new_observer().filter(|_| !self.passes_router());
-            let unconfirmed = |node: &NodeSpec| {
-                Finding::unknown(&format!("{} has not reached it yet", node.name))
-            };
-            return awaited.map(unconfirmed).into_iter().collect();
+            // A near observer does not prove the way through the router.
+            if !self.passes_router()
+                && let Some(awaited) = self.new_observer()
+            {
+                let why = format!("{} has not reached it yet", awaited.name);
+                return vec![Finding::unknown(&why)];
+            }
+            return Vec::new();
         }
 
         let is_silent = !self.observers.is_empty()
@@ -183,7 +190,7 @@ impl<'a> Outside<'a> {
                 Some(it) => {
                     !it.results.has_reached
                         && it.results.beyond_router != Some(false)
-                        && !self.has_lasted(it, GRACE)
+                        && !self.has_lasted(it, GRACE_PERIOD)
                 }
                 None => node.kind == NodeKind::Witness,
             },
@@ -191,6 +198,9 @@ impl<'a> Outside<'a> {
     }
 
     /// Judges one probe of the owner, as if the address had no other port.
+    ///
+    /// A failure weighs more if it is corroborated: by a second observer, or by the same probe
+    /// succeeding at another host.
     fn judge(&self, probe: Probe) -> Option<Finding> {
         let (owner, _) = self.holder?;
         let failing = self.failing(probe);
@@ -201,21 +211,22 @@ impl<'a> Outside<'a> {
         // A provider's routing, or the observer's own MTU, spares the hosts' addresses. So the
         // owner's must fail too.
         let needs_host = is_routed || probe == Probe::Large;
-        let differs = failing.iter().any(|it| {
+        let other_host_works = failing.iter().any(|it| {
             it.reaches_a_host(probe) && (!needs_host || it.at_host(owner, probe).is_bad())
         });
         let is_everywhere = failing.iter().all(|it| it.fails_everywhere(probe));
-        if is_alone && !self.credibility(first, probe, differs).counts() {
+        if is_alone && !self.credibility(first, probe, other_host_works).counts() {
             return None;
         }
 
+        let is_corroborated = other_host_works || !is_alone;
         let names = failing
             .iter()
             .map(|it| it.node.name.as_str())
             .collect::<Vec<_>>()
             .join(", ");
         let Probe::Port(port) = probe else {
-            let grade = if differs || !is_alone {
+            let grade = if is_corroborated {
                 Grade::Impaired
             } else {
                 Grade::Unknown
@@ -232,7 +243,10 @@ impl<'a> Outside<'a> {
             return Some(Finding::new(grade, Evidence::Loss, impact, why));
         };
 
-        let is_located = differs || !(is_alone || is_everywhere || is_routed);
+        // The fault may also lie with a single observer, with a shared network, or with the
+        // provider.
+        let may_lie_elsewhere = is_alone || is_everywhere || is_routed;
+        let is_located = other_host_works || !may_lie_elsewhere;
         let detail = if let OutsideView::Silent { detail, .. } = first.outside {
             detail
         } else {
@@ -240,7 +254,7 @@ impl<'a> Outside<'a> {
         };
 
         Some(Finding {
-            grade: if differs || !is_alone {
+            grade: if is_corroborated {
                 Grade::Dead
             } else {
                 Grade::Impaired
@@ -250,7 +264,7 @@ impl<'a> Outside<'a> {
             } else {
                 Evidence::UnlocatedSilence
             },
-            impact: if is_alone && !self.has_lasted(first, GRACE) {
+            impact: if is_alone && !self.has_lasted(first, GRACE_PERIOD) {
                 Impact::Unconfirmed
             } else {
                 Impact::PortSilent(port)
@@ -283,7 +297,9 @@ impl<'a> Outside<'a> {
             {
                 TrafficTrend::Absent
             }
-            Probe::Large if self.has_traffic(probe, TRAFFIC_CONFIRMS) => TrafficTrend::Continues,
+            Probe::Large if self.has_traffic(probe, CONFIRMING_TRAFFIC_AGE_MAX) => {
+                TrafficTrend::Continues
+            }
             Probe::Large => TrafficTrend::Absent,
         };
 
@@ -298,16 +314,19 @@ impl<'a> Outside<'a> {
         }
     }
 
+    /// Compares the time of the clients' last traffic with the start of an observer's failures.
     fn traffic_trend(&self, observer: &Observer<'_>, probe: Probe) -> TrafficTrend {
-        let since = observer.silent_since.unwrap_or(self.view.now - GRACE);
+        let since = observer
+            .silent_since
+            .unwrap_or(self.view.now - GRACE_PERIOD);
         // Owner and observer count on different clocks, and their reports take different times.
-        let counted = self.view.now.since(since).min(2 * TRAFFIC_COUNTS);
+        let counted = self.view.now.since(since).min(2 * RELEVANT_TRAFFIC_AGE_MAX);
         let error = self.view.timing.outlast(counted).saturating_sub(counted)
             + self.view.timing.round_trip_max();
-        let failure_began = since - SAME_MOMENT - error..=since + error;
+        let failure_began = since - COINCIDENCE_WINDOW - error..=since + error;
         let (connected_at, acknowledged_at) = self.traffic_at(probe);
         if connected_at.max(acknowledged_at) > Some(*failure_began.end()) {
-            return if self.has_traffic(probe, TRAFFIC_COUNTS) {
+            return if self.has_traffic(probe, RELEVANT_TRAFFIC_AGE_MAX) {
                 TrafficTrend::Continues
             } else {
                 TrafficTrend::Absent
@@ -325,6 +344,7 @@ impl<'a> Outside<'a> {
     /// Judges the probes of a standby's own address. They count only beside the same probe of
     /// another candidate.
     fn standby_finding(&self, node: NodeId) -> Option<Finding> {
+        // If any observer probes through the router, only such observers count.
         let others = self.observers.iter().filter(|it| it.node.id != node);
         let is_far = |it: &Observer<'_>| it.is_far() && it.results.has_reached;
         let has_far = others.clone().any(is_far);
@@ -339,6 +359,8 @@ impl<'a> Outside<'a> {
         let fault = probes
             .filter(|probe| !is_reached(*probe))
             .find_map(|probe| {
+                // The observer itself may be at fault, unless it reaches another host, or the same
+                // probe of the owner has a finding.
                 let observer = farthest.clone().find(|it| match it.at_host(node, probe) {
                     PathQuality::Unreached => it.reaches_a_host(probe),
                     PathQuality::Unknown => {
@@ -382,10 +404,14 @@ impl<'a> Outside<'a> {
 
     /// Returns the failing probes that lower no grade, each with the node to look at.
     pub(crate) fn warnings(&self) -> Vec<(NodeId, String)> {
-        let is_sound = || super::impact(&self.view, self.ip) >= Impact::Unconfirmed;
-        let Some((owner, _)) = self.holder.filter(|_| is_sound()) else {
+        let Some((owner, _)) = self.holder else {
             return Vec::new();
         };
+
+        // A failure that affects clients has an alarm of its own.
+        if super::impact(&self.view, self.ip) < Impact::Unconfirmed {
+            return Vec::new();
+        }
 
         let ip = &self.ip.name;
         let unreached = self.ip.ports.iter().filter(|port| {
@@ -402,6 +428,7 @@ impl<'a> Outside<'a> {
             )
         });
 
+        // The address works, so an observer that still fails is probably blocked itself.
         let is_blocked = |it: &Observer<'_>, port| match it.at_address(port) {
             PathQuality::Silent => it.is_connected || it.is_far(),
             PathQuality::Unreached => {
@@ -412,8 +439,8 @@ impl<'a> Outside<'a> {
         let suspects = self.observers.iter().filter(|it| {
             let is_unsteady =
                 it.results.quality == PathQuality::Unsteady && it.fails_everywhere(Probe::Large);
-            let is_silent =
-                self.has_lasted(it, GRACE) && self.known_ports().any(|port| is_blocked(it, port));
+            let is_silent = self.has_lasted(it, GRACE_PERIOD)
+                && self.known_ports().any(|port| is_blocked(it, port));
             is_silent || (it.is_far() && (is_unsteady || it.fails(Probe::Large)))
         });
 
@@ -455,8 +482,9 @@ impl<'a> Outside<'a> {
     /// Whether the owner should announce the address again, because a switch or the router may have
     /// lost it.
     pub(crate) fn needs_announcement(&self) -> bool {
-        let is_new =
-            |it: &Observer<'_>| it.outside.token().is_none() && !self.has_lasted(it, REPAIR_FOR);
+        let is_new = |it: &Observer<'_>| {
+            it.outside.token().is_none() && !self.has_lasted(it, REANNOUNCE_PERIOD)
+        };
         self.holder.is_some()
             && (self.observers.iter().any(is_new)
                 || self.known_ports().any(|port| self.judge(port).is_some()))
@@ -467,7 +495,8 @@ impl<'a> Outside<'a> {
         let is_probed = self
             .ports()
             .any(|port| self.reached_from(port) == Some(Distance::BeyondRouter));
-        self.holder.is_some() && (is_probed || self.has_traffic(Probe::Large, TRAFFIC_IS_FRESH))
+        self.holder.is_some()
+            && (is_probed || self.has_traffic(Probe::Large, FRESH_TRAFFIC_AGE_MAX))
     }
 
     /// Whether clients still get data where the probes of a finding fail.
@@ -477,13 +506,13 @@ impl<'a> Outside<'a> {
         } else {
             Probe::Large
         };
-        finding.evidence.is_from_observers() && self.has_traffic(probe, TRAFFIC_COUNTS)
+        finding.evidence.is_from_observers() && self.has_traffic(probe, RELEVANT_TRAFFIC_AGE_MAX)
     }
 
     /// Whether any observer or client reaches the owner.
     pub(crate) fn is_reached(&self) -> bool {
         self.ports().any(|port| self.reached_from(port).is_some())
-            || self.has_traffic(Probe::Large, TRAFFIC_CONFIRMS)
+            || self.has_traffic(Probe::Large, CONFIRMING_TRAFFIC_AGE_MAX)
     }
 
     fn reached_from(&self, probe: Probe) -> Option<Distance> {
@@ -544,9 +573,13 @@ impl<'a> Outside<'a> {
         } else {
             &seen.last_clients
         };
-        clients
-            .get(&port)
-            .is_some_and(|age| *age < self.view.timing.detection_unit().min(CONNECTION_PROVES))
+        clients.get(&port).is_some_and(|age| {
+            *age < self
+                .view
+                .timing
+                .detection_unit()
+                .min(PROVING_CONNECTION_AGE_MAX)
+        })
     }
 
     fn has_traffic(&self, probe: Probe, within: Duration) -> bool {
@@ -570,7 +603,7 @@ impl<'a> Outside<'a> {
             let ages = ages
                 .iter()
                 .filter(|(port, _)| is_any || probe == Probe::Port(**port));
-            Some(self.view.leader_term.report(owner)?.0 - ages.map(|(_, age)| *age).min()?)
+            Some(self.view.leader_term.reports.latest(owner)?.0 - ages.map(|(_, age)| *age).min()?)
         };
         (
             newest(&seen.last_routed_clients),

@@ -48,31 +48,36 @@ fn culprit(view: &View<'_>, (cause, symptoms): &Group) -> Option<usize> {
     let start = start(view, symptoms);
 
     let mut new = current;
-    view.state
-        .earlier_specs
-        .iter()
-        .rev()
-        .enumerate()
-        .find_map(|(later_changes, former)| {
-            let new = std::mem::replace(&mut new, &former.spec);
-            let trial = view.state.running_trial().filter(|_| later_changes == 0);
-            let suspect_time = || match cause {
-                Cause::Upstreams(_) => {
-                    alarms::suspect_time(view, later_changes).min(alarms::probing_time(view))
-                }
-                _ => alarms::suspect_time(view, later_changes),
-            };
-            let has_followed = start.map_or(trial.is_some(), |start| {
-                start.plus(EVIDENCE_AGE_MAX) >= former.until
-                    && (trial.is_some() || start.since(former.until) < suspect_time())
-            });
+    for (later_changes, former) in view.state.earlier_specs.iter().rev().enumerate() {
+        // Only the newest change can be on trial.
+        let trial = if later_changes == 0 {
+            view.state.running_trial()
+        } else {
+            None
+        };
+        let suspect_time = || match cause {
+            Cause::Upstreams(_) => {
+                alarms::suspect_time(view, later_changes).min(alarms::probing_time(view))
+            }
+            _ => alarms::suspect_time(view, later_changes),
+        };
+        let has_followed = start.map_or(trial.is_some(), |start| {
+            start.plus(EVIDENCE_AGE_MAX) >= former.until
+                && (trial.is_some() || start.since(former.until) < suspect_time())
+        });
 
-            // An older failure may hide that of the change, so no trial passes beside it.
-            let is_suspect = has_followed || trial.is_some_and(|trial| view.wall() >= trial.until);
-            let differs = |new: &ClusterSpec| concerns(view, cause, symptoms, &former.spec, new);
-            (is_suspect && former.replaced_by != TRIAL_AUTHOR && differs(new) && differs(current))
-                .then_some(later_changes)
-        })
+        // An older failure may hide that of the change, so no trial passes beside it.
+        let is_suspect = has_followed || trial.is_some_and(|trial| view.wall() >= trial.until);
+        let is_undo_of_trial = former.replaced_by == TRIAL_AUTHOR;
+        let differs = |new: &ClusterSpec| concerns(view, cause, symptoms, &former.spec, new);
+        if is_suspect && !is_undo_of_trial && differs(new) && differs(current) {
+            return Some(later_changes);
+        }
+
+        new = &former.spec;
+    }
+
+    None
 }
 
 /// Returns the start of the worst symptom; `None` if that may have been before this leader's
@@ -97,13 +102,14 @@ fn start(view: &View<'_>, symptoms: &[Symptom]) -> Option<WallTime> {
             .min_by_key(|alarm| !alarm.is_critical())?;
         let since = view
             .leader_term
-            .pending_alarms
+            .alarms
+            .condition_since
             .get(alarm)
             .copied()
             .unwrap_or(view.now);
         (since > view.settled_at() + alarms::delay(view) / 4).then(|| view.wall_at(since))
     };
-    down.and_then(|ip| view.leader_term.outages.down_since(ip, view.wall()))
+    down.and_then(|ip| view.leader_term.duties.outages.down_since(ip, view.wall()))
         .or_else(|| verdicts.max())
         .or_else(of_alarm)
 }

@@ -21,7 +21,7 @@ pub(super) enum Symptom {
 }
 
 pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
-    let mut conditions = view.leader_term.alarms.clone();
+    let mut conditions = view.leader_term.alarms.raised.clone();
     let mut found = Vec::new();
 
     // A new leader lacks reports.
@@ -36,12 +36,20 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
         let missing: Vec<_> = nodes
             .filter(|node| *node != me && view.contact(*node).is_silent())
             .collect();
-        found.extend((!missing.is_empty()).then_some(Symptom::Missing(missing)));
+        if !missing.is_empty() {
+            found.push(Symptom::Missing(missing));
+        }
     }
 
     found.extend(conditions.into_iter().map(Symptom::Alarm));
-    found.extend(view.state.pause.iter().map(|_| Symptom::Paused));
-    found.extend(certificates::are_missing(view).then_some(Symptom::NoCertificate));
+    if view.state.pause.is_some() {
+        found.push(Symptom::Paused);
+    }
+    if certificates::are_missing(view) {
+        found.push(Symptom::NoCertificate);
+    }
+
+    // The counts of a site omit TCP upstreams. A database replica fails its probe on purpose.
     let has_failed = |name: &&UpstreamName| {
         view.state.verdict(name) == Verdict::Unhealthy && !view.spec.may_be_replica(name)
     };
@@ -59,12 +67,13 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
         .iter()
         .filter(|site| view.health(&site.name).unhealthy > 0 || of_tcp.contains(&&site.name));
     found.extend(sites.map(|site| Symptom::Unhealthy(site.name.clone())));
-    found.extend(
-        view.spec
-            .floating_ips
-            .iter()
-            .filter_map(|ip| Some(Symptom::Down(ip.name.clone(), failure(view, ip)?))),
-    );
+
+    for ip in &view.spec.floating_ips {
+        if let Some(failure) = failure(view, ip) {
+            found.push(Symptom::Down(ip.name.clone(), failure));
+        }
+    }
+
     found.sort_by_key(Symptom::rank);
     found
 }
@@ -76,6 +85,7 @@ fn failure(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Failure> {
     };
     let has_lasted = view
         .leader_term
+        .duties
         .outages
         .down_since(&ip.name, view.wall())
         .is_some();

@@ -1,6 +1,7 @@
 //! The place in the manual that explains the repair of each problem.
 
 use crate::feedback::problems::{Cause, Problem};
+use twinsite_model::released_text::NodeFaultSubject;
 
 /// Returns the runbook of an alarm or another condition, by its name.
 pub(super) fn named(name: &str) -> String {
@@ -23,7 +24,9 @@ pub(super) fn of(problem: &Problem) -> String {
         Cause::NoCertificate { .. } => "certificate-not-renewed",
         Cause::Upstreams(_) if problem.conditions.is_empty() => "upstream-unhealthy",
         Cause::Upstreams(_) => "site-unhealthy",
-        Cause::NodeFault { why, .. } if why.contains("has ended: renew it") => {
+        Cause::NodeFault { why, .. }
+            if NodeFaultSubject::of(why) == NodeFaultSubject::ExpiredCertificate =>
+        {
             "certificate-expires"
         }
         Cause::NodeFault { .. } => "node-unable",

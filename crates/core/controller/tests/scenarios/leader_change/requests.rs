@@ -42,7 +42,7 @@ struct Election {
     report_delays: [u32; 5],
 }
 
-/// What the operator sees of a request.
+/// The result of a request, as the operator sees it.
 #[derive(Debug, PartialEq)]
 struct Effects {
     refusal: Option<OperatorRefusal>,

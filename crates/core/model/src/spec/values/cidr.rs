@@ -1,3 +1,4 @@
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -6,10 +7,7 @@ use std::str::FromStr;
 /// An address prefix, `ADDRESS/LENGTH`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Cidr {
-    base: IpAddr,
-    length: u8,
-}
+pub struct Cidr(IpNet);
 
 /// Why a string is not a prefix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -18,58 +16,38 @@ pub struct Cidr {
 )]
 pub struct CidrError(String);
 
-fn bits(address: IpAddr) -> (u128, u32) {
-    match address {
-        IpAddr::V4(v4) => (u128::from(v4.to_bits()), 32),
-        IpAddr::V6(v6) => (v6.to_bits(), 128),
-    }
-}
-
 impl Cidr {
     /// The first address of the prefix.
-    pub const fn base(&self) -> IpAddr {
-        self.base
+    pub fn base(&self) -> IpAddr {
+        self.0.addr()
     }
 
     /// The length of the prefix, in bits.
-    pub const fn length(&self) -> u8 {
-        self.length
+    pub fn length(&self) -> u8 {
+        self.0.prefix_len()
     }
 
     /// Whether the prefix contains the address.
     pub fn contains(&self, address: IpAddr) -> bool {
-        let (base, width) = bits(self.base);
-        let (given, given_width) = bits(address);
-        let host_bits = width - u32::from(self.length);
-        width == given_width && (host_bits == 128 || base >> host_bits == given >> host_bits)
+        self.0.contains(&address)
     }
 
     /// Whether the prefix covers its whole address family.
-    pub const fn is_everything(&self) -> bool {
-        self.length == 0
+    pub fn is_everything(&self) -> bool {
+        self.length() == 0
     }
 
     /// Replaces the prefix `from` with this one and keeps the host part, as a 1:1 NAT does. `None`
     /// if the address lies outside `from`, or the prefixes differ in family or length.
     pub fn translate(&self, from: &Self, to: SocketAddr) -> Option<SocketAddr> {
-        let same_shape = self.length == from.length && self.base.is_ipv4() == from.base.is_ipv4();
-        if !same_shape || !from.contains(to.ip()) {
+        if self.length() != from.length() || !from.contains(to.ip()) {
             return None;
         }
 
-        let (base, width) = bits(self.base);
-        let (given, _) = bits(to.ip());
-        let host_bits = width - u32::from(self.length);
-        let host_mask = if host_bits == 128 {
-            u128::MAX
-        } else {
-            (1_u128 << host_bits) - 1
-        };
-        let translated = base | (given & host_mask);
-        let ip = if width == 32 {
-            IpAddr::V4(u32::try_from(translated).ok()?.into())
-        } else {
-            IpAddr::V6(translated.into())
+        let ip = match (self.0, to.ip()) {
+            (IpNet::V4(own), IpAddr::V4(ip)) => IpAddr::V4(own.addr() | (ip & own.hostmask())),
+            (IpNet::V6(own), IpAddr::V6(ip)) => IpAddr::V6(own.addr() | (ip & own.hostmask())),
+            _ => return None,
         };
         Some(SocketAddr::new(ip, to.port()))
     }
@@ -77,7 +55,7 @@ impl Cidr {
 
 impl fmt::Display for Cidr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.base, self.length)
+        write!(f, "{}", self.0)
     }
 }
 
@@ -88,17 +66,13 @@ impl FromStr for Cidr {
         let (base, length) = s.split_once('/').ok_or_else(bad)?;
         let base: IpAddr = base.parse().map_err(|_| bad())?;
         let length: u8 = length.parse().map_err(|_| bad())?;
-        let (value, width) = bits(base);
-        let host_bits = width.checked_sub(u32::from(length)).ok_or_else(bad)?;
-        let host_mask = if host_bits == 128 {
-            u128::MAX
-        } else {
-            (1_u128 << host_bits) - 1
-        };
-        if value & host_mask != 0 {
+
+        let prefix = IpNet::new(base, length).map_err(|_| bad())?;
+        let has_host_bits = prefix.network() != base;
+        if has_host_bits {
             return Err(bad());
         }
-        Ok(Self { base, length })
+        Ok(Self(prefix))
     }
 }
 

@@ -235,7 +235,12 @@ async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
 
     if arguments.client.json {
         let all = listed.iter().map(|one| {
-            json!({ "serial": one.serial, "holder": one.holder, "ends_ms": one.ends.map(|ends| ends.0), "note": one.note })
+            json!({
+                "serial": one.serial,
+                "holder": one.holder,
+                "ends_ms": one.ends.map(|ends| ends.0),
+                "note": one.note,
+            })
         });
         output::json(&Value::Array(all.collect()))?;
         return Ok(Exit::Done);

@@ -79,7 +79,12 @@ pub(super) async fn run(arguments: &WithdrawArguments) -> Result<Exit, CliError>
         .as_ref()
         .map(|(node, name)| NodeRemains::of(&before, &spec, *node, name));
     if arguments.client.json {
-        let describe = |serial: &CertificateSerial| json!({ "serial": serial.as_str(), "holder": known.holders.get(serial) });
+        let describe = |serial: &CertificateSerial| {
+            json!({
+                "serial": serial.as_str(),
+                "holder": known.holders.get(serial),
+            })
+        };
         let withdrawn: Vec<_> = serials.iter().map(describe).collect();
         let remains = remains.as_ref().map(NodeRemains::json);
         output::json(&json!({ "revision": revision, "withdrawn": withdrawn, "remains": remains }))?;

@@ -47,9 +47,11 @@ pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
             } else {
                 None
             };
-            output::json(
-                &json!({ "node": name, "carried_connections": carried, "free": carried == Some(0) }),
-            )?;
+            output::json(&json!({
+                "node": name,
+                "carried_connections": carried,
+                "free": carried == Some(0),
+            }))?;
         } else if !json && printed.replace(load.clone()).as_ref() != Some(&load) {
             output::line(&format!("{name} {load}"))?;
         }

@@ -79,13 +79,10 @@ async fn move_redis_server(client: &Client, node: &NodeSpec, from: IpAddr) -> Re
     let mut spec = stored_spec(&state.spec_json)?;
     let is_left =
         |server: &&mut RedisServerSpec| server.node == node.name && server.address.ip() == from;
-    let Some(server) = spec
-        .redis
-        .servers
-        .iter_mut()
-        .find(is_left)
-        .filter(|_| from != node.peer.ip())
-    else {
+    if from == node.peer.ip() {
+        return Ok(());
+    }
+    let Some(server) = spec.redis.servers.iter_mut().find(is_left) else {
         return Ok(());
     };
 
@@ -226,7 +223,9 @@ fn sibling(
         ..model.clone()
     };
     if is_witness {
-        (node.kind, node.http, node.https) = (NodeKind::Witness, Vec::new(), Vec::new());
+        node.kind = NodeKind::Witness;
+        node.http = Vec::new();
+        node.https = Vec::new();
     }
     Ok(successor(node, id, Some(address)))
 }

@@ -197,8 +197,8 @@ fn attested(lost: &[String], again: &[String]) -> Result<bool, CliError> {
     if lost == again {
         Ok(true)
     } else {
-        let problem = "--attest-power-off must name exactly the nodes named by --lost; power off the \
-             others, or omit the option to wait until the last lease expires";
+        let problem = "--attest-power-off must name exactly the nodes named by --lost; power \
+             off the others, or omit the option to wait until the last lease expires";
         Err(CliError::Usage(problem.to_owned()))
     }
 }

@@ -96,7 +96,12 @@ impl NodeRemains {
             .iter()
             .map(|it| json!({ "secret": it.what, "remedy": it.remedy }))
             .collect();
-        json!({ "node": self.name, "owned": self.owned, "carried_connections": self.carried, "secrets": secrets })
+        json!({
+            "node": self.name,
+            "owned": self.owned,
+            "carried_connections": self.carried,
+            "secrets": secrets,
+        })
     }
 }
 

@@ -182,8 +182,14 @@ fn to_json(list: &v1::ListServerCertificatesResponse) -> Value {
     };
     let certificate = |it: &v1::ServerCertificate| {
         json!({
-            "hosts": it.hosts, "source": text(&it.source), "serial": text(&it.serial), "expires_ms": it.expires_ms,
-            "next_order_ms": it.next_order_ms, "status": it.status, "failures": it.failures, "error": text(&it.error),
+            "hosts": it.hosts,
+            "source": text(&it.source),
+            "serial": text(&it.serial),
+            "expires_ms": it.expires_ms,
+            "next_order_ms": it.next_order_ms,
+            "status": it.status,
+            "failures": it.failures,
+            "error": text(&it.error),
             "missing_on": it.missing_on,
         })
     };

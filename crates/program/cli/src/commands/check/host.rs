@@ -183,11 +183,11 @@ fn other_program(listener: &HostListener) -> Option<String> {
 fn files(loaded: &HostConfig, config: &Path, runner: &EffectiveUser) -> Vec<String> {
     let handed_over = config.parent().unwrap_or(Path::new("")).join("credentials");
     let node = &loaded.node;
-    let certificates = loaded
-        .spec
-        .certificates
-        .iter()
-        .filter(|_| loaded.me.kind.serves());
+    let certificates = if loaded.me.kind.serves() {
+        loaded.spec.certificates.iter()
+    } else {
+        [].iter()
+    };
     let files = [
         config,
         &node.cluster_file,
@@ -228,9 +228,11 @@ fn folders(loaded: &HostConfig, runner: &EffectiveUser) -> Vec<String> {
             && MADE_BY_SYSTEMD.iter().any(|made| folder.starts_with(made))
     };
     let cannot_write = |folder: &Path| {
-        runner
-            .cannot_write_into(folder)
-            .filter(|_| !is_made(folder))
+        if is_made(folder) {
+            None
+        } else {
+            runner.cannot_write_into(folder)
+        }
     };
 
     let data = cannot_write(&loaded.node.data).map(|why| format!("data directory {why}"));

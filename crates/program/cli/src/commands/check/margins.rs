@@ -204,21 +204,35 @@ impl Measurements {
 
     pub(super) fn to_json(&self) -> Value {
         let nodes = self.margins().map(|(node, margins)| {
-            let buckets =
-                margins.renewal_delays.iter().map(|it| json!({ "max_ms": it.max_ms, "count": it.count }));
+            let buckets = margins.renewal_delays.iter().map(|it| {
+                json!({
+                    "max_ms": it.max_ms,
+                    "count": it.count,
+                })
+            });
             json!({
-                "node": node, "period_ms": margins.period_ms, "renewal_delays": buckets.collect::<Vec<_>>(),
-                "farthest_voter": margins.farthest_voter, "round_trip_ms": margins.round_trip_ms,
-                "virtual_machine": margins.virtual_machine
+                "node": node,
+                "period_ms": margins.period_ms,
+                "renewal_delays": buckets.collect::<Vec<_>>(),
+                "farthest_voter": margins.farthest_voter,
+                "round_trip_ms": margins.round_trip_ms,
+                "virtual_machine": margins.virtual_machine,
             })
         });
 
         let profiles = self.checked.profiles.iter().map(|assessment| {
-            json!({ "profile": assessment.profile, "fit": fit_name(assessment.fit()), "reason": assessment.reason })
+            json!({
+                "profile": assessment.profile,
+                "fit": fit_name(assessment.fit()),
+                "reason": assessment.reason,
+            })
         });
         json!({
-            "in_use": self.in_use, "shortest": self.shortest(), "profiles": profiles.collect::<Vec<_>>(),
-            "nodes": nodes.collect::<Vec<_>>(), "notes": self.caveats()
+            "in_use": self.in_use,
+            "shortest": self.shortest(),
+            "profiles": profiles.collect::<Vec<_>>(),
+            "nodes": nodes.collect::<Vec<_>>(),
+            "notes": self.caveats(),
         })
     }
 }

@@ -85,16 +85,22 @@ pub(super) async fn probe_all(
         let me = loaded.me.name.clone();
         tried.spawn(async move {
             let way = connect(&place.address).await;
-            let node = place.node.filter(|_| way == PortState::Open);
+            let node = if way == PortState::Open {
+                place.node
+            } else {
+                None
+            };
             let refusal = match node {
                 Some(node) => {
                     refusal(&peers, handshake.as_deref(), node, &place, me.as_str()).await
                 }
                 None => None,
             };
-            let findings = match node.filter(|_| refusal.is_none()) {
-                Some(node) => link_quality::check_link(&peers, node, round_trip_max).await,
-                None => link_quality::Findings::default(),
+            let findings = match node {
+                Some(node) if refusal.is_none() => {
+                    link_quality::check_link(&peers, node, round_trip_max).await
+                }
+                _ => link_quality::Findings::default(),
             };
 
             let refusal = match refusal {
@@ -186,7 +192,11 @@ async fn refusal(
 
 /// Returns the problem if large packets do not reach an API port. A peer port uses only small ones.
 async fn lost_large_packets(handshake: Option<&TlsProbe>, place: &PortTarget) -> Option<String> {
-    let address = place.address.parse().ok().filter(|_| place.is_api)?;
+    if !place.is_api {
+        return None;
+    }
+
+    let address = place.address.parse().ok()?;
     handshake?
         .loses_large_packets(address, TIMEOUT)
         .await

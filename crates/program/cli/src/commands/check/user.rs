@@ -38,14 +38,16 @@ impl EffectiveUser {
         let unit = UNITS
             .iter()
             .find_map(|folder| fs::read_to_string(Path::new(folder).join(UNIT)).ok());
-        let user = unit
-            .filter(|_| rustix::process::geteuid().is_root())
-            .and_then(|unit| {
-                let config = fs::canonicalize(config).ok()?;
-                let name = user_of(&unit, &config)?;
-                let read = |path| fs::read_to_string(path).unwrap_or_default();
-                User::find(name, &read("/etc/passwd"), &read("/etc/group"))
-            });
+        if !rustix::process::geteuid().is_root() {
+            return Self::Caller;
+        }
+
+        let user = unit.and_then(|unit| {
+            let config = fs::canonicalize(config).ok()?;
+            let name = user_of(&unit, &config)?;
+            let read = |path| fs::read_to_string(path).unwrap_or_default();
+            User::find(name, &read("/etc/passwd"), &read("/etc/group"))
+        });
         user.map_or(Self::Caller, Self::Service)
     }
 
@@ -181,7 +183,7 @@ fn user_of<'a>(unit: &'a str, config: &Path) -> Option<&'a str> {
     let starts = value("ExecStart")?
         .split_whitespace()
         .any(|word| Path::new(word) == config);
-    value("User").filter(|_| starts)
+    if starts { value("User") } else { None }
 }
 
 #[cfg(test)]
@@ -222,7 +224,7 @@ mod tests {
         });
         let root = tempfile::tempdir().unwrap();
         let allow = |path: &Path, mode| {
-            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap()
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         };
         allow(root.path(), 0o755);
         let folder = root.path().join("etc");

@@ -81,8 +81,8 @@ pub(crate) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
         }
     };
     if document.sites.is_empty() {
-        let problem = "there is no site in this file; write one, such as `meet.example.org { ... }`, or \
-             check the path";
+        let problem = "there is no site in this file; write one, such as `meet.example.org { \
+             ... }`, or check the path";
         return Ok(print_errors([FileError::new(
             name,
             Diagnostic::new(problem),
@@ -246,9 +246,13 @@ fn print(
     warnings: &[String],
 ) -> Result<Exit, CliError> {
     if arguments.json {
-        let traps = traps
-            .iter()
-            .map(|trap| json!({ "place": trap.place.to_string(), "what": trap.what, "remedy": trap.remedy }));
+        let traps = traps.iter().map(|trap| {
+            json!({
+                "place": trap.place.to_string(),
+                "what": trap.what,
+                "remedy": trap.remedy,
+            })
+        });
         output::json(
             &json!({ "spec": spec, "traps": traps.collect::<Vec<_>>(), "warnings": warnings }),
         )?;

@@ -28,8 +28,8 @@ pub(super) fn require_format(agreed: Format) -> Result<(), CliError> {
     if agreed >= Format(17) {
         return Ok(());
     }
-    let problem = "--trial needs version 0.17 on every node; finish the upgrade, or apply the change \
-         without a trial";
+    let problem = "--trial needs version 0.17 on every node; finish the upgrade, or apply the \
+         change without a trial";
     Err(CliError::Refused(problem.to_owned()))
 }
 
@@ -83,8 +83,8 @@ pub(super) async fn follow(
 /// Returns `None` while the trial runs.
 fn verdict(trial: &v1::Trial, applied: Revision) -> Option<Result<&'static str, String>> {
     if trial.revision != applied.0 {
-        let problem = "another trial has begun meanwhile; `twinsite spec history` shows what became of \
-             this change";
+        let problem = "another trial has begun meanwhile; `twinsite spec history` shows what \
+             became of this change";
         return (trial.revision > applied.0).then(|| Err(problem.to_owned()));
     }
 

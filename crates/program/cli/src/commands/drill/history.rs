@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 use twinsite_drill::archive::{self, Archive, ArchiveEntry};
 use twinsite_drill::report::{DrillReport, RunReport};
+use twinsite_drill::statistics;
 
 /// `twinsite drill history`.
 pub(super) fn list(arguments: &HistoryArguments) -> Result<Exit, CliError> {
@@ -30,7 +31,7 @@ pub(super) fn list(arguments: &HistoryArguments) -> Result<Exit, CliError> {
     for entry in &entries {
         match &entry.report {
             Ok(report) => {
-                let gap = median(report, |run| run.gap_ms.http);
+                let gap = median_of_runs(report, |run| run.gap_ms.http);
                 table.add_row([
                     archive::utc(report.began_ms)
                         .replace('T', " ")
@@ -69,8 +70,8 @@ fn as_json(entry: &ArchiveEntry) -> serde_json::Value {
             "store": report.store,
             "verdict": report.verdict,
             "runs": report.runs.len(),
-            "http_gap_ms": median(report, |run| run.gap_ms.http),
-            "websocket_gap_ms": median(report, |run| run.gap_ms.websocket),
+            "http_gap_ms": median_of_runs(report, |run| run.gap_ms.http),
+            "websocket_gap_ms": median_of_runs(report, |run| run.gap_ms.websocket),
             "broken": report.broken,
         }),
         Err(error) => json!({ "id": entry.id, "folder": entry.folder, "error": error.to_string() }),
@@ -79,10 +80,8 @@ fn as_json(entry: &ArchiveEntry) -> serde_json::Value {
 
 /// Returns the median over the runs that have the value. For an even count it is the upper middle
 /// value.
-fn median(report: &DrillReport, number: fn(&RunReport) -> Option<u64>) -> Option<u64> {
-    let mut numbers: Vec<_> = report.runs.iter().filter_map(number).collect();
-    numbers.sort_unstable();
-    numbers.get(numbers.len() / 2).copied()
+fn median_of_runs(report: &DrillReport, number: fn(&RunReport) -> Option<u64>) -> Option<u64> {
+    statistics::median(report.runs.iter().filter_map(number))
 }
 
 /// `twinsite drill report`.
@@ -143,8 +142,8 @@ pub(super) fn archive(arguments: &ArchiveArguments) -> Result<Archive, CliError>
         .filter(|path| path.is_absolute())
         .or_else(home);
     let missing = || {
-        let problem = "neither HOME nor XDG_STATE_HOME gives a location for reports: name a folder with \
-             --reports DIR";
+        let problem = "neither HOME nor XDG_STATE_HOME gives a location for reports: name a \
+             folder with --reports DIR";
         CliError::Usage(problem.to_owned())
     };
     Ok(Archive::at(

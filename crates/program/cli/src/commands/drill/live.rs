@@ -72,7 +72,7 @@ pub(super) async fn run(
                 return show_preview(&preview, json);
             }
             Message::Preview(preview) if !json => {
-                anstream::eprintln!("{}", preview_text(&preview, false))
+                anstream::eprintln!("{}", preview_text(&preview, false));
             }
             Message::Accepted(accepted) => {
                 begun = Some(accepted.drill);

@@ -120,7 +120,8 @@ fn event_json(names: &NodeNames, event: &Event) -> Value {
         .to_owned();
     let mut value = json!({ "type": kind, "text": describe_event(names, event) });
     if let Some((kind, fields)) = event_fields(&event_to_pb(names, event)) {
-        (value["kind"], value["fields"]) = (json!(kind), fields);
+        value["kind"] = json!(kind);
+        value["fields"] = fields;
     }
 
     if let Event::OwnerChanged { ip, owner } = event {

@@ -19,8 +19,8 @@ use twinsite_api::{Client, WatchMessage, v1};
 const SETTLE: Duration = Duration::from_millis(100);
 
 /// The note for an address that no node probes through a router.
-pub(crate) const SEGMENT_ONLY: &str = "no node probes it from beyond the router, so a fault there can stay unseen; put the \
-     witness there, or set the floating IP's `probe_target`";
+pub(crate) const SEGMENT_ONLY: &str = "no node probes it from beyond the router, so a fault \
+     there can stay unseen; put the witness there, or set the floating IP's `probe_target`";
 
 /// `twinsite status`.
 pub(crate) async fn run(arguments: &StatusArguments) -> Result<Exit, CliError> {
@@ -75,8 +75,13 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
             .iter()
             .flat_map(|health| &health.members);
         let is_demo = members.all(|member| member.address.starts_with("127."));
-        bootstrap = checks.bootstrap_warning().filter(|_| !is_demo);
-        (certificates, hosts) = (warnings, checks.differences);
+        bootstrap = if is_demo {
+            None
+        } else {
+            checks.bootstrap_warning()
+        };
+        certificates = warnings;
+        hosts = checks.differences;
 
         for ip in view
             .response
@@ -292,10 +297,11 @@ impl<'a> StatusScreen<'a> {
             &self.health.leader_name
         };
 
-        let tolerates = self
-            .health
-            .tolerated_failures
-            .filter(|_| self.view.newest.has_quorum);
+        let tolerates = if self.view.newest.has_quorum {
+            self.health.tolerated_failures
+        } else {
+            None
+        };
         let tolerates = tolerates.map_or_else(String::new, |count| match count {
             0 => "; TOLERATES NO FURTHER FAILURE".to_owned(),
             1 => "; tolerates 1 more failure".to_owned(),
@@ -530,7 +536,9 @@ impl<'a> StatusScreen<'a> {
             ));
         }
 
-        if let Some(forecast) = self.view.forecast(&ip.name).filter(|_| !ip.fixed) {
+        if !ip.fixed
+            && let Some(forecast) = self.view.forecast(&ip.name)
+        {
             text.push_str(&if forecast.possible() {
                 let to = &forecast.target_name;
                 let site = self.site_suffix(forecast.target);

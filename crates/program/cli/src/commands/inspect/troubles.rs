@@ -73,13 +73,17 @@ fn a_lost_quorum() {
     let loss = loss.text(&cluster.core.state);
     let (headline, problem) = twinsite_api::convert::quorum_loss_to_pb(&loss);
     let health = response.health.as_mut().unwrap();
-    (health.headline, health.problems, health.truths) = (Some(headline), vec![problem], Vec::new());
-    (health.leader, health.hears) = (None, Vec::new());
+    health.headline = Some(headline);
+    health.problems = vec![problem];
+    health.truths = Vec::new();
+    health.leader = None;
+    health.hears = Vec::new();
     health
         .members
         .iter_mut()
         .for_each(|member| (member.leads, member.heard) = (false, None));
-    (response.has_quorum, response.quorum_age_ms) = (false, Some(30_000));
+    response.has_quorum = false;
+    response.quorum_age_ms = Some(30_000);
 
     let survey = NodeSurvey::of(vec![(([10, 3, 0, 1], 7_101).into(), response)]).unwrap();
     let status = StatusScreen::of(&survey.views, Some(survey.notice_below_problems()))
@@ -157,8 +161,8 @@ fn a_lost_redis() {
         spec.redis.servers = spec.nodes[..2].iter().map(server).collect();
     });
     cluster.fault = |report| {
-        (report.redis.server, report.redis.server_error) =
-            (None, Some("connection refused".to_owned()));
+        report.redis.server = None;
+        report.redis.server_error = Some("connection refused".to_owned());
     };
 
     assert_trouble(
@@ -173,12 +177,10 @@ fn an_expired_certificate() {
     let mut cluster = Cluster::new(|_| {});
     cluster.fault = |report| {
         let why = "certificate `meet` has ended: renew it (it was good until 2027-01-14)";
-        for seen in report
-            .floating_ips
-            .values_mut()
-            .filter(|_| report.node != WITNESS)
-        {
-            seen.unable = Some(why.to_owned());
+        if report.node != WITNESS {
+            for seen in report.floating_ips.values_mut() {
+                seen.unable = Some(why.to_owned());
+            }
         }
     };
 
@@ -192,10 +194,8 @@ fn an_expired_certificate() {
 #[test]
 fn a_refusing_provider() {
     let mut cluster = Cluster::new(|spec| {
-        (
-            spec.floating_ips[0].provider,
-            spec.floating_ips[0].interface,
-        ) = (ProviderKind::Ovh, None);
+        spec.floating_ips[0].provider = ProviderKind::Ovh;
+        spec.floating_ips[0].interface = None;
     });
     cluster.fault = |report| {
         let why = "OVH refuses the consumer key: create a new one";
@@ -222,15 +222,13 @@ fn a_pulled_cable() {
     let mut cluster = Cluster::new(|_| {});
     cluster.fault = |report| {
         let why = "the interface `eth0` has no carrier: check its cable and its switch port";
-        for seen in report
-            .floating_ips
-            .values_mut()
-            .filter(|_| report.node == GRA)
-        {
-            seen.path = PathView::Broken {
-                fault: PathFault::NoCarrier,
-                why: why.to_owned(),
-            };
+        if report.node == GRA {
+            for seen in report.floating_ips.values_mut() {
+                seen.path = PathView::Broken {
+                    fault: PathFault::NoCarrier,
+                    why: why.to_owned(),
+                };
+            }
         }
     };
 
@@ -256,16 +254,14 @@ fn a_plan_is_refused_once_the_target_has_a_fault() {
     assert_screen("plan-healthy", &plan_text(&cluster.plan("sbg")));
 
     cluster.fault = |report| {
-        for seen in report
-            .floating_ips
-            .values_mut()
-            .filter(|_| report.node == SBG)
-        {
-            let why = "the interface `eth0` has no carrier".to_owned();
-            seen.path = PathView::Broken {
-                fault: PathFault::NoCarrier,
-                why,
-            };
+        if report.node == SBG {
+            for seen in report.floating_ips.values_mut() {
+                let why = "the interface `eth0` has no carrier".to_owned();
+                seen.path = PathView::Broken {
+                    fault: PathFault::NoCarrier,
+                    why,
+                };
+            }
         }
     };
     cluster.run(HALF_MINUTE);

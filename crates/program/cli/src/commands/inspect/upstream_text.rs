@@ -25,7 +25,9 @@ pub(crate) fn upstreams_text(state: &v1::State) -> String {
         "ANNOUNCES",
         "EVIDENCE",
     ]);
-    if let Some(column) = table.column_mut(5).filter(|_| state.without_media) {
+    if state.without_media
+        && let Some(column) = table.column_mut(5)
+    {
         column.set_constraint(ColumnConstraint::Hidden);
     }
 

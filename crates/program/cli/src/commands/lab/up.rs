@@ -79,7 +79,7 @@ async fn wait(arguments: &UpArguments, mut supervisor: Child) -> Result<Exit, Cl
 
         match word {
             Some(StartupMessage::Waiting { stage, done, of }) => {
-                progress.starting(&stage, done, of)
+                progress.starting(&stage, done, of);
             }
             Some(StartupMessage::Ready(ready)) => {
                 progress.end();

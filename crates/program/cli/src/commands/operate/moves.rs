@@ -154,13 +154,10 @@ pub(super) async fn ended(
                 return Ok(operation);
             }
             Ok(operation) => {
-                for step in operation
-                    .steps
-                    .iter()
-                    .skip(printed_steps)
-                    .filter(|_| shows_steps)
-                {
-                    anstream::eprintln!("{} ...", format::step(step.step()));
+                if shows_steps {
+                    for step in operation.steps.iter().skip(printed_steps) {
+                        anstream::eprintln!("{} ...", format::step(step.step()));
+                    }
                 }
                 printed_steps = operation.steps.len();
             }
@@ -335,11 +332,8 @@ fn effects_on_people(plan: &v1::Plan, rooms: u32, connections: u32) -> Vec<Strin
     }
 
     let reconnects_calls = rooms > 0 && (stranded > 0 || !plan.keeps_connections);
-    lines.extend(
-        CALL_EFFECTS
-            .iter()
-            .filter(|_| reconnects_calls)
-            .map(ToString::to_string),
-    );
+    if reconnects_calls {
+        lines.extend(CALL_EFFECTS.iter().map(ToString::to_string));
+    }
     lines
 }

@@ -118,7 +118,13 @@ impl EvacuationSummary {
             left,
             people,
         } = self;
-        json!({ "ended": ended, "moved": moved, "lost": lost, "left": left, "people_moved": people })
+        json!({
+            "ended": ended,
+            "moved": moved,
+            "lost": lost,
+            "left": left,
+            "people_moved": people,
+        })
     }
 
     pub(super) fn text(&self, to: &SiteName) -> String {
@@ -309,7 +315,8 @@ impl Evacuation {
             }
             sleep(LOOK_EVERY).await;
         }
-        (outcome.moved, outcome.lost) = (all - away.len(), away.len());
+        outcome.moved = all - away.len();
+        outcome.lost = away.len();
         Ok(())
     }
 }

@@ -209,7 +209,11 @@ fn of_upstream(upstream: &UpstreamSpec) -> Vec<RestrictedPort> {
 
     // A TCP server has clients of its own, such as its replicas. Only a PROXY header must be
     // protected.
-    let port = port.filter(|_| !upstream.is_tcp() || upstream.proxy_protocol.is_some());
+    let port = if !upstream.is_tcp() || upstream.proxy_protocol.is_some() {
+        port
+    } else {
+        None
+    };
     port.map(|port| RestrictedPort {
         port,
         why,

@@ -5,6 +5,7 @@ use twinsite_api::convert::{kind_to_pb, owner_to_pb, reason_to_pb, step_to_pb};
 use twinsite_api::{ApiError, ErrorReason, v1};
 use twinsite_controller::{
     Explanation, Forecast, NoMoveReason, OperatorRefusal, OwnerExplanation, Plan, RuleResult,
+    WaitReason,
 };
 use twinsite_model::{NodeId, Refusal, State};
 
@@ -135,12 +136,21 @@ fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
             ),
             &[],
         ),
-        NoMoveReason::LeaderYoung { remaining } => (
+        NoMoveReason::Waiting {
+            reason: WaitReason::RecentAbort,
+            ..
+        } => (
+            "aborted-by-hand",
+            "a person aborted the last move recently".to_owned(),
+            &[],
+        ),
+        // Scripts know all other waits by this one code.
+        NoMoveReason::Waiting { reason, remaining } => (
             "leader-young",
             format!(
-                "the leader waits up to {} ms for reports of nodes, after an election or an \
-                 owner's crash",
-                remaining.as_millis()
+                "the leader waits up to {} ms {}",
+                remaining.as_millis(),
+                reason.description()
             ),
             &[],
         ),
@@ -179,11 +189,7 @@ fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
             "observe_only is set: moves are only logged".to_owned(),
             &[],
         ),
-        NoMoveReason::AbortedByHand => (
-            "aborted-by-hand",
-            "a person aborted the last move recently".to_owned(),
-            &[],
-        ),
+
         NoMoveReason::Proposing => ("proposing", "a decision is being committed".to_owned(), &[]),
     };
 

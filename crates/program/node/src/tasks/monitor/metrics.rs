@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::record_success;
-use twinsite_http_server::Limits;
+use twinsite_connector::http_server::{self, Limits};
 use twinsite_proxy::MetricsPage;
 
 /// Maximum number of concurrent connections. Further ones are accepted and closed.
@@ -59,7 +59,7 @@ pub(crate) async fn serve(
     };
 
     let limits = Limits::new(CONNECTIONS_MAX, IDLE_MAX);
-    let server = twinsite_http_server::serve(listener, limits, move |request| {
+    let server = http_server::serve(listener, limits, move |request| {
         let handle = handle.clone();
         let shared = Arc::clone(&shared);
         let readiness = readiness.clone();

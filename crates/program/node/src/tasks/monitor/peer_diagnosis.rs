@@ -18,6 +18,7 @@ use twinsite_consensus::{
 };
 use twinsite_model::WallTime;
 use twinsite_model::dial::DialMap;
+use twinsite_model::released_text::PeerRefusal;
 use twinsite_model::spec::NodeSpec;
 use twinsite_node_config::certificate_status::{CertificateProblem, CertificateStatus, day};
 use twinsite_node_config::config::HostConfig;
@@ -205,29 +206,30 @@ fn reason(
     ))
 }
 
-/// Returns the remedy for a peer's refusal. The text may come from any version, so this matches the
-/// known wordings.
+/// Returns the remedy for a peer's refusal.
 pub fn refused(me: &str, other: &str, why: &str) -> String {
-    if why.contains("another disk") {
-        another_disk(me, other)
-    } else if why.contains("was withdrawn") {
-        format!(
-            "this node's certificate was withdrawn, according to {other}: stop its services; if \
-             the host is sound, `twinsite credentials renew {me}` prints how to give it a new \
-             one"
-        )
-    } else if why.contains("removed") {
-        format!(
-            "this node was removed from the cluster, according to {other}: stop its services, \
-             or move its data directory away and add this host under a new node id"
-        )
-    } else if why.contains("not in the specification") {
-        format!(
-            "the cluster does not know this node, according to {other}: add it with `twinsite \
-             members add`"
-        )
-    } else {
-        format!("{other} refuses this node: {why}")
+    match PeerRefusal::of(why) {
+        Some(PeerRefusal::AnotherDisk) => another_disk(me, other),
+        Some(PeerRefusal::CertificateWithdrawn) => {
+            format!(
+                "this node's certificate was withdrawn, according to {other}: stop its \
+                 services; if the host is sound, `twinsite credentials renew {me}` prints how to \
+                 give it a new one"
+            )
+        }
+        Some(PeerRefusal::NodeRemoved) => {
+            format!(
+                "this node was removed from the cluster, according to {other}: stop its services, \
+                 or move its data directory away and add this host under a new node id"
+            )
+        }
+        Some(PeerRefusal::NodeUnknown) => {
+            format!(
+                "the cluster does not know this node, according to {other}: add it with `twinsite \
+                 members add`"
+            )
+        }
+        None => format!("{other} refuses this node: {why}"),
     }
 }
 

@@ -366,7 +366,9 @@ impl Probes for FakeLiveCluster {
             token: Some(token),
         });
 
-        if let Some(identity) = identity.filter(|_| !world.status.cluster.moving) {
+        if !world.status.cluster.moving
+            && let Some(identity) = identity
+        {
             let answer = ResponseRecord {
                 kind: Kind::NewConnection,
                 sent: Some(now),

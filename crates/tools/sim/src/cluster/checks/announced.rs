@@ -114,7 +114,9 @@ fn expected(state: &State, spec: &ClusterSpec, site: &SiteName) -> Option<IpAddr
         .first_entrances()
         .find(|ip| owned(&ip.name))
         .map(|ip| ip.address);
-    floating
-        .filter(|_| site.announce == AnnounceMode::Floating)
-        .or(site.announced_ip)
+    if site.announce == AnnounceMode::Floating {
+        floating.or(site.announced_ip)
+    } else {
+        site.announced_ip
+    }
 }

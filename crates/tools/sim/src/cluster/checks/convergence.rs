@@ -41,12 +41,15 @@ impl SimulationRun {
         }
 
         let rafts: Vec<_> = self.kept().filter_map(Node::raft).collect();
-        let Some(first) = rafts.first().filter(|_| rafts.len() == self.kept().count()) else {
-            return Some(format!(
-                "{} of {} nodes run",
-                rafts.len(),
-                self.kept().count()
-            ));
+        let first = match rafts.first() {
+            Some(first) if rafts.len() == self.kept().count() => first,
+            _ => {
+                return Some(format!(
+                    "{} of {} nodes run",
+                    rafts.len(),
+                    self.kept().count()
+                ));
+            }
         };
 
         let state = first.state();

@@ -8,7 +8,8 @@ use crate::cluster::faults::obstacles::Obstacle;
 use crate::cluster::run_seed::SimulationRun;
 use crate::runtime::Executor;
 use std::collections::BTreeMap;
-use twinsite_controller::{ATTEMPT, PathQuality};
+use twinsite_controller::PathQuality;
+use twinsite_model::released_text;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{FloatingIpName, NodeId, Reason, State, Token};
 
@@ -42,7 +43,7 @@ impl Excuses {
             .filter(|made| matches!(made.reason, Reason::Unreachable | Reason::SiteUnhealthy))
         {
             if let (Some(token), Some(from)) = (made.token, &made.from) {
-                let is_attempt = made.evidence.iter().any(|line| line == ATTEMPT);
+                let is_attempt = released_text::is_attempt(&made.evidence);
                 self.moves
                     .entry((made.ip.clone(), token))
                     .or_insert(FaultMove {
@@ -189,7 +190,10 @@ impl SimulationRun {
             && node.kernel.obstacle() != Some(Obstacle::NoCarrier)
             && !is_cut(node.id, holder_id)
             && !is_cut(holder_id, node.id);
-        let Some(running) = node.running().filter(|_| works) else {
+        if !works {
+            return false;
+        }
+        let Some(running) = node.running() else {
             return false;
         };
 

@@ -44,10 +44,11 @@ impl SimulationRun {
             .provider
             .routing(ip)
             .is_none_or(|routing| routing.to == Some(holder));
-        self.nodes
-            .iter()
-            .position(|node| node.id == holder)
-            .filter(|_| is_routed_there)
+        if is_routed_there {
+            self.nodes.iter().position(|node| node.id == holder)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn is_served(&self, ip: &FloatingIpName) -> bool {
@@ -171,8 +172,11 @@ impl SimulationRun {
         let age = nanos((4 * self.plan.spec.timing().lease).max(Duration::from_secs(4)));
         (0..4).find_map(|_| {
             self.run_with_requests(self.headlines.elected.1 + age);
-            self.leader_view()
-                .filter(|_| Executor::now() >= self.headlines.elected.1 + age)
+            if Executor::now() >= self.headlines.elected.1 + age {
+                self.leader_view()
+            } else {
+                None
+            }
         })
     }
 

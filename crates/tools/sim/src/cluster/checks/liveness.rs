@@ -286,7 +286,8 @@ impl LivenessChecker {
         for group in &mut self.groups {
             let is_well = condition.is_well(group.quorum, group.candidate);
             if !is_well || !group.is_well {
-                (group.is_well, group.since) = (is_well, now);
+                group.is_well = is_well;
+                group.since = now;
             }
         }
 
@@ -496,18 +497,23 @@ mod tests {
     #[test]
     fn a_partially_connected_node_suspends_the_rule() {
         let mut bridged = well();
-        (bridged.hears[0], bridged.apart[0]) = (0b00010, 0b11100);
-        (bridged.hears[1], bridged.apart[1]) = (0b00001, 0b11100);
+        bridged.hears[0] = 0b00010;
+        bridged.apart[0] = 0b11100;
+        bridged.hears[1] = 0b00001;
+        bridged.apart[1] = 0b11100;
         for place in 2..5 {
-            (bridged.hears[place], bridged.apart[place]) = (0b11100, 0b00011);
+            bridged.hears[place] = 0b11100;
+            bridged.apart[place] = 0b00011;
         }
         assert!(
             broken_after(&mut liveness(), bridged, 0).is_some(),
             "two parts, of which one is a majority"
         );
 
-        (bridged.hears[1], bridged.apart[1]) = (0b00101, 0b11000);
-        (bridged.hears[2], bridged.apart[2]) = (0b11110, 0b00001);
+        bridged.hears[1] = 0b00101;
+        bridged.apart[1] = 0b11000;
+        bridged.hears[2] = 0b11110;
+        bridged.apart[2] = 0b00001;
         assert_eq!(broken_after(&mut liveness(), bridged, 0), None);
     }
 

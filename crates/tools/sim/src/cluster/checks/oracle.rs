@@ -166,7 +166,9 @@ impl Oracle {
         let before = self.seen.get(&id);
         if before.is_none_or(|before| before.state.revision != state.revision) {
             let was = before.map(|before| before.state.revision);
-            if let Some(before) = before.filter(|_| leads.is_some()) {
+            if leads.is_some()
+                && let Some(before) = before
+            {
                 trace_moves(&before.state, &state, now, trace);
             }
             let stale = before.and_then(|before| stale_pin(&before.state, &state));

@@ -77,7 +77,8 @@ fn add_second_entrance(plan: &mut Plan) {
     .without_random_failures();
 
     let spec = Arc::make_mut(&mut plan.spec);
-    (spec.redis, spec.policy.failovers_max) = (base().redis, 1_000);
+    spec.redis = base().redis;
+    spec.policy.failovers_max = 1_000;
     let is_routed = spec
         .floating_ips
         .iter()
@@ -92,7 +93,8 @@ fn add_second_entrance(plan: &mut Plan) {
         .filter(|site| !site.witness)
         .map(|site| site.name.clone())
         .collect();
-    (spec.floating_ips[0].sites, spec.floating_ips[0].failback) = (sites.clone(), Failback::Manual);
+    spec.floating_ips[0].sites.clone_from(&sites);
+    spec.floating_ips[0].failback = Failback::Manual;
 
     let first = &spec.floating_ips[0];
     let second = FloatingIpSpec {
@@ -265,7 +267,7 @@ impl EntranceRun {
         };
         self.cluster.note(|| format!("a person wants {request:?}"));
         drop(spawn(process, async move {
-            drop(operate(&controller, OperatorAction::Move(request)).await)
+            drop(operate(&controller, OperatorAction::Move(request)).await);
         }));
         self.wait(2_000 * MS, |_| false);
     }

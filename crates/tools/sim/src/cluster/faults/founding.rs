@@ -291,19 +291,17 @@ impl FoundingRun {
 
             // The first history knows the founder from before the loss.
             let foreign = if is_early { &self.late } else { &self.early };
-            for other in foreign
-                .iter()
-                .filter(|_| self.is_split)
-                .map(|other| self.id(*other))
-            {
-                let replicates = raft
-                    .status()
-                    .borrow()
-                    .members
-                    .get(&other)
-                    .is_some_and(|it| it.matched.is_some());
-                if replicates || raft.state().nodes.contains_key(&other) {
-                    return Err(format!("{id} counts {other}, which has another history"));
+            if self.is_split {
+                for other in foreign.iter().map(|other| self.id(*other)) {
+                    let replicates = raft
+                        .status()
+                        .borrow()
+                        .members
+                        .get(&other)
+                        .is_some_and(|it| it.matched.is_some());
+                    if replicates || raft.state().nodes.contains_key(&other) {
+                        return Err(format!("{id} counts {other}, which has another history"));
+                    }
                 }
             }
         }

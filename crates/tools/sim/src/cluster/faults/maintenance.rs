@@ -72,8 +72,8 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
                 for (ip, number) in ips.zip(10..) {
                     ip.address = [203, 0, 113, number].into();
                     if !ip.provider.is_routed() {
-                        (ip.provider, ip.interface) =
-                            (ProviderKind::Netlink, InterfaceName::new("eth0").ok());
+                        ip.provider = ProviderKind::Netlink;
+                        ip.interface = InterfaceName::new("eth0").ok();
                     }
                 }
             });
@@ -148,13 +148,7 @@ impl MaintenanceRun {
         self.settle();
         self.clients().remove_visitors();
 
-        if let Some(reset) = self
-            .clients()
-            .resets
-            .get(resets)
-            .filter(|_| !has_fault)
-            .cloned()
-        {
+        if !has_fault && let Some(reset) = self.clients().resets.get(resets).cloned() {
             self.cluster
                 .oracle
                 .report(Rule::ConnectionsKept, Executor::now(), reset);
@@ -270,7 +264,7 @@ impl MaintenanceRun {
         };
         self.cluster.note(|| format!("a person wants {request:?}"));
         drop(spawn(process, async move {
-            drop(operate(&controller, OperatorAction::Move(request)).await)
+            drop(operate(&controller, OperatorAction::Move(request)).await);
         }));
     }
 

@@ -82,9 +82,10 @@ impl SimulationRun {
             .map(|ip| self.reached_node(&ip.name))
             .collect();
         let other = self.random.usize(..self.nodes.len() - 1);
-        let node = owners[0]
-            .filter(|_| self.random.u32(..4) > 0)
-            .unwrap_or(other);
+        let node = match owners[0] {
+            Some(owner) if self.random.u32(..4) > 0 => owner,
+            _ => other,
+        };
         self.note(|| format!("#{number} {which:?} lasts, at index {node}"));
         self.count(which.name(), 1);
         self.inject_partial_failure(node, which);
@@ -100,9 +101,9 @@ impl SimulationRun {
             .collect();
 
         let is_local = matches!(which, PartialFailure::One(_) | PartialFailure::Two(..));
-        let limits = hit
+        let must_move = if is_local { &hit[..] } else { &[] };
+        let limits = must_move
             .iter()
-            .filter(|_| is_local)
             .filter_map(|(ip, it)| Some((*ip, self.move_limit(ip, (*it)?)?)));
         let mut due: Vec<_> = limits.collect();
         let end = began + WATCHED + self.liveness.provider_time();

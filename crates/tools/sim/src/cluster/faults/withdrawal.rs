@@ -30,7 +30,7 @@ impl SimulationRun {
             reason: String::new(),
         });
         drop(spawn(process, async move {
-            drop(operate(&controller_task, action).await)
+            drop(operate(&controller_task, action).await);
         }));
     }
 

@@ -122,7 +122,8 @@ impl DurabilityChecker {
     ) {
         let redis = &state.redis;
         if redis.switch.as_ref().is_some_and(|switch| switch.fenced) && redis.token() > self.over {
-            (self.over, self.over_since) = (redis.token(), now);
+            self.over = redis.token();
+            self.over_since = now;
         }
 
         let Some(primary) = redis

@@ -86,7 +86,7 @@ impl Endpoint {
 
         let client = endpoint.clone();
         drop(spawn(process, async move {
-            renew_from_peers::<SimRuntime>(&client).await
+            renew_from_peers::<SimRuntime>(&client).await;
         }));
         drop(spawn(
             process,

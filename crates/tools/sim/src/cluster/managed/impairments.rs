@@ -64,10 +64,10 @@ impl SimulationRun {
 
         managed.with_server(place, |server| match which {
             RedisImpairment::Emptied | RedisImpairment::Unsynchronised => {
-                server.faults.cannot_sync = true
+                server.faults.cannot_sync = true;
             }
             RedisImpairment::DiskFull | RedisImpairment::AllDisksFull => {
-                server.faults.disk_full = true
+                server.faults.disk_full = true;
             }
             RedisImpairment::PrimaryDiskFails => server.faults.fails_as_primary = true,
             RedisImpairment::MemoryFull => server.faults.memory_full = true,

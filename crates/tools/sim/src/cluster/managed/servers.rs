@@ -128,7 +128,8 @@ impl Server {
 
     /// Ends all faults. The server then saves the writes that it has in memory.
     pub(crate) fn repair(&mut self) {
-        (self.faults, self.saved) = (ServerFaults::default(), None);
+        self.faults = ServerFaults::default();
+        self.saved = None;
     }
 
     /// Returns the offsets of the replicas that count. As in Redis, only the time of the
@@ -203,7 +204,11 @@ impl Server {
             offset: self.offset,
             keys: self.has.len() as u64,
             age: Duration::ZERO,
-            silence: self.heard.filter(|_| !self.leads).map(silence),
+            silence: if self.leads {
+                None
+            } else {
+                self.heard.map(silence)
+            },
             condition: RedisCondition::default(),
         };
 
@@ -423,9 +428,11 @@ impl Servers {
                     return None;
                 }
 
-                let from = server
-                    .follows
-                    .filter(|_| !server.leads && server.hands_over.is_none())?;
+                if server.leads || server.hands_over.is_some() {
+                    return None;
+                }
+
+                let from = server.follows?;
                 Some((
                     from,
                     server.node,
@@ -464,10 +471,8 @@ impl Servers {
             self.with(at, |server| {
                 server.partial = false;
                 if follows_on(server) {
-                    if let Some(since) = server
-                        .faults
-                        .lags_since
-                        .filter(|_| (followed, known) == (history, begin))
+                    if (followed, known) == (history, begin)
+                        && let Some(since) = server.faults.lags_since
                     {
                         // The link looks healthy, but the newer writes are still in the stream.
                         let arrived = since + (Executor::now() - since) / LAG_FACTOR;
@@ -477,8 +482,9 @@ impl Servers {
 
                     server.append(begin, &copied);
                     server.history = history;
-                    (server.offset, server.linked, server.heard) =
-                        (offset, true, Some(Executor::now()));
+                    server.offset = offset;
+                    server.linked = true;
+                    server.heard = Some(Executor::now());
                 }
             });
         }
@@ -516,7 +522,9 @@ impl Servers {
                 return false; // the hand-over was aborted
             }
             if is_ready {
-                (server.leads, server.follows, server.linked) = (false, Some(to), false);
+                server.leads = false;
+                server.follows = Some(to);
+                server.linked = false;
             } else {
                 server.hands_over = None;
             }
@@ -544,7 +552,9 @@ impl Servers {
                 Some(false) => {
                     // The target refused, so this server is primary again.
                     self.with(at, |server| {
-                        (server.leads, server.follows, server.hands_over) = (true, None, None);
+                        server.leads = true;
+                        server.follows = None;
+                        server.hands_over = None;
                     });
                     return;
                 }
@@ -602,7 +612,8 @@ impl RedisControl for LocalRedisControl {
         let change = move |server: &mut Server| {
             // A role change first aborts any hand-over in progress.
             server.hands_over = None;
-            (server.linked, server.heard) = (false, None);
+            server.linked = false;
+            server.heard = None;
             if matches!(order, RedisRoleChange::Lead { .. }) {
                 server.promote();
             }

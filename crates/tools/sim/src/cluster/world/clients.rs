@@ -235,9 +235,11 @@ impl Clients {
                     SocketAddr::new(client.server.ip(), self.next_port + 1),
                     client.server,
                 );
-                let accepted = here()
-                    .filter(|_| entry.is_some())
-                    .find_map(|process| process.accept(flow, token));
+                let accepted = if entry.is_some() {
+                    here().find_map(|process| process.accept(flow, token))
+                } else {
+                    None
+                };
                 self.next_port += u16::from(accepted.is_some());
                 client.connection = accepted.zip(host);
                 continue;
@@ -263,7 +265,8 @@ impl Clients {
                         now / MS
                     ));
                 }
-                (client.connection, client.waits_since) = (None, now);
+                client.connection = None;
+                client.waits_since = now;
             }
         }
 

@@ -85,7 +85,7 @@ impl SimDisk {
         };
         match contents.log.get(contents.log.len() / 2) {
             Some((index, _)) if state.health.guesses => {
-                state.keep(vec![DiskWrite::TruncateFrom(*index)])
+                state.keep(vec![DiskWrite::TruncateFrom(*index)]);
             }
             _ => state.is_damaged = true,
         }

@@ -85,11 +85,7 @@ impl AddressProvider for Address {
 
             SimRuntime::sleep(up_to(&self.random, self.pace.rule_max)).await;
             let begins = self.until(token).is_none();
-            if let Some(error) = self
-                .kernel
-                .obstacle()
-                .filter(|_| begins)
-                .and_then(Obstacle::holding_error)
+            if begins && let Some(error) = self.kernel.obstacle().and_then(Obstacle::holding_error)
             {
                 return Err(error);
             }

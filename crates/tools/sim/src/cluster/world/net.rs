@@ -316,7 +316,11 @@ impl Net {
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;
                 let target = net.links().nodes.get(&to).cloned();
-                let target = target.filter(|_| !net.links().is_withdrawn(to, from));
+                let target = if net.links().is_withdrawn(to, from) {
+                    None
+                } else {
+                    target
+                };
                 let Some((process, handlers)) = target else {
                     return net.send_response(stream, Err(refused()), answer);
                 };

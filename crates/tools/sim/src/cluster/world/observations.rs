@@ -79,10 +79,10 @@ impl HostObservations for SimObservations {
         self.context.faults.set(FaultKind::Clock, wrong_clock);
 
         let found = |ip: &FloatingIpName| {
-            Some((
-                ip.clone(),
-                obstacle.filter(|_| self.serves)?.found(self.holds(ip))?,
-            ))
+            if !self.serves {
+                return None;
+            }
+            Some((ip.clone(), obstacle?.found(self.holds(ip))?))
         };
 
         let announced = self.announced.borrow();
@@ -137,8 +137,10 @@ impl HostObservations for SimObservations {
 
         let has_new_clients = is_reached && self.sight.has_new_clients();
         let connected = |from| {
+            if !has_new_clients {
+                return BTreeMap::new();
+            }
             open_ports(from)
-                .filter(|_| has_new_clients)
                 .map(|port| (port, Duration::ZERO))
                 .collect()
         };
@@ -189,14 +191,16 @@ pub(super) struct VersionedReports<S> {
 impl<S: ProbeSource> ProbeSource for VersionedReports<S> {
     fn report(&self, state: &State, seq: u64, with_rooms: bool) -> NodeReport {
         let mut report = self.source.report(state, seq, with_rooms);
-        for view in report.floating_ips.values_mut().filter(|_| self.is_older) {
-            let observer = &mut view.observer;
-            (
-                observer.ports,
-                observer.candidate_ports,
-                observer.silent_for,
-                view.last_traffic,
-            ) = Default::default();
+        if self.is_older {
+            for view in report.floating_ips.values_mut() {
+                let observer = &mut view.observer;
+                (
+                    observer.ports,
+                    observer.candidate_ports,
+                    observer.silent_for,
+                    view.last_traffic,
+                ) = Default::default();
+            }
         }
         report
     }

@@ -6,6 +6,7 @@ use crate::clock::{MS, TrueTime};
 use crate::cluster::pending::{Replacement, RequestOutcome};
 use crate::cluster::run_seed::SimulationRun;
 use crate::cluster::seeded_bug::SeededBug;
+use crate::random::random_subset;
 use crate::runtime::{Executor, ProcessId, Raft, SimRuntime, spawn};
 use crate::violation::Rule;
 use std::sync::Arc;
@@ -58,7 +59,7 @@ impl SimulationRun {
             let floor = self.oracle.acknowledged();
             let mistake = self.mistake;
             drop(spawn(process, async move {
-                record(read(&raft, id, floor, mistake).await)
+                record(read(&raft, id, floor, mistake).await);
             }));
         } else {
             self.requests += 1;
@@ -81,7 +82,7 @@ impl SimulationRun {
                 token: state.session_token(),
             };
             drop(spawn(process, async move {
-                record(propose(&raft, request, command).await)
+                record(propose(&raft, request, command).await);
             }));
         }
     }
@@ -115,10 +116,7 @@ impl SimulationRun {
                     MoveTarget::Node(self.nodes[self.random.usize(..self.nodes.len())].id)
                 };
 
-                let overrides = SafetyRule::ALL
-                    .into_iter()
-                    .filter(|_| self.random.u32(..8) == 0)
-                    .collect();
+                let overrides = random_subset(SafetyRule::ALL, || self.random.u32(..8) == 0);
                 OperatorAction::Move(MoveRequest {
                     ip,
                     kind,
@@ -255,7 +253,10 @@ impl SimulationRun {
     /// Asks a node that believes it leads to retire the old node and add the new one. The
     /// membership reconciler does the rest.
     fn replace(&mut self) {
-        let Some(Replacement { old, new }) = self.replacement.filter(|_| !self.replacing) else {
+        if self.replacing {
+            return;
+        }
+        let Some(Replacement { old, new }) = self.replacement else {
             return;
         };
         let Some((raft, controller_task, process)) = self.some_leader() else {

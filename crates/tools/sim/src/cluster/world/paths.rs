@@ -182,10 +182,8 @@ impl SimNetwork {
                     it == Obstacle::TargetDead
                         || it != Obstacle::Unreached && it.cuts_off(Distance::Routed)
                 };
-                (
-                    Some(self.me).filter(|_| !self.kernel.obstacle().is_some_and(fails)),
-                    false,
-                )
+                let works = !self.kernel.obstacle().is_some_and(fails);
+                (works.then_some(self.me), false)
             }
         };
 

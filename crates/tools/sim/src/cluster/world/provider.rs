@@ -328,7 +328,7 @@ impl SimProvider {
                 SimRuntime::sleep(Duration::from_nanos(again)).await;
                 let mut inside = provider.state();
                 let well = inside.well;
-                if let Some(address) = inside.addresses.get_mut(&ip).filter(|_| !well) {
+                if !well && let Some(address) = inside.addresses.get_mut(&ip) {
                     address.route(Some(to));
                 }
             }

@@ -211,7 +211,7 @@ impl RelayProcess {
     pub(super) fn read(&self, packet: Vec<u8>) {
         let relay = self.relay.clone();
         drop(spawn(self.process, async move {
-            relay.dispatch(&packet, SimRuntime::boot_now())
+            relay.dispatch(&packet, SimRuntime::boot_now());
         }));
     }
 
@@ -305,7 +305,9 @@ impl RelayKernel for Host {
     fn divert(&self, flows: &[Flow], is_diverted: bool) -> io::Result<()> {
         let mut diverted = self.diverted.lock();
         diverted.retain(|flow| !flows.contains(flow));
-        diverted.extend(flows.iter().filter(|_| is_diverted));
+        if is_diverted {
+            diverted.extend(flows.iter());
+        }
         Ok(())
     }
 

@@ -99,7 +99,8 @@ impl Meetings {
             })),
         };
         let mut options = SessionsOptions::new(end.node);
-        (options.settle, options.keep_interval) = (self.settle, self.keep_interval);
+        options.settle = self.settle;
+        options.keep_interval = self.keep_interval;
 
         let spread = Arc::new(SimGossip(end.clone()));
         let sessions = Sessions::start_on(
@@ -156,10 +157,11 @@ impl Rooms {
     pub(crate) fn known_since(&self, room: RoomKey, since: TrueTime) -> Option<UpstreamName> {
         let known = self.known.lock();
         let known = known.get(&room).is_some_and(|first| *first <= since);
-        self.sessions
-            .answer(room)
-            .filter(|_| known)
-            .map(|pin| pin.upstream)
+        if known {
+            self.sessions.answer(room).map(|pin| pin.upstream)
+        } else {
+            None
+        }
     }
 
     /// Records the current time for newly known rooms.
@@ -276,7 +278,7 @@ impl SimClients {
             quorum: self.quorum.clone(),
         };
         drop(SimRuntime::spawn(async move {
-            visit.join_room(room, &state, &spec.floating_ips[ip]).await
+            visit.join_room(room, &state, &spec.floating_ips[ip]).await;
         }));
     }
 

@@ -86,7 +86,8 @@ impl Streams {
         let mut sent = now;
         let mut timeout = TIMEOUT_MIN + 2 * delay;
         while random.u32(..1_000) < self.lost {
-            (sent, timeout) = (sent + timeout, 2 * timeout);
+            sent += timeout;
+            timeout *= 2;
         }
         let arrival = self.arrivals.entry(way).or_default();
         *arrival = (sent + delay).max(*arrival);

@@ -70,7 +70,7 @@ pub(crate) fn combine<'c>(
                     }
                 }
                 HeaderOp::Replace(find, replacement) => {
-                    outcome.replacements.push((find, replacement))
+                    outcome.replacements.push((find, replacement));
                 }
                 HeaderOp::Default(value) => drop(defaults.insert(name.clone(), value.clone())),
             }
@@ -148,7 +148,7 @@ pub(crate) fn combine_with_upstream(
         for (name, what) in &mut one.list {
             match what {
                 HeaderOp::Set(value) if LISTS.contains(&name.as_str()) => {
-                    *what = HeaderOp::Add(value.clone())
+                    *what = HeaderOp::Add(value.clone());
                 }
                 HeaderOp::Set(_) | HeaderOp::Replace(..) => notes.warn(
                     &one.place,

@@ -153,8 +153,8 @@ impl Cluster {
         for (ip, entry) in &state.floating_ips {
             let seen = report.floating_ips.entry(ip.clone()).or_default();
             seen.path = PathView::Good;
-            (seen.observer.beyond_router, seen.observer.has_reached) =
-                (Some(node == WITNESS), true);
+            seen.observer.beyond_router = Some(node == WITNESS);
+            seen.observer.has_reached = true;
             seen.outside = entry.owner.as_ref().map(|owner| {
                 if self.silent.contains(&owner.node) {
                     OutsideView::Silent {
@@ -190,9 +190,10 @@ impl Cluster {
                 behind: Duration::ZERO,
             });
 
-            report.redis.endpoint = token
-                .filter(|_| state.redis.switch.is_some())
-                .map_or(EndpointView::InUse, EndpointView::Stopped);
+            report.redis.endpoint = match token {
+                Some(token) if state.redis.switch.is_some() => EndpointView::Stopped(token),
+                _ => EndpointView::InUse,
+            };
             report.redis.server = Some(RedisServerView {
                 incarnation: RedisIncarnation(1),
                 part: if is_primary {

@@ -1,0 +1,52 @@
+//! The timers and the operators' statements that placement decisions need besides the latest
+//! reports.
+
+use crate::evidence::grade::{Evidence, Grade};
+use std::collections::{BTreeMap, BTreeSet};
+use twinsite_model::{BootTime, FloatingIpName, NodeId, OperationId, Token};
+
+/// The leader's memory about the owners and candidates of the addresses.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PlacementMemory {
+    /// Time since which an owner with a lease has been reporting that it does not hold the address.
+    pub(crate) unattached: BTreeMap<FloatingIpName, (Token, BootTime)>,
+    /// The grade of each candidate at the last evaluation of the alarms, and its start.
+    pub(crate) grades: BTreeMap<(FloatingIpName, NodeId), (Grade, BootTime)>,
+    /// The addresses whose owner has a fault.
+    pub(crate) differences: BTreeMap<FloatingIpName, DifferenceTimers>,
+    /// The addresses that their owners should announce again.
+    pub(crate) unreached: BTreeSet<FloatingIpName>,
+    /// Last time at which the Redis of the meeting servers was seen to be down.
+    pub(crate) redis_down_at: Option<BootTime>,
+    /// Addresses whose old owner an operator attested to be powered off, with the operation.
+    pub(crate) attested: BTreeMap<FloatingIpName, OperationId>,
+    /// Times at which an operator aborted a move. Non-urgent moves are suppressed for a while
+    /// afterwards.
+    pub(crate) aborted_at: BTreeMap<FloatingIpName, BootTime>,
+    /// The last notice for each address, used to suppress duplicates.
+    last_notices: BTreeMap<FloatingIpName, String>,
+}
+
+impl PlacementMemory {
+    /// Records a notice for an address. Returns whether it differs from the last one.
+    pub(crate) fn record_notice(&mut self, ip: &FloatingIpName, what: String) -> bool {
+        if self.last_notices.get(ip) == Some(&what) {
+            return false;
+        }
+        self.last_notices.insert(ip.clone(), what);
+        true
+    }
+
+    /// Clears the last notice of an address.
+    pub(crate) fn clear_notice(&mut self, ip: &FloatingIpName) {
+        self.last_notices.remove(ip);
+    }
+}
+
+/// For each fault of the owner with this token, the time at which each candidate may replace it;
+/// `None` if it is no better.
+#[derive(Debug, Clone)]
+pub(crate) struct DifferenceTimers {
+    pub(crate) token: Token,
+    pub(crate) due: BTreeMap<(Evidence, NodeId), Option<BootTime>>,
+}

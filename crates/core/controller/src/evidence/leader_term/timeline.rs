@@ -1,0 +1,132 @@
+//! The times at which a leader saw the replicated state change. Timeouts count from these times,
+//! because only the leader's own clock can measure a duration safely.
+
+use std::collections::BTreeMap;
+use twinsite_model::state::FloatingIpState;
+use twinsite_model::{
+    BootTime, FloatingIpName, OperationId, ProviderCallId, Revision, State, Step, Timing, Token,
+};
+
+/// The parts of the state that have timeouts, each with the time at which this leader first saw its
+/// present value.
+#[derive(Debug, Clone)]
+pub(crate) struct StateTimeline {
+    owners: BTreeMap<FloatingIpName, (Token, BootTime)>,
+    steps: BTreeMap<FloatingIpName, (OperationId, Step, BootTime)>,
+    /// Provider call state of each address, and the time of its last change. The state is the
+    /// latest call ID and whether a pending call is cancelled.
+    provider_calls: BTreeMap<FloatingIpName, (ProviderCallProgress, BootTime)>,
+    /// State of the managed Redis, and the time of its last change.
+    redis: (RedisSwitchProgress, BootTime),
+    removed_node_count: usize,
+    /// Time at which this leader last saw that a node was removed.
+    pub(crate) last_removal: Option<BootTime>,
+    /// Two revisions of the state, at least a lease apart. A node that follows the leader must have
+    /// applied the older one.
+    revisions: [(BootTime, Revision); 2],
+}
+
+type ProviderCallProgress = (ProviderCallId, Option<bool>);
+
+/// The token of the last primary and, during a switch, whether that primary is fenced.
+type RedisSwitchProgress = (Option<Token>, Option<bool>);
+
+impl StateTimeline {
+    pub(super) fn new(now: BootTime) -> Self {
+        Self {
+            owners: BTreeMap::new(),
+            steps: BTreeMap::new(),
+            provider_calls: BTreeMap::new(),
+            redis: (RedisSwitchProgress::default(), now),
+            removed_node_count: 0,
+            last_removal: None,
+            revisions: [(now, Revision(0)); 2],
+        }
+    }
+
+    /// Samples the revision of the state once per lease.
+    pub(crate) fn note_revision(&mut self, now: BootTime, state: &State, timing: &Timing) {
+        let [_, newer] = self.revisions;
+        if now.since(newer.0) >= timing.lease {
+            self.revisions = [newer, (now, state.revision)];
+        }
+    }
+
+    /// Returns the older of the sampled revisions, with the time of that sample.
+    pub(super) const fn older_revision(&self) -> (BootTime, Revision) {
+        self.revisions[0]
+    }
+
+    /// Records the removal of a node, and a change of the managed Redis.
+    pub(super) fn observe_cluster(&mut self, now: BootTime, state: &State) {
+        if state.retired_nodes.len() != self.removed_node_count {
+            self.removed_node_count = state.retired_nodes.len();
+            self.last_removal = Some(now);
+        }
+
+        let is_fenced = state.redis.switch.as_ref().map(|switch| switch.fenced);
+        let redis = (state.redis.token(), is_fenced);
+        if redis != self.redis.0 {
+            self.redis = (redis, now);
+        }
+    }
+
+    /// Records that an address has a new owner.
+    pub(super) fn record_owner(&mut self, now: BootTime, ip: &FloatingIpName, token: Token) {
+        let before = self.owners.insert(ip.clone(), (token, now));
+        assert!(
+            before.is_none_or(|(before, _)| before < token),
+            "tokens only grow: {before:?} then {token} for {ip}"
+        );
+    }
+
+    /// Records the progress of an address's move and of its provider calls.
+    pub(super) fn observe_progress(
+        &mut self,
+        now: BootTime,
+        ip: &FloatingIpName,
+        entry: &FloatingIpState,
+    ) {
+        if let Some(operation) = &entry.operation
+            && let Some(step) = operation.current()
+        {
+            let known = self.steps.get(ip).map(|(id, step, _)| (*id, *step));
+            if known != Some((operation.id, step)) {
+                self.steps.insert(ip.clone(), (operation.id, step, now));
+            }
+        } else {
+            self.steps.remove(ip);
+        }
+
+        let is_recalled = entry.call.as_ref().map(|call| call.recalled);
+        let progress = (entry.last_call, is_recalled);
+        let known = self.provider_calls.get(ip).map(|(known, _)| *known);
+        if known != Some(progress) {
+            self.provider_calls.insert(ip.clone(), (progress, now));
+        }
+    }
+
+    /// Returns the time at which this leader first saw the owner with this token.
+    pub(crate) fn owner_seen(&self, ip: &FloatingIpName, token: Token) -> Option<BootTime> {
+        self.owners
+            .get(ip)
+            .filter(|(seen, _)| *seen == token)
+            .map(|(_, at)| *at)
+    }
+
+    /// Returns the time at which this leader first saw the current step of an address's move. A new
+    /// leader restarts the timer.
+    pub(crate) fn step_since(&self, ip: &FloatingIpName) -> Option<BootTime> {
+        self.steps.get(ip).map(|(_, _, at)| *at)
+    }
+
+    /// Returns the time at which this leader last saw the provider call state of an address change.
+    pub(crate) fn provider_call_since(&self, ip: &FloatingIpName) -> Option<BootTime> {
+        self.provider_calls.get(ip).map(|(_, at)| *at)
+    }
+
+    /// Returns the time at which this leader last saw the state of the managed Redis change.
+    pub(crate) fn redis_since(&self) -> BootTime {
+        self.redis.1
+    }
+}

@@ -1,0 +1,72 @@
+//! Whether the committed owner of an address can still serve under its token.
+
+use crate::evidence::view::View;
+use crate::lease::messages::ReleaseSource;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{BootTime, Owner, Reason};
+
+pub(crate) enum OwnerState {
+    Alive {
+        /// The time at which the owner counts as gone, unless it renews its lease.
+        silent_at: BootTime,
+    },
+    Gone(OwnerLoss),
+}
+
+/// The way in which an owner was lost.
+pub(crate) struct OwnerLoss {
+    pub(crate) reason: Reason,
+    /// The observation, as one line for the move's journal.
+    pub(crate) evidence: String,
+}
+
+impl OwnerState {
+    pub(crate) const fn is_gone(&self) -> bool {
+        matches!(self, Self::Gone(_))
+    }
+}
+
+/// Judges an owner. The owner is gone after a release, after a restart, or when its lease has
+/// ended.
+pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> OwnerState {
+    let name = view.name(owner.node);
+    let token = owner.token;
+    let released_by = view.leader_term.lease_manager.released_by(&ip.name, owner);
+    let silent_at = view.silent_at(&ip.name, owner);
+
+    let (reason, evidence) = match released_by {
+        Some(ReleaseSource::Holder) => (
+            Reason::OwnerStopped,
+            format!("{name} has let go of token {token}"),
+        ),
+        Some(ReleaseSource::ReloadingHolder) => (
+            Reason::OwnerStopped,
+            format!("{name} has replaced its process in a reload"),
+        ),
+        Some(ReleaseSource::Guardian) => (
+            Reason::OwnerReleased,
+            format!("the guardian of {name} saw the holder of token {token} end"),
+        ),
+        None if has_successor(view, owner) => (
+            Reason::OwnerRestarted,
+            format!("{name} runs as a later incarnation"),
+        ),
+        None if view.now >= silent_at => (
+            Reason::OwnerSilent,
+            format!(
+                "no grant to {name} can be valid any more: it is silent, or receives no messages"
+            ),
+        ),
+        None => return OwnerState::Alive { silent_at },
+    };
+
+    OwnerState::Gone(OwnerLoss { reason, evidence })
+}
+
+/// Whether the owner's node runs as a later incarnation.
+pub(crate) fn has_successor(view: &View<'_>, owner: &Owner) -> bool {
+    view.state
+        .nodes
+        .get(&owner.node)
+        .is_some_and(|recorded| recorded.incarnation > owner.incarnation)
+}
