@@ -11,7 +11,6 @@ pub mod encoding;
 pub mod event;
 mod format;
 pub mod ids;
-mod move_request;
 pub mod operation;
 pub mod principal;
 pub mod redis;
@@ -38,7 +37,6 @@ pub use ids::{
     Incarnation, InterfaceName, NameError, NodeId, NodeName, OperationId, PersonName,
     ProviderCallId, Revision, RoomKey, RouteName, SiteName, Token, UpstreamName,
 };
-pub use move_request::{MoveKind, MoveRequest, MoveTarget};
 pub use operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
 };
@@ -47,6 +45,7 @@ pub use redis::{
     RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState,
     RedisSwitch,
 };
+pub use request::move_request::{MoveKind, MoveRequest, MoveTarget};
 pub use request::{CallDigest, Precondition, RequestId, StateObject};
 pub use spec::ClusterSpec;
 pub use state::failover_stats::FailoverStats;

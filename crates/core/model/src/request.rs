@@ -1,6 +1,8 @@
 //! Safeguards of a change that a caller requests: its idempotency key, and the revisions that it
 //! expects.
 
+pub(crate) mod move_request;
+
 use crate::ids::{FloatingIpName, Revision, UpstreamName};
 use std::fmt;
 use std::sync::Arc;
