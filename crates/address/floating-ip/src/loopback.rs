@@ -171,7 +171,7 @@ impl Loopback {
         let opened = self.state().opened.clone();
 
         loop {
-            let mut left = None;
+            let mut still_listening = None;
             for address in &opened {
                 // A failed check does not prove that the listener is gone.
                 let listens = kernel::any_listener(*address).map_err(|error| {
@@ -181,12 +181,12 @@ impl Loopback {
                     }
                 })?;
                 if listens {
-                    left = Some(address);
+                    still_listening = Some(address);
                     break;
                 }
             }
 
-            match left {
+            match still_listening {
                 None => {
                     self.state().opened.clear();
                     return Ok(());

@@ -68,7 +68,8 @@ pub trait ReleaseObserver: Send + Sync + 'static {
     fn guarding(&self) {}
 }
 
-/// Runs the guardian until `stop` is cancelled.
+/// Runs the guardian until `stop` is cancelled. It resumes the watches that the previous guardian
+/// recorded, and starts one for each node process that connects.
 pub async fn run(
     config: &GuardianConfig,
     releases: Arc<dyn ReleaseObserver>,
@@ -76,11 +77,12 @@ pub async fn run(
 ) -> Result<(), GuardianError> {
     protect_this_process();
     let _lock = lock(&config.data)?;
-    let (record, before) = Record::open(&config.data).map_err(|source| GuardianError::Setup {
-        what: "read the previous guardian's record in",
-        path: config.data.clone(),
-        source,
-    })?;
+    let (record, recorded_processes) =
+        Record::open(&config.data).map_err(|source| GuardianError::Setup {
+            what: "read the previous guardian's record in",
+            path: config.data.clone(),
+            source,
+        })?;
     let context = GuardianContext {
         releases,
         incarnations: IncarnationRegistry::default(),
@@ -88,8 +90,8 @@ pub async fn run(
     };
 
     let mut watching: JoinSet<()> = JoinSet::new();
-    for recorded in before {
-        // Register before the process can connect.
+    for recorded in recorded_processes {
+        // Register before the process can connect, so that its connection inherits this watch.
         let registration = context.incarnations.register(recorded.incarnation);
         watching.spawn(log_failure(resume(recorded, registration, context.clone())));
     }
@@ -251,7 +253,8 @@ impl IncarnationRegistry {
     }
 }
 
-/// Guards the peer process of a connection.
+/// Guards the peer process of a connection. It reads the process's `Hello`, takes over any earlier
+/// watch of that incarnation, records the process, and then acknowledges it.
 async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
     let process = Process::peer_of(&stream)?;
     let mut reader = FrameReader {
@@ -314,9 +317,10 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
     Ok(())
 }
 
-/// Resumes a watch that an earlier guardian recorded. A live process is expected to reconnect.
+/// Resumes a watch that an earlier guardian recorded. A live process is expected to reconnect. The
+/// addresses of a process that has exited are released at once.
 async fn resume(
-    known: ProcessRecord,
+    record: ProcessRecord,
     registration: Registration,
     context: GuardianContext,
 ) -> io::Result<()> {
@@ -325,7 +329,7 @@ async fn resume(
         pid,
         started,
         held,
-    } = known;
+    } = record;
     let Some(process) = Process::recorded(pid, started)? else {
         tracing::info!(
             %incarnation,
@@ -388,13 +392,13 @@ impl Watch {
             tokio::select! {
                 biased;
                 Ok(successor) = &mut self.registration.successor => {
-                    self.read_all();
+                    self.apply_pending_frames();
                     let _gone = successor.send(self.watched);
                     return;
                 }
                 () = self.process.exited() => break,
                 frame = next(&mut self.reader) => match frame {
-                    Ok(Some(frame)) => self.take(frame),
+                    Ok(Some(frame)) => self.apply_frame(frame),
                     // The process closed the connection. It may be exiting, and is watched until it
                     // has.
                     Ok(None) | Err(_) => {
@@ -413,7 +417,7 @@ impl Watch {
             }
 
             // Read pending frames before deciding, because the guardian itself may have been slow.
-            self.read_all();
+            self.apply_pending_frames();
             if self.watched.must_kill(boot_now()) {
                 tracing::error!(%incarnation, "node did not release an expiring lease; killing it");
                 self.process.kill().await;
@@ -421,7 +425,7 @@ impl Watch {
             }
         }
 
-        self.read_all();
+        self.apply_pending_frames();
         self.context
             .incarnations
             .unregister(incarnation, self.registration.number);
@@ -436,7 +440,7 @@ impl Watch {
         if !self.process.is_exiting() {
             return false;
         }
-        self.read_all();
+        self.apply_pending_frames();
         self.watched.can_be_blocked()
     }
 
@@ -458,13 +462,13 @@ impl Watch {
         }
     }
 
-    fn read_all(&mut self) {
+    fn apply_pending_frames(&mut self) {
         while let Some(Ok(Some(frame))) = self.reader.as_mut().map(FrameReader::ready) {
-            self.take(frame);
+            self.apply_frame(frame);
         }
     }
 
-    fn take(&mut self, frame: Frame) {
+    fn apply_frame(&mut self, frame: Frame) {
         self.watched.alive(boot_now());
         match frame {
             Frame::Holding {
@@ -520,7 +524,7 @@ async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, context: &Gua
         freed.push(async move {
             match interface {
                 None => all_free(&addresses).await,
-                Some(interface) => cleared(&ip, &addresses, &interface, &threads).await,
+                Some(interface) => clear_until_done(&ip, &addresses, &interface, &threads).await,
             }
             releases.ended(EndedToken {
                 ip,
@@ -535,13 +539,14 @@ async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, context: &Gua
 }
 
 /// Removes an abandoned address from its interface. The kernel already blocks its traffic, or will
-/// in a moment.
-async fn cleared(
+/// in a moment. Retries indefinitely, because the caller reports the address as free afterwards.
+async fn clear_until_done(
     ip: &FloatingIpName,
     addresses: &[SocketAddr],
     interface: &InterfaceName,
     threads: &Semaphore,
 ) {
+    // The socket addresses differ only in their ports.
     let Some(address) = addresses.first().map(SocketAddr::ip) else {
         return;
     };
@@ -550,14 +555,14 @@ async fn cleared(
     loop {
         let name = ip.clone();
         let interface = interface.clone();
-        let thread = threads.acquire().await;
+        let thread_permit = threads.acquire().await;
 
         // The call may block in the kernel, and other processes must be watched meanwhile.
         let cleared = tokio::task::spawn_blocking(move || {
             twinsite_floating_ip::clear(&name, address, &interface)
         })
         .await;
-        drop(thread);
+        drop(thread_permit);
 
         let error = match cleared {
             Ok(Ok(())) => return,

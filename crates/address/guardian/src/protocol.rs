@@ -141,6 +141,7 @@ pub(super) fn decode(buffer: &mut Vec<u8>) -> Result<Option<Frame>, BadFrame> {
     Ok(Some(frame))
 }
 
+/// Decodes the body of one frame, without its length prefix.
 fn frame(body: &[u8]) -> Result<Frame, BadFrame> {
     use prost::Message;
 

@@ -111,6 +111,8 @@ impl Record {
         Ok((record, incarnations))
     }
 
+    /// Starts the thread that passes the newest content to `write` after each change. Changes
+    /// during a write share the next one. `boot` is the kernel's boot ID.
     fn start(
         boot: String,
         incarnations: &[ProcessRecord],
@@ -141,6 +143,8 @@ impl Record {
                     {
                         tracing::warn!(%error, "writing the record for a later guardian failed");
                     }
+
+                    // A failed write counts too, so that `flush` does not wait for it forever.
                     done.send_replace(version);
                 }
             })?;
@@ -229,6 +233,8 @@ fn with_header(body: &[u8]) -> Vec<u8> {
     bytes
 }
 
+/// Decodes the file into its boot ID and its processes; `None` if it is damaged. Bytes after the
+/// stated length are ignored, because a write does not truncate the file.
 fn read(bytes: &[u8]) -> Option<(String, Vec<ProcessRecord>)> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     let (sum, rest) = rest.split_first_chunk::<{ HEADER_BYTES - 4 }>()?;

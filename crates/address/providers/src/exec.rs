@@ -175,6 +175,8 @@ impl Route {
         }
     }
 
+    /// Runs the program with one request, and parses its response. A failure before its start is
+    /// `Refused`. A later one is `Unanswered`, because the program may have changed the route.
     async fn call(
         &self,
         request: &ExecRequest<'_>,
@@ -233,6 +235,7 @@ impl Route {
         })
     }
 
+    /// Asks the program to route the address to the call's target, no later than `until`.
     async fn request_move(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
         let target = self.to.server_of(call.to);
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
@@ -262,6 +265,8 @@ impl Route {
                 self.config.program.display()
             ))),
             (None, true) => {
+                // `read_routing` now reports a move in progress, until the address arrives or this
+                // timeout ends.
                 self.accepted.begin(call.to, (), ROUTED_TIMEOUT);
                 Ok(())
             }

@@ -239,13 +239,15 @@ impl Route {
         }
     }
 
+    /// Asks Robot to route the address to the call's target. Succeeds once Robot confirms that, or
+    /// has the request and does not reject it promptly. No data is sent after `until`.
     async fn request_move(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
         let target = self
             .to
             .server_of(call.to)
             .ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
 
-        // The move itself has not been sent, even if this request fails.
+        // A failure to list the servers is `Deferred`, because the move itself has not been sent.
         let listed = self.ensure_identifiers(Priority::Move).await;
         listed.map_err(|error| RoutedError::Deferred(RoutedError::from(error).to_string()))?;
         let server = self.identifier(target.server.as_str());
@@ -292,7 +294,8 @@ impl Route {
         }
     }
 
-    /// Sends a move and waits for its response, even if the caller has stopped waiting.
+    /// Sends a move and waits for its response, even if the caller has stopped waiting. Records the
+    /// outcome for later reads of the routing.
     async fn send_move(
         self,
         server: String,
@@ -332,7 +335,8 @@ impl Route {
                         .lock()
                         .insert(server, (error.to_string(), now + REJECTED_FOR));
                 }
-                (error.retryable().then_some(uncertain), Err(error))
+                let may_have_moved = error.retryable();
+                (may_have_moved.then_some(uncertain), Err(error))
             }
         };
         self.set_move_state(state);

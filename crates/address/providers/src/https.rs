@@ -168,6 +168,7 @@ impl HttpsClient {
         Err(kind(format!("{}: {failed}", self.endpoint.host())))
     }
 
+    /// Opens a TLS connection, sends the request, and reads the whole response.
     async fn exchange(
         &self,
         request: Request<Full<Bytes>>,
@@ -195,10 +196,14 @@ impl HttpsClient {
         )
         .await;
         let stream = connected.map_err(|_| ExchangeError::Late)??;
+
+        // The request counts only now, because a failed connection does not reach the provider's
+        // API.
         if let Some((budget, priority)) = budget {
             budget.spend(*priority);
         }
 
+        // This stream refuses to write after `until`, and sets `is_sent` at its first write.
         let stream = Box::new(DeadlineStream::new(stream, *until, Arc::clone(is_sent)));
         let (head, body) = fetch(stream, request, ANSWER_BYTES_MAX).await?.into_parts();
         Ok(HttpResponse {

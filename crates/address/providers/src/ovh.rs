@@ -123,12 +123,10 @@ impl Route {
             Some(_) | None => None,
         };
 
-        if self
-            .pending_call
-            .call()
-            .is_some_and(|call| call.response.is_some() && call.response <= newest)
-        {
-            self.pending_call.clear(); // the list shows its task now
+        // Once the list has reached the task of this node's call, `running` stands for that call.
+        let own_task = self.pending_call.call().and_then(|call| call.response);
+        if own_task.is_some() && own_task <= newest {
+            self.pending_call.clear();
         }
 
         let busy = running.is_some() || self.pending_call.call().is_some();
@@ -168,6 +166,8 @@ impl Route {
         Ok(Some(Routing { to, busy: false }))
     }
 
+    /// Whether a move task no longer blocks another move: it has finished, failed, vanished, or
+    /// hung for too long.
     async fn has_ended(&self, task: u64, priority: Priority) -> Result<bool, CallError> {
         if *self.ended.lock() == Some(task) {
             return Ok(true);
@@ -192,7 +192,8 @@ impl Route {
                 }
                 seen.has_ended()
             }
-            // A new task may be unknown for some seconds.
+            // An unknown task counts as ended, unless this node has just started it. OVH may not
+            // show a new task for some seconds.
             Err(error) if error.is_not_found() => self
                 .pending_call
                 .call()
@@ -206,6 +207,8 @@ impl Route {
         Ok(ended)
     }
 
+    /// Asks OVH to move the address to the call's target, and remembers the resulting task. The
+    /// address counts as busy while `pending_call` is set.
     async fn call(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
         let target = self.to.server_of(call.to);
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
@@ -235,7 +238,8 @@ impl Route {
             }
             Err(error) => {
                 let error = RoutedError::from(error);
-                if !error.retryable() {
+                let may_have_started_task = error.retryable();
+                if !may_have_started_task {
                     self.pending_call.clear();
                 }
                 Err(error)
@@ -243,7 +247,9 @@ impl Route {
         }
     }
 
-    /// Runs the preflight check. Only its first request is routine, because an abandoned check
+    /// Returns the obstacles to a move: an unreadable address, unfit credentials, and candidates
+    /// that OVH does not offer as destinations. Returns `None` if the request budget defers the
+    /// check. Later requests have a higher priority than the first, because an abandoned check
     /// wastes the budget.
     async fn findings(&self) -> Option<Vec<String>> {
         let address = self.to.prefix();
@@ -262,12 +268,13 @@ impl Route {
             .check::<MoveDestinations>(&format!("{}/move", self.path), Priority::Awaited)
             .await
         {
-            Ok(movable) => {
-                let here = view.routed_to();
+            Ok(destinations) => {
+                let current_server = view.routed_to();
                 let candidates = self.to.servers.iter().filter(|server| server.is_candidate);
                 let barred = candidates.filter(|server| {
                     let name = server.server.as_str();
-                    !here.is_some_and(|here| is_same(here, name)) && !movable.allows(name)
+                    !current_server.is_some_and(|current_server| is_same(current_server, name))
+                        && !destinations.allows(name)
                 });
                 findings.extend(barred.map(|server| {
                     format!(

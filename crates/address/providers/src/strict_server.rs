@@ -72,6 +72,8 @@ pub(super) struct StrictServer {
 }
 
 impl StrictServer {
+    /// Starts the server on a free loopback port, with a self-signed certificate that clients find
+    /// in `ca.pem`. `answers` chooses the response to each request.
     pub(super) async fn start(
         answers: impl FnMut(&RecordedRequest) -> MockResponse + Send + 'static,
     ) -> Self {

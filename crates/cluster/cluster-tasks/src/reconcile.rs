@@ -115,8 +115,9 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         loop {
             record_success();
 
-            // A route changes without a new revision. Its readings arrive with the responses to
-            // reports.
+            // A provider's route and the age of the quorum change without a new revision. So a
+            // timer checks them while an address is on its way, or an entrance is closed. It has
+            // the pace of the reports, whose responses bring both.
             let until_check = (checked_at + report_interval(&timing(&raft))).since(M::boot_now());
             let needs_check =
                 !self.arrivals.are_completed() || closures::has_closure(&self.applied);
@@ -136,8 +137,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                         }
 
                         // The subscription has missed changes, so it restarts at the newest state.
-                        let (state, again) = raft.subscribe();
-                        changes = again;
+                        let (state, new_subscription) = raft.subscribe();
+                        changes = new_subscription;
                         self.begin(&state);
                     }
                 }
@@ -235,6 +236,9 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     /// state.
     fn reconcile(&mut self, state: &Arc<State>) {
         let before = std::mem::replace(&mut self.applied, Arc::clone(state));
+
+        // The quorum view carries the token for session writes, which grows with each change of
+        // owner.
         self.context.quorum.applied(state);
         self.observe_arrivals(state);
 
@@ -253,7 +257,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         self.follow_upstreams(&before, state);
         self.follow_owners(&before, state);
 
-        // This finishes a handover, so it comes before the relay drops one.
+        // An arrival finishes the handover of its connections. That must precede `relay.follow`,
+        // which drops the handovers of ended moves.
         self.complete_arrivals(state);
         if let Some(traffic) = &self.traffic {
             if let Ok(relay) = &traffic.relay {
@@ -357,8 +362,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         })
     }
 
-    /// Does this node's part for each address that has arrived at its owner. Returns whether there
-    /// was one.
+    /// Deals with the connections of earlier owners, for each address whose packets now reach its
+    /// new owner. Returns whether it completed such an arrival.
     fn complete_arrivals(&mut self, state: &State) -> bool {
         if self.arrivals.are_completed() {
             return false;
@@ -396,12 +401,15 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                 && let Some(traffic) = &self.traffic
             {
                 if owner.node != self.context.me {
+                    // The route leads elsewhere now, so this node's connections are relayed or
+                    // closed.
                     let closing = traffic.route_left::<M>(&ip.name, CLOSE_TIMEOUT);
                     drop(M::spawn(
                         self.context.supervisor.step("the end of a move", closing),
                     ));
                 } else if owner.incarnation == self.context.incarnation {
-                    // A provider that filters sources drops the close frames of earlier owners.
+                    // The new owner resets the earlier owners' clients, because a provider that
+                    // filters sources drops the close frames of those owners.
                     self.hooks.reset_earlier_clients(ip, owner.token);
                 }
             }

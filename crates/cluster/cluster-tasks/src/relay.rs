@@ -236,6 +236,7 @@ impl Relay {
             self.0.keeper.lock().watch(now, self.timeout());
             self.0.forwarder.lock().tick(now);
 
+            // `dialling` ensures that only one task at a time opens a link to a peer.
             let peers = self.peers();
             for peer in &peers {
                 if !self.0.keeper.lock().is_linked(*peer, &self.0.roles)
@@ -246,6 +247,8 @@ impl Relay {
             }
 
             record_success();
+
+            // An idle relay needs no timer, and sleeps until a handover or a link wakes it.
             if peers.is_empty() && self.0.forwarder.lock().is_idle() {
                 self.0.busy.notified().await;
             } else {
@@ -327,7 +330,8 @@ impl Relay {
             .collect()
     }
 
-    /// Runs one link of the keeper.
+    /// Opens a link from the keeper to one forwarder, and delivers the clients' packets from it to
+    /// the local sockets until it ends.
     async fn link<M: NodeRuntime>(self, peer: Peer, dialer: Arc<dyn RelayDialer>) {
         let began = (peer != Peer::Local).then(M::boot_now);
         let channel = match peer {
@@ -351,6 +355,7 @@ impl Relay {
             let mut checked_at = M::boot_now();
 
             let receive = |mut message: RelayMessage| {
+                // Another node may speak only for the addresses that it can own.
                 if let Peer::Node(node) = peer {
                     self.0.roles.grants().restrict_forwarder(node, &mut message);
                 }
@@ -374,7 +379,8 @@ impl Relay {
                     self.0.links_changed.send_replace(());
                 }
 
-                // The link ends once it is unneeded or replaced. One check in a tick is enough.
+                // Returning false ends the link, once it is unneeded or replaced. One check in a
+                // tick is enough.
                 if now.since(checked_at) < TICK {
                     return true;
                 }
@@ -387,6 +393,8 @@ impl Relay {
         }
 
         if is_dialling {
+            // A handover that waits for this peer now fails at once. The peer stays in `dialling`
+            // during the pause, which delays the next attempt.
             self.0.refusals.lock().insert(peer);
             self.0.links_changed.send_replace(());
             M::sleep(REDIAL_PAUSE).await;

@@ -133,7 +133,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             incarnation: self.incarnation,
             raft: self.raft.clone(),
             control,
-            beside: status,
+            status,
             changed: Arc::clone(&self.report_soon),
         };
         self.supervisor.permanent(

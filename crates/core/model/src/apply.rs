@@ -77,6 +77,8 @@ impl State {
             self.revision
         );
 
+        // Only the leader's clock advances the cluster's time, even if the command is then
+        // rejected.
         if proposal.moves_clock() {
             self.wall = self.wall.max(proposal.at);
         }
@@ -103,6 +105,9 @@ impl State {
         }
 
         self.revision = Revision(index);
+
+        // Many commands have these consequences. A changed specification ends the trial of the
+        // previous one, and a fenced address lets a pending specification come into force.
         events.extend(self.supersede_trial());
         self.settle_spec(self.revision);
         self.record_object_revisions(former_spec.as_ref(), &events);
@@ -128,6 +133,8 @@ impl State {
             .names(self.spec.as_ref().ok_or(Refusal::NoSpec)?))
     }
 
+    /// Passes an admitted command to its handler. `revision` becomes the state's revision if the
+    /// command changes anything.
     fn execute(&mut self, revision: Revision, proposal: &Proposal) -> HandlerResult {
         let now = self.wall;
         let by = &proposal.by;
@@ -202,6 +209,9 @@ impl State {
                     return Err(Refusal::GenerationNotNewer);
                 }
                 self.generation = *generation;
+
+                // Nodes of the earlier generation may still use the primary Redis, so it must be
+                // fenced.
                 self.abandon_redis_primary("a forced recovery");
                 let event = Event::GenerationRaised {
                     generation: *generation,

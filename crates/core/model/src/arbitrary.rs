@@ -241,6 +241,7 @@ fn new_verdict() -> impl Strategy<Value = NewVerdict> {
     })
 }
 
+/// Any command that begins, advances or ends the move of a floating IP.
 fn journal_command() -> BoxedStrategy<Command> {
     prop_oneof![
         (
@@ -315,6 +316,7 @@ fn journal_command() -> BoxedStrategy<Command> {
     .boxed()
 }
 
+/// A command outside the journal of moves.
 fn other_command() -> BoxedStrategy<Command> {
     prop_oneof![
         spec().prop_map(|spec| Command::ApplySpec { spec }),
@@ -638,6 +640,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
         reason,
     });
 
+    // The fields are grouped in nested tuples, because proptest limits the length of a tuple.
     let tables = (
         btree_map(node(), node_incarnation(), 0..3),
         btree_set(node(), 0..3),
@@ -665,6 +668,11 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
     );
 
     (numbers, tables, rest).prop_map(|((numbers, spec), tables, rest)| {
+        let (nodes, retired_nodes, verdicts, drains, floating_ips, announced) = tables;
+        let (pause, automatic_failovers, history, (token, pins), requests, additions) = rest;
+        let (drill, drills, ticket_keys, earlier_specs, redis, availability, withdrawn) = additions;
+        let (pending_spec, lost_incarnations) = availability;
+
         in_its_format(State {
             revision: Revision(numbers[0]),
             format: if numbers[4] % 4 == 0 {
@@ -677,44 +685,43 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             clock_corrections: numbers[6],
             spec,
             spec_revision: Revision(numbers[3]),
-            pending_spec: rest.5.5.0,
+            pending_spec,
             spec_settled: Revision(numbers[5]),
-            longest: LeaseBound {
+            longest_lease: LeaseBound {
                 lease: Duration::from_nanos(numbers[5]),
                 wait: Duration::from_nanos(numbers[6]),
             },
-            nodes: tables.0,
-            retired_names: tables
-                .1
+            nodes,
+            retired_names: retired_nodes
                 .iter()
                 .map(|node| (*node, "gone-1".parse().unwrap()))
                 .collect(),
-            retired_nodes: tables.1,
-            verdicts: tables.2.into(),
-            drains: tables.3.into(),
-            floating_ips: tables.4.into(),
+            retired_nodes,
+            verdicts: verdicts.into(),
+            drains: drains.into(),
+            floating_ips: floating_ips.into(),
             moves: Epoch(numbers[4]),
-            pause: rest.0,
-            automatic_failovers: rest.1,
-            lost_incarnations: rest.5.5.1,
-            history: rest.2.into_iter().map(Arc::new).collect(),
-            announced: tables.5.into(),
+            pause,
+            automatic_failovers,
+            lost_incarnations,
+            history: history.into_iter().map(Arc::new).collect(),
+            announced: announced.into(),
             sessions: EmbeddedSessions {
-                token: rest.3.0,
-                pins: rest.3.1.into(),
+                token,
+                pins: pins.into(),
             },
             requests: Arc::new(
-                rest.4
+                requests
                     .into_iter()
                     .map(|(id, revision)| (id, Revision(revision)))
                     .collect(),
             ),
-            drill: rest.5.0,
-            drills: rest.5.1,
-            ticket_keys: rest.5.2,
-            earlier_specs: rest.5.3,
-            redis: rest.5.4,
-            withdrawn_certificates: rest.5.6,
+            drill,
+            drills,
+            ticket_keys,
+            earlier_specs,
+            redis,
+            withdrawn_certificates: withdrawn,
             ..State::default()
         })
     })

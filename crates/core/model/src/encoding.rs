@@ -163,6 +163,8 @@ fn with_header(kind: Kind, format: Format, message: &impl Message) -> Vec<u8> {
     bytes
 }
 
+/// Checks the size and the header, and returns the format with the decoded message. `newest` is the
+/// newest format that the reader supports.
 fn without_header<M: Message + Default>(
     kind: Kind,
     bytes: &[u8],

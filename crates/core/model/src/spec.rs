@@ -165,7 +165,9 @@ impl ClusterSpec {
         }
     }
 
-    /// Returns the oldest format that supports all settings in use.
+    /// Returns the oldest format that supports all settings in use. The checks run from the newest
+    /// format to the oldest, so the newest setting decides. `is_of_format_N` is whether a setting
+    /// is in use that format N introduced.
     pub(crate) fn required_format(&self) -> Format {
         if self.is_of_format_17() {
             Format::EXCLUSIONS

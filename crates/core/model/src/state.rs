@@ -97,7 +97,7 @@ pub struct State {
     /// loaded from a snapshot after the lease was shortened must still wait out older grants. The
     /// value shrinks only by [`Command::ForgetLongerLeases`](crate::Command::ForgetLongerLeases).
     /// Read it through [`State::lease_bound`].
-    pub longest: LeaseBound,
+    pub longest_lease: LeaseBound,
     /// Each node's current incarnation.
     pub nodes: BTreeMap<NodeId, NodeIncarnation>,
     /// Ids of removed nodes, which must never be reused.
@@ -305,7 +305,7 @@ impl Default for State {
             spec_revision: Revision(0),
             pending_spec: None,
             spec_settled: Revision(0),
-            longest: LeaseBound::default(),
+            longest_lease: LeaseBound::default(),
             nodes: BTreeMap::new(),
             retired_nodes: BTreeSet::new(),
             retired_names: BTreeMap::new(),
@@ -377,8 +377,8 @@ impl State {
 
     /// The longest lease that any leader may have granted, by this specification or an earlier one.
     pub fn lease_bound(&self) -> LeaseBound {
-        self.spec.as_ref().map_or(self.longest, |spec| {
-            self.longest.or(LeaseBound::of(&spec.timing()))
+        self.spec.as_ref().map_or(self.longest_lease, |spec| {
+            self.longest_lease.max_each(LeaseBound::of(&spec.timing()))
         })
     }
 

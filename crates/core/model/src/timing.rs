@@ -192,18 +192,19 @@ impl Timing {
     /// `twinsite check --timing`.
     pub fn inequalities(&self) -> Vec<Inequality> {
         let mut all = Vec::new();
-        let mut less = |low: Duration, high: Duration, rule: &'static str, why: &'static str| {
-            all.push(Inequality {
-                rule,
-                low,
-                high,
-                holds: low < high,
-                why,
-            });
-        };
+        let mut require_less =
+            |low: Duration, high: Duration, rule: &'static str, why: &'static str| {
+                all.push(Inequality {
+                    rule,
+                    low,
+                    high,
+                    holds: low < high,
+                    why,
+                });
+            };
 
         let times = Duration::saturating_mul;
-        less(
+        require_less(
             times(self.election_max, 2)
                 .saturating_add(self.renew)
                 .saturating_add(self.slack),
@@ -212,7 +213,7 @@ impl Timing {
             "losing the leader must not interrupt a healthy owner",
         );
 
-        less(
+        require_less(
             times(self.heartbeat, 9) / 4,
             self.election_max,
             "9/4*heartbeat < election_max",
@@ -220,53 +221,53 @@ impl Timing {
              late, and the slowest response",
         );
 
-        less(
+        require_less(
             self.heartbeat,
             self.election_min,
             "heartbeat < election_min",
             "one late heartbeat must not start an election",
         );
-        less(
+        require_less(
             self.election_min,
             self.election_max,
             "election_min < election_max",
             "election timeouts are spread over the difference",
         );
 
-        less(
+        require_less(
             times(self.renew, 4),
             self.lease,
             "4*renew < lease",
             "the lease must survive several lost renewals",
         );
 
-        less(
+        require_less(
             times(self.slack, 4),
             self.lease,
             "4*slack < lease",
             "the guardian must not kill a node that is merely busy",
         );
-        less(
+        require_less(
             Duration::from_millis(5),
             self.slack,
             "5ms < slack",
             "the slack must cover a kernel tick, a wake-up and a kill",
         );
 
-        less(
+        require_less(
             Duration::from_millis(4),
             self.heartbeat,
             "4ms < heartbeat",
             "a heartbeat must be longer than a scheduler tick",
         );
-        less(
+        require_less(
             Duration::ZERO,
             Duration::from_mins(10).saturating_sub(self.lease),
             "lease < 10min",
             "an outage as long as the lease must be acceptable to users",
         );
 
-        less(
+        require_less(
             Duration::from_micros(u64::from(self.drift_ppm)),
             Duration::from_micros(100_001),
             "drift_ppm <= 100000",
@@ -298,7 +299,7 @@ impl LeaseBound {
 
     /// Combines two bounds, taking the longer of each duration.
     #[must_use]
-    pub fn or(self, other: Self) -> Self {
+    pub fn max_each(self, other: Self) -> Self {
         Self {
             lease: self.lease.max(other.lease),
             wait: self.wait.max(other.wait),

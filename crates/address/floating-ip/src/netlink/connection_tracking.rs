@@ -43,11 +43,13 @@ impl ConnectionTracker {
     /// Makes the next packet to a client count as a reply on an established connection. An existing
     /// entry stays unchanged.
     pub(crate) fn track(&mut self, flow: Flow) {
+        // Each interval starts with an empty `added`, so that entries which the kernel has dropped
+        // are added again.
         if self
             .checked_at
             .is_none_or(|at| at.elapsed() >= RESTORE_INTERVAL)
         {
-            // A request would load the modules on a host that does not use them.
+            // A netlink request would load the tracking modules on a host that does not use them.
             let is_used =
                 std::fs::read_to_string(COUNT_FILE).is_ok_and(|count| count.trim() != "0");
             let socket = if is_used {

@@ -154,7 +154,9 @@ pub(super) fn relayed() -> [Rule; 2] {
     })
 }
 
-/// The rules of one floating IP.
+/// Returns the rules of one floating IP. They lead its UDP and TCP packets to the chain of the
+/// instances, and masquerade the forwarded ones. They drop its packets while this host lacks the
+/// address.
 pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
     let Family {
         version,
@@ -163,7 +165,7 @@ pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
         original_destination,
         instances,
     } = family(address);
-    let is = |place: PacketField| {
+    let has_address_in = |place: PacketField| {
         [
             meta(MetaKey::Nfproto),
             equals(&[version]),
@@ -172,16 +174,16 @@ pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
         ]
     };
 
-    let elsewhere = |flag: u32| {
+    let drop_unless_local = |flag: u32| {
         [
             lookup(flag),
             compare(Operator::NotEqual, RTN_LOCAL.to_ne_bytes().to_vec()),
             drop_packet(),
         ]
     };
-    let send = |protocol: u8| {
+    let jump_to_instances = |protocol: u8| {
         [
-            &is(destination)[..],
+            &has_address_in(destination)[..],
             &[meta(MetaKey::L4Proto), equals(&[protocol]), jump(instances)],
         ]
         .concat()
@@ -210,15 +212,23 @@ pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
         rule(
             "arrive",
             "not held here: to",
-            [&is(destination)[..], &elsewhere(NFTA_FIB_F_DADDR)].concat(),
+            [
+                &has_address_in(destination)[..],
+                &drop_unless_local(NFTA_FIB_F_DADDR),
+            ]
+            .concat(),
         ),
-        rule("send", "UDP to", send(IPPROTO_UDP)),
-        rule("send", "TCP to", send(IPPROTO_TCP)),
+        rule("send", "UDP to", jump_to_instances(IPPROTO_UDP)),
+        rule("send", "TCP to", jump_to_instances(IPPROTO_TCP)),
         rule("return", "through here: to", answer_through_here),
         rule(
             "leave",
             "not held here: from",
-            [&is(source)[..], &elsewhere(NFTA_FIB_F_SADDR)].concat(),
+            [
+                &has_address_in(source)[..],
+                &drop_unless_local(NFTA_FIB_F_SADDR),
+            ]
+            .concat(),
         ),
     ]
 }

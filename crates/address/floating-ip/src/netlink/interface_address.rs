@@ -20,9 +20,9 @@ pub(super) struct InterfaceAddress {
     address: AddressHandle,
     layers: Layers,
     /// Index of the interface that the rules protect. `None`: the address must be absent.
-    guarded: Option<u32>,
-    /// Mirrors `guarded` for readers that must not wait for the lock.
-    is_guarded: Arc<AtomicBool>,
+    protected_index: Option<u32>,
+    /// Mirrors `protected_index` for readers that must not wait for the lock.
+    is_protected: Arc<AtomicBool>,
     /// The lease under which the address is assigned.
     lease: Option<Lease>,
     link: LinkWatch,
@@ -33,22 +33,22 @@ impl InterfaceAddress {
     pub(super) fn new(
         mut address: AddressHandle,
         layers: Layers,
-        is_guarded: Arc<AtomicBool>,
+        is_protected: Arc<AtomicBool>,
     ) -> io::Result<Self> {
         let index = address.interface()?.index;
-        is_guarded.store(true, Ordering::Release);
+        is_protected.store(true, Ordering::Release);
         Ok(Self {
             address,
             layers,
-            guarded: Some(index),
-            is_guarded,
+            protected_index: Some(index),
+            is_protected,
             lease: None,
             link: LinkWatch::default(),
         })
     }
 
     /// Notes that the rules are in place.
-    pub(super) fn guard(&mut self) -> io::Result<Interface> {
+    pub(super) fn mark_protected(&mut self) -> io::Result<Interface> {
         let interface = self.address.interface()?;
         if !interface.is_up {
             return Err(io::Error::new(
@@ -56,21 +56,21 @@ impl InterfaceAddress {
                 "the interface is down",
             ));
         }
-        self.guarded = Some(interface.index);
-        self.is_guarded.store(true, Ordering::Release);
+        self.protected_index = Some(interface.index);
+        self.is_protected.store(true, Ordering::Release);
         Ok(interface)
     }
 
     /// Notes that the rules are missing or unverified, and removes the address.
-    pub(super) fn unguard(&mut self) -> io::Result<()> {
-        self.guarded = None;
+    pub(super) fn mark_unprotected_and_remove(&mut self) -> io::Result<()> {
+        self.protected_index = None;
         self.link.note(None);
-        self.is_guarded.store(false, Ordering::Release);
+        self.is_protected.store(false, Ordering::Release);
         self.address.remove()
     }
 
     /// Adds the address under this lease.
-    pub(super) fn begin(&mut self, lease: Lease) -> io::Result<()> {
+    pub(super) fn add_under_lease(&mut self, lease: Lease) -> io::Result<()> {
         self.lease = Some(lease);
         self.refresh().map(drop)
     }
@@ -81,15 +81,15 @@ impl InterfaceAddress {
         let Some(lease) = self.lease.clone() else {
             return Ok(false);
         };
-        let Some(guarded) = self.guarded else {
+        let Some(protected_index) = self.protected_index else {
             return Ok(lease.holds());
         };
 
         let interface = self.address.interface()?;
-        if interface.index != guarded || !interface.is_up {
+        if interface.index != protected_index || !interface.is_up {
             // The interface is down or was recreated, and its egress rules vanished with the old
             // one.
-            self.unguard()?;
+            self.mark_unprotected_and_remove()?;
             return Ok(lease.holds());
         }
 
@@ -116,7 +116,7 @@ impl InterfaceAddress {
     /// Waits until packets to the address are delivered locally, so that it is not announced before
     /// it can answer. Custom routing rules may hide the route, so a timeout only warns. The
     /// external probe then shows whether the address works.
-    pub(super) fn wait_delivered(&mut self) -> io::Result<()> {
+    pub(super) fn wait_for_local_route(&mut self) -> io::Result<()> {
         let until = Instant::now() + DELIVERED_TIMEOUT;
         while !self.address.is_delivered_here()? {
             if Instant::now() >= until {

@@ -60,18 +60,22 @@ impl ReplyRoute {
 /// error, the other tables are still written.
 pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::Result<()> {
     let mut socket = NetlinkSocket::open_strict()?;
-    let mut found = BTreeSet::new();
+    let mut installed_rules = BTreeSet::new();
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
         let rules = list_rules(&mut socket, family)?.into_iter();
         let own = rules.filter(|rule| rule.priority == RULE_PRIORITY && rule.table >= FIRST_TABLE);
-        found.extend(own.filter_map(|rule| Some((rule.source.base?, rule.table))));
+        installed_rules.extend(own.filter_map(|rule| Some((rule.source.base?, rule.table))));
     }
 
-    let rules: Vec<_> = wanted
+    let wanted_rules: Vec<_> = wanted
         .iter()
         .map(|route| (route.address, route.table()))
         .collect();
-    let tables: BTreeMap<_, _> = rules.iter().map(|(_, table)| *table).zip(wanted).collect();
+    let tables: BTreeMap<_, _> = wanted_rules
+        .iter()
+        .map(|(_, table)| *table)
+        .zip(wanted)
+        .collect();
     let mut result = Ok(());
     for (table, route) in &tables {
         let filled = fill_table(&mut socket, *table, route).map_err(|error| {
@@ -86,18 +90,22 @@ pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::R
         result = result.and(filled);
     }
 
-    for &(address, table) in rules.iter().filter(|rule| !found.contains(rule)) {
+    for &(address, table) in wanted_rules
+        .iter()
+        .filter(|rule| !installed_rules.contains(rule))
+    {
         socket.change(rule(RTM_NEWRULE, address, table), NLM_F_CREATE | NLM_F_EXCL)?;
         tracing::info!(ip = %address, table, "routing rule of a floating IP added");
     }
 
-    for (address, table) in found.clone() {
-        if !managed.contains(&address) || rules.contains(&(address, table)) {
+    for (address, table) in installed_rules.clone() {
+        if !managed.contains(&address) || wanted_rules.contains(&(address, table)) {
             continue;
         }
-        found.remove(&(address, table));
-        // The table goes first, because only its rule leads to it.
-        if !tables.contains_key(&table) && found.iter().all(|(_, used)| *used != table) {
+        installed_rules.remove(&(address, table));
+        // An unused table is emptied before its last rule goes. After a failure, only that rule
+        // lets the next call find the table.
+        if !tables.contains_key(&table) && installed_rules.iter().all(|(_, used)| *used != table) {
             empty_table(&mut socket, family(address), table)?;
         }
         socket.change(rule(RTM_DELRULE, address, table), 0)?;
@@ -114,8 +122,8 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
     let interface = read_link(socket, Link::named(wanted.interface.as_str()))?
         .header
         .index;
-    let found = list_routes(socket, address_family, table)?;
-    let direct = wanted.prefix.map(|prefix| {
+    let installed_routes = list_routes(socket, address_family, table)?;
+    let prefix_route = wanted.prefix.map(|prefix| {
         (
             Selector {
                 base: Some(prefix.base()),
@@ -125,11 +133,11 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
         )
     });
 
-    for (destination, gateway) in direct
+    for (destination, gateway) in prefix_route
         .into_iter()
         .chain([(Selector::default(), Some(wanted.gateway))])
     {
-        if found.iter().any(|route| {
+        if installed_routes.iter().any(|route| {
             route.destination == destination && route.hops == [NextHop { interface, gateway }]
         }) {
             continue;
@@ -168,7 +176,7 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
         ..RouteHeader::default()
     };
 
-    let thrown: Vec<_> = found
+    let thrown: Vec<_> = installed_routes
         .iter()
         .filter(|route| route.kind == kind)
         .map(|route| route.destination)

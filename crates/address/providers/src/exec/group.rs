@@ -104,7 +104,8 @@ async fn communicate(
         Ok(error_output)
     };
 
-    // Leftover children may hold the pipes open, so kill the group when the program exits.
+    // Leftover children may hold the pipes open, so kill the group when the program exits. `NOWAIT`
+    // leaves the program unreaped, which reserves the group's ID until that kill.
     let id = group.id;
     let exited = tokio::task::spawn_blocking(move || {
         waitid(

@@ -106,6 +106,8 @@ const LOGIN_REMEDY: &str = "write the password of the web service user to its fi
     if it is correct, Hetzner has blocked this host for 10 minutes: then restart the node";
 
 impl From<CallError> for RoutedError {
+    /// Classifies a failed call by whether it may have changed the route, and adds the remedy.
+    /// `Refused` means that it has not, and `Unanswered` that it may have.
     fn from(error: CallError) -> Self {
         match error {
             CallError::NoAnswer(why) => why.into(),
@@ -246,15 +248,17 @@ impl Client {
             modified: self.password.modified(),
         };
 
+        // Hetzner blocks a host after three failed logins, so `admit` holds back a rejected
+        // password.
         let mut logins = self.logins.lock().await;
-        let is_proven = logins
+        let has_worked_before = logins
             .admit(&version, Instant::now())
             .map_err(|hold| not_sent(describe(hold)))?;
 
-        // Other requests wait for the first one with a new password, so that a wrong one is sent
-        // once.
+        // The first read with a new password keeps the lock, so that a wrong password is sent only
+        // once. A move does not keep it, because its response may take minutes.
         let is_move = method == Method::POST;
-        let first_login = (!is_proven && !is_move).then_some(logins);
+        let first_login_lock = (!has_worked_before && !is_move).then_some(logins);
 
         let login = BASE64_STANDARD.encode(format!("{}:{password}", self.user));
         let login = secret_header(&format!("Basic {login}")).map_err(CallError::NoAnswer)?;
@@ -275,7 +279,7 @@ impl Client {
 
         // A server error says nothing about the password.
         if !status.is_server_error() {
-            let mut logins = match first_login {
+            let mut logins = match first_login_lock {
                 Some(logins) => logins,
                 None => self.logins.lock().await,
             };

@@ -262,6 +262,8 @@ impl Client {
         parse_body(&response, query).map(|(value, _)| value)
     }
 
+    /// Sends a GET request, and retries transient failures with growing pauses within `timeout`.
+    /// Returns the response and its query ID.
     async fn get(
         &self,
         path: &str,
@@ -270,18 +272,18 @@ impl Client {
     ) -> Result<(HttpResponse, String), CallError> {
         let deadline = Instant::now() + timeout;
         let mut pause = FIRST_PAUSE;
-        let mut renewed = false;
+        let mut has_retried_stale = false;
         let mut attempts = 0;
 
         loop {
-            let rest = deadline.saturating_duration_since(Instant::now());
+            let time_left = deadline.saturating_duration_since(Instant::now());
             let error = match self
                 .call(
                     &Method::GET,
                     path,
                     String::new(),
                     priority,
-                    rest.min(timeout / 2),
+                    time_left.min(timeout / 2),
                     None,
                 )
                 .await
@@ -292,9 +294,9 @@ impl Client {
             attempts += 1;
 
             // A stale clock or token gets one retry without a pause.
-            let was_stale = self.renew_after(&error);
-            let retries_now = was_stale && !renewed;
-            renewed |= was_stale;
+            let was_stale = self.drop_stale_login(&error);
+            let retries_now = was_stale && !has_retried_stale;
+            has_retried_stale |= was_stale;
 
             let may_succeed = retries_now || error.is_transient();
             if !may_succeed || attempts == ATTEMPTS_MAX || Instant::now() + pause >= deadline {
@@ -331,7 +333,7 @@ impl Client {
         let called = called.and_then(|(response, query)| parse_body(&response, query));
         if let Err(error) = &called {
             tracing::warn!(path, %error, "OVH API call failed");
-            self.renew_after(error);
+            self.drop_stale_login(error);
         }
         called
     }
@@ -359,12 +361,13 @@ impl Client {
                     .call(method, path, body.to_owned(), priority, READ_TIMEOUT, None)
                     .await;
                 called.inspect_err(|error| {
-                    self.renew_after(error);
+                    self.drop_stale_login(error);
                 })
             };
 
             match called {
                 Ok((mut response, query)) => {
+                    // Some calls return no body, which is not valid JSON.
                     if response.body.is_empty() {
                         response.body = "null".into();
                     }
@@ -404,7 +407,7 @@ impl Client {
 
     /// Drops the cached clock or token if the error invalidates it. Returns whether one was
     /// dropped.
-    fn renew_after(&self, error: &CallError) -> bool {
+    fn drop_stale_login(&self, error: &CallError) -> bool {
         let is_unauthorized = matches!(
             error,
             CallError::Status {
@@ -421,7 +424,8 @@ impl Client {
         }
     }
 
-    /// Sends one authenticated request. Returns the response and its query ID.
+    /// Sends one authenticated request. Returns the response and its query ID. If OVH reports its
+    /// rate limit, all requests of this budget pause.
     async fn call(
         &self,
         method: &Method,
@@ -432,7 +436,7 @@ impl Client {
         until: Option<BootTime>,
     ) -> Result<(HttpResponse, String), CallError> {
         let deadline = Instant::now() + timeout;
-        let rest = || deadline.saturating_duration_since(Instant::now());
+        let time_left = || deadline.saturating_duration_since(Instant::now());
         let mut request = Request::builder().method(method);
         if !body.is_empty() {
             request = request.header(header::CONTENT_TYPE, "application/json");
@@ -446,7 +450,7 @@ impl Client {
             } => {
                 let secret = secret.read().await.map_err(HttpsError::NotSent)?;
                 let consumer = consumer.read().await.map_err(HttpsError::NotSent)?;
-                let timestamp = self.server_clock(rest()).await?.now();
+                let timestamp = self.server_clock(time_left()).await?.now();
                 let url = format!("{}{path}", self.https.endpoint());
                 let signature = sign(&secret, &consumer, method.as_str(), &url, &body, timestamp);
                 request = request
@@ -456,7 +460,7 @@ impl Client {
                     .header("X-Ovh-Signature", secret_header(&signature)?);
             }
             OvhLogin::ServiceAccount { id, secret, tokens } => {
-                let token = self.token(id, secret, tokens, rest()).await?;
+                let token = self.token(id, secret, tokens, time_left()).await?;
                 request = request.header(
                     header::AUTHORIZATION,
                     secret_header(&format!("Bearer {token}"))?,
@@ -466,7 +470,7 @@ impl Client {
 
         let options = SendOptions {
             until,
-            ..SendOptions::within(rest())
+            ..SendOptions::within(time_left())
         }
         .counted(&self.budget, priority);
         let response = self.https.send(request, path, body, options).await?;
@@ -515,6 +519,9 @@ impl Client {
         Ok(time)
     }
 
+    /// Returns the service account's bearer token, from the cache or from the token endpoint. A
+    /// failure never counts as a lost call, because the call that needs the token has not been
+    /// sent.
     async fn token(
         &self,
         id: &str,
@@ -522,12 +529,12 @@ impl Client {
         tokens: &ProviderEndpoint,
         timeout: Duration,
     ) -> Result<String, CallError> {
-        let known = self
+        let cached = self
             .bearer
             .lock()
             .clone()
             .filter(|bearer| Instant::now() < bearer.until);
-        if let Some(bearer) = known {
+        if let Some(bearer) = cached {
             return Ok(bearer.token);
         }
 
@@ -558,16 +565,16 @@ impl Client {
             return Err(HttpsError::NotSent(why).into());
         }
 
-        let given: AccessToken = serde_json::from_slice(&response.body).map_err(|_| {
+        let issued: AccessToken = serde_json::from_slice(&response.body).map_err(|_| {
             HttpsError::NotSent(format!("{tokens} returned an invalid token response"))
         })?;
-        let lifetime = Duration::from_secs(given.expires_in).saturating_sub(TOKEN_EXPIRY_MARGIN);
+        let lifetime = Duration::from_secs(issued.expires_in).saturating_sub(TOKEN_EXPIRY_MARGIN);
         let bearer = Bearer {
-            token: given.access_token.clone(),
+            token: issued.access_token.clone(),
             until: Instant::now() + lifetime,
         };
         *self.bearer.lock() = Some(bearer);
-        Ok(given.access_token)
+        Ok(issued.access_token)
     }
 }
 

@@ -53,6 +53,7 @@ pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<St
         }
     }
 
+    // A rule may spell the slash before the prefix length in either way.
     let plain = moves.replace("%2F", "/");
     let allows_move = |rule: &Rule| {
         rule.method == "POST" && (fits(&rule.path, moves) || fits(&rule.path, &plain))

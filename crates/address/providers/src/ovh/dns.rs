@@ -173,6 +173,9 @@ impl OvhClient {
                     return Ok((subdomain, zone, ids.map_err(|error| failed(name, &error))?));
                 }
                 Err(error) if error.is_not_found() => {}
+
+                // With valid credentials, a denial concerns only this domain, so the search
+                // continues.
                 Err(
                     error @ CallError::Status {
                         status: StatusCode::FORBIDDEN,

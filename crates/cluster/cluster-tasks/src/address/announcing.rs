@@ -100,13 +100,14 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
     fn record_delivery(
         &self,
         wanted: &Announcement,
-        done: &[ReconcileResult],
+        outcomes: &[ReconcileResult],
         failures: &mut BTreeMap<UpstreamName, String>,
     ) {
-        let before = std::mem::replace(&mut *self.under.lock(), wanted.token);
-        // Another node of this site may deliver it first.
-        let mut changed = before != wanted.token;
-        for outcome in done {
+        let previous_token = std::mem::replace(&mut *self.under.lock(), wanted.token);
+        // A new token counts as a change even without a write, because another node of this site
+        // may have delivered the announcement first.
+        let mut changed = previous_token != wanted.token;
+        for outcome in outcomes {
             match &outcome.result {
                 Ok(wrote) => {
                     changed |= *wrote;
@@ -214,7 +215,7 @@ fn desired_announcement(
 fn observed_location(
     state: &State,
     spec: &ClusterSpec,
-    here: &SiteName,
+    own_site: &SiteName,
     ip: &FloatingIpSpec,
     observations: &AddressObservations<
         impl Fn(&FloatingIpName) -> Option<Token>,
@@ -224,8 +225,8 @@ fn observed_location(
     let is_routed = ip.provider.is_routed();
     let ip = &ip.name;
     let owner = state.owner(ip);
-    let is_at = |node: NodeId| spec.node(node).is_some_and(|node| node.site == *here);
-    let at = |is_here: bool| {
+    let is_at_own_site = |node: NodeId| spec.node(node).is_some_and(|node| node.site == *own_site);
+    let location = |is_here: bool| {
         if is_here {
             ObservedLocation::Here
         } else {
@@ -241,25 +242,27 @@ fn observed_location(
     if DisabledRule::AnnounceFromIntention.is_seeded()
         && let Some(owner) = owner
     {
-        return at(is_at(owner.node));
+        return location(is_at_own_site(owner.node));
     }
 
     let nowhere = ObservedLocation::Nowhere {
-        expected_here: owner.is_some_and(|owner| is_at(owner.node)),
+        expected_here: owner.is_some_and(|owner| is_at_own_site(owner.node)),
     };
     if is_routed {
         // Every candidate has a routed address bound, so holding it or probing it locally proves no
         // location. Packets go where the provider routes them. A site gives the address up as soon
         // as another site owns it, because it notices the new route only after its participants
         // have reconnected.
-        let stays = owner.is_none_or(|owner| is_at(owner.node));
-        return (observations.routed_to)(ip).map_or(nowhere, |node| at(is_at(node) && stays));
+        let is_not_owned_elsewhere = owner.is_none_or(|owner| is_at_own_site(owner.node));
+        return (observations.routed_to)(ip).map_or(nowhere, |node| {
+            location(is_at_own_site(node) && is_not_owned_elsewhere)
+        });
     }
 
     match ((observations.held)(ip), observations.outside.get(ip)) {
         (Some(token), _) if is_newest(token) => ObservedLocation::Here,
         (None, Some(OutsideView::Answered { node, token })) if is_newest(*token) => {
-            at(is_at(*node))
+            location(is_at_own_site(*node))
         }
         // An owner needs a quorum to renew. The probe got no response and no quorum was seen for a
         // whole lease, so this site is partitioned. It does not hold the address, whether or not
@@ -270,7 +273,7 @@ fn observed_location(
         // A node whose own public path is broken never reaches the address, so it uses the leader's
         // observation.
         (None, Some(OutsideView::Silent { .. }))
-            if observed_owner(state, ip).is_some_and(|node| !is_at(node)) =>
+            if observed_owner(state, ip).is_some_and(|node| !is_at_own_site(node)) =>
         {
             ObservedLocation::Elsewhere
         }

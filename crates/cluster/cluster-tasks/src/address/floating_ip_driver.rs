@@ -350,6 +350,7 @@ struct Worker {
 }
 
 impl Worker {
+    /// Executes the queued commands one at a time, until the handle is dropped.
     async fn run<M: NodeRuntime>(mut self) {
         loop {
             record_success();
@@ -480,6 +481,8 @@ impl Worker {
                 "giving up a floating IP that cannot be held"
             );
             self.failing_since = None;
+
+            // The lease task watches this channel, and releases the token.
             self.failing.send_replace(Some(token));
         }
     }

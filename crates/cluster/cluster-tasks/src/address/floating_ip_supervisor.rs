@@ -211,7 +211,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             controller_task,
             peers,
             supervisor,
-            ip_driver: all,
+            ip_driver: all_drivers,
             report_soon,
             ..
         } = node_context;
@@ -224,9 +224,13 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             Arc::clone(report_soon),
             supervisor,
         );
-        all.lock().insert(ip.name.clone(), Arc::clone(&ip_driver));
+        all_drivers
+            .lock()
+            .insert(ip.name.clone(), Arc::clone(&ip_driver));
 
-        let held: AssignedDriver = Some(Arc::clone(&ip_driver) as Arc<dyn FloatingIpDriver>);
+        let new_driver: AssignedDriver = Some(Arc::clone(&ip_driver) as Arc<dyn FloatingIpDriver>);
+
+        // One task follows the owners in the replicated state for all lease tasks.
         let owners = self.owners.get_or_insert_with(|| {
             let owners = OwnerWatches::default();
             let run =
@@ -238,7 +242,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
         });
 
         let task = self.tasks.entry(ip.name.clone()).or_insert_with(|| {
-            let assigned_driver = watch::Sender::new(held.clone());
+            let assigned_driver = watch::Sender::new(new_driver.clone());
             let is_reloading = Arc::clone(&node_context.is_reloading);
             let identity = LeaseIdentity {
                 ip: ip.name.clone(),
@@ -276,9 +280,11 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             }
         });
 
-        // A new task has its driver already, and would take a second notice for a replacement.
-        if task.driver.is_some() || task.assigned_driver.borrow().is_none() {
-            task.assigned_driver.send_replace(held);
+        // A new task got its driver above. A second notice would look like a replacement, and make
+        // the task release the address.
+        let is_new_task = task.driver.is_none() && task.assigned_driver.borrow().is_some();
+        if !is_new_task {
+            task.assigned_driver.send_replace(new_driver);
         }
         task.driver = Some(ActiveDriver {
             binding: AddressBinding::of(ip),

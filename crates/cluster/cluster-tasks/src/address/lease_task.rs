@@ -103,7 +103,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         }
     }
 
-    /// Runs until `stop`, then releases the address gracefully.
+    /// Turns each event into an input of the lease client: responses, timers, and changes of owner,
+    /// leader or driver. After `stop`, it releases the address, and returns once that release is
+    /// settled.
     pub(crate) async fn run(mut self, mut watch: OwnerWatch, stop: CancellationToken) {
         let LeaseIdentity {
             ip,
@@ -242,7 +244,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     }
 
     /// Steps the lease client and executes its actions. Returns the number of the stop that it
-    /// started, if any.
+    /// started, if any. An action that takes time runs in its own task, and its result returns
+    /// through `results` as a later input.
     fn step(
         &self,
         client: &mut LeaseClient,
@@ -285,6 +288,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             }
         }
 
+        // The delays show how close the renewals come to the end of the lease.
         if let Some(delay) = client.take_renewal_delay() {
             self.margins.record_renewal(M::boot_now(), delay);
         }
@@ -336,7 +340,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     }
 
     /// Sends a release to the leader. The lease client repeats it until the state shows another
-    /// owner.
+    /// owner. In a reload, the leader's acknowledgement also shortens the wait for that owner, so
+    /// that the successor can start.
     fn release(&self, mut release: Release, results: mpsc::Sender<LeaseClientInput>) {
         let controller_task = self.controller_task.clone();
         let peers = self.peers.clone();
@@ -358,7 +363,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
 
         let is_settled = Arc::clone(&self.is_reload_settled);
         drop(M::spawn(async move {
-            let is_known = match leader {
+            let is_acknowledged = match leader {
                 Some(leader) if leader == me => controller_task.released(release).await.is_ok(),
                 Some(leader) => match peers.release(leader, &release, timeout).await {
                     Ok(response) => response.leads,
@@ -370,7 +375,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 None => false,
             };
 
-            if is_reloading && is_known {
+            if is_reloading && is_acknowledged {
                 let delay = if stays_here {
                     Duration::ZERO
                 } else {

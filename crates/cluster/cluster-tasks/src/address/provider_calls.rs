@@ -14,7 +14,7 @@ mod tests;
 pub use status::{ProviderCallStatus, ProviderStatusMap};
 
 use crate::peer::peers::PeerRpc;
-use crate::peer::quorum::{confirmed_state, wait_for_change};
+use crate::peer::quorum::{confirmed_state, wait_while_state};
 use crate::runtime::NodeRuntime;
 use crate::supervise::record_success;
 use crate::timing::timing;
@@ -64,7 +64,10 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             last_call: (ProviderCallId(0), M::boot_now()),
             attempt: None,
         };
-        self.update_status(|_| {}); // only listed addresses adopt the other nodes' views
+
+        // The empty update creates this address's entry. Only an address with an entry adopts the
+        // routing that other nodes have read.
+        self.update_status(|_| {});
 
         loop {
             let state = self.raft.state();
@@ -81,7 +84,9 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                 continue;
             }
 
-            let wait = self.poll_if_due(&state, &mut schedule).await;
+            let until_next_poll = self.poll_if_due(&state, &mut schedule).await;
+
+            // The supervisor counts a pass as successful only while the provider can be read.
             if self
                 .provider_statuses
                 .of::<M>(&self.ip)
@@ -91,15 +96,15 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                 record_success();
             }
 
-            let is_as_before = |now: &State| {
-                now.spec.is_some() == state.spec.is_some()
-                    && self.call_state(now) == self.call_state(&state)
+            let has_same_calls_and_owner = |newest: &State| {
+                newest.spec.is_some() == state.spec.is_some()
+                    && self.call_state(newest) == self.call_state(&state)
             };
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = wait_for_change(&self.raft, &mut changes, is_as_before) => {}
-                () = M::sleep(wait) => {}
+                () = wait_while_state(&self.raft, &mut changes, has_same_calls_and_owner) => {}
+                () = M::sleep(until_next_poll) => {}
             }
         }
     }
@@ -117,6 +122,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             return recheck;
         }
 
+        // The error of the last call is obsolete once the provider routes the address to its owner.
         let is_at_owner =
             |view: &RoutingView| view.after >= last_call && view.to.is_some() && view.to == owner;
         self.update_status(|status| {
@@ -129,12 +135,13 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let now = M::boot_now();
         if schedule.last_call.0 != last_call {
             schedule.last_call = (last_call, now);
-            // The caller reads its result without a back-off.
+            // The node that made the call reads its result without a back-off.
             if status.call.is_some_and(|(call, _)| call == last_call) {
                 schedule.attempt = None;
             }
         }
 
+        // The back-off grows only while the status shows a read error. A deferred read sets none.
         if status.read_error.is_none()
             && let Some((_, failures)) = &mut schedule.attempt
         {
@@ -244,12 +251,14 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         )
     }
 
-    /// Reads the routing after the call `after`. Returns whether the provider failed.
+    /// Reads the routing after the call `after`. Returns whether the provider failed. The result
+    /// goes into the status for this node's reports. `is_awaited` means that the cluster waits for
+    /// the result of a move.
     async fn poll_routing(&self, after: ProviderCallId, is_awaited: bool) -> bool {
         let timeout = timing(&self.raft).provider_call;
         let started = M::boot_now();
 
-        // Time for this query, the pause, a call and the next query.
+        // The view stays valid long enough for this read, the pause, a call and the next read.
         let lifetime = 3 * timeout + self.intervals().idle;
         let read = async {
             if is_awaited {
@@ -267,7 +276,8 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
 
         self.update_status(|status| match &read {
             Ok(routing) => {
-                // During a move, the address stays at its last known server.
+                // `None` means that the move still runs. The address then stays at its last known
+                // server.
                 let last = status.routing.as_ref().and_then(|view| view.to);
                 let (to, busy) = routing
                     .as_ref()
@@ -285,10 +295,12 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                 status.read_error = None;
             }
             Err(error) => {
+                // A refused call has not changed the route, so the earlier view still holds.
                 if status.call == Some((after, ProviderCallOutcome::Refused)) {
                     keep_routing(status, after);
                 }
 
+                // The request budget held the read back, which is no fault of the provider.
                 if matches!(error, RoutedError::Deferred(_)) {
                     return;
                 }
@@ -317,14 +329,14 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         }
 
         let until = DisabledRule::ProviderCallWithoutEnd.hook(until, until + 20 * call.timeout);
-        let rest = until.since(M::boot_now());
-        if rest.is_zero() {
+        let time_left = until.since(M::boot_now());
+        if time_left.is_zero() {
             return self.skip(call);
         }
 
         let timeout_error =
             || RoutedError::Unanswered(format!("within {} ms", call.timeout.as_millis()));
-        let called = M::timeout(rest, self.api.route(call, until))
+        let called = M::timeout(time_left, self.api.route(call, until))
             .await
             .unwrap_or_else(|_| Err(timeout_error()));
         if let Err(error) = &called {

@@ -77,8 +77,9 @@ fn moving_address(state: &State) -> Option<&FloatingIpName> {
 }
 
 impl ClientTraffic {
-    /// Binds the connections of all own addresses, once their candidates among `others` divert
-    /// them.
+    /// Hands the connections of all own addresses to the relay, so that they survive the reload.
+    /// Each possible next owner among `others` must confirm that it will pass their packets back
+    /// here. One failure cancels all handovers.
     async fn hand_over_all<M: NodeRuntime>(
         &self,
         state: &State,
@@ -105,6 +106,8 @@ impl ClientTraffic {
         };
 
         let relay = self.relay.as_ref().map_err(|why| not_kept(first, why))?;
+
+        // All handovers begin before the first wait, so that they run concurrently.
         for ip in &owned {
             let targets = spec
                 .candidates(ip)

@@ -37,6 +37,8 @@ pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
     stop_reconciler: impl Future<Output = ()>,
 ) {
     tracing::info!(?cause, "ending");
+
+    // The leader gives a draining node no further address.
     context.set_draining(true);
     let keeps_connections = cause == ShutdownCause::Reload;
     context
@@ -55,7 +57,8 @@ pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
             traffic.drain_all::<M>(&spec, keeps_connections).await;
         }
         if !keeps_connections {
-            // They close now, while this node may still be the owner that relays them.
+            // The connections kept from earlier moves close now, while this node may still be the
+            // owner that relays them.
             traffic.connections.close_kept().await;
         }
     }
@@ -67,6 +70,8 @@ pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
 
     wait_for_redis_handover(context.me, &context.raft).await;
     context.raft.shutdown().await;
+
+    // After a reload, the relay continues without the node, and carries the kept connections.
     if keeps_connections
         && let Some(traffic) = traffic
         && let Ok(relay) = &traffic.relay

@@ -252,6 +252,9 @@ struct ControllerTask<M: NodeRuntime, P> {
 }
 
 impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
+    /// Collects inputs and steps the controller with them, until the node stops. Proposals and
+    /// quorum rounds run in other tasks, which send their outcomes from `results` to `done`. The
+    /// order of the branches is their priority, so renewals never wait behind reports.
     async fn run(
         mut self,
         mut inboxes: Inboxes,
@@ -298,6 +301,8 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
                 change = changes.next() => {
                     // One evaluation covers all changes, because it reads the newest state.
                     let waiting = std::iter::from_fn(|| changes.next_waiting()).take(INPUTS_MAX);
+
+                    // An error ends the subscription, for example after it has missed changes.
                     if std::iter::once(change).chain(waiting).any(|change| change.is_err()) {
                         changes = self.raft.subscribe().1;
                     }
@@ -433,11 +438,13 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
             self.alarm_counts.clone_from(&digest.alarms);
         }
         // A follower keeps the digest that it has received from the leader.
-        if self.controller.term().is_some() {
+        let is_leader = self.controller.term().is_some();
+        if is_leader {
             self.health.send_replace(digest);
         }
     }
 
+    /// Executes one effect of the controller without waiting. Slow work runs in a task of its own.
     fn perform(&mut self, effect: ControllerEffect, results: &mpsc::Sender<Input>) {
         match effect {
             // `process_inputs` proposes all commands of one decision together.

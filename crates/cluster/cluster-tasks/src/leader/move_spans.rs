@@ -12,6 +12,7 @@ pub(crate) struct MoveSpans(BTreeMap<OperationId, (Span, Option<Step>)>);
 impl MoveSpans {
     /// Opens the spans of new moves, logs their steps, and closes the spans of ended moves.
     pub(crate) fn follow(&mut self, state: &State) {
+        // Each running move takes its span back, so only the ended ones remain here.
         let mut ended = std::mem::take(&mut self.0);
         for operation in state
             .floating_ips

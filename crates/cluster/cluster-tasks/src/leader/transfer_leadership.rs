@@ -2,7 +2,7 @@
 
 use super::controller_task::ControllerHandle;
 use crate::peer::peers::PeerRpc;
-use crate::peer::quorum::wait_for_change;
+use crate::peer::quorum::wait_while_state;
 use crate::runtime::NodeRuntime;
 use crate::timing::timing;
 use std::collections::BTreeSet;
@@ -76,17 +76,20 @@ pub async fn transfer_leadership<M: NodeRuntime>(
         )
     });
 
-    let mut distant = None;
+    let mut first_too_slow = None;
     for successor in successors {
         match raft.transfer_leadership(successor).await {
             Ok(()) => return,
-            Err(TransferError::TooSlow { .. }) => distant = distant.or(Some(successor)),
+            Err(TransferError::TooSlow { .. }) => {
+                first_too_slow = first_too_slow.or(Some(successor));
+            }
             Err(_) => {}
         }
     }
 
-    // Over such distances, an election can take longer than the owner's lease.
-    if let Some(successor) = distant
+    // The last resort is a voter that is too distant for the ordinary transfer. Over such
+    // distances, an election can take longer than the owner's lease.
+    if let Some(successor) = first_too_slow
         && let Err(error) = raft.transfer_leadership_to_distant(successor).await
     {
         tracing::warn!(%error, "transfer of the leadership failed");
@@ -127,7 +130,7 @@ pub async fn wait_for_redis_handover<M: NodeRuntime>(me: NodeId, raft: &Consensu
     let (_, mut changes) = raft.subscribe();
     let timeout = timing.outlast(timing.permit()) + ROLE_SWAP_TIME;
     if is_needed(&raft.state())
-        && M::timeout(timeout, wait_for_change(raft, &mut changes, is_needed))
+        && M::timeout(timeout, wait_while_state(raft, &mut changes, is_needed))
             .await
             .is_err()
     {

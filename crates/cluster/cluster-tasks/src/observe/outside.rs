@@ -70,8 +70,9 @@ impl ExternalProber {
         }
     }
 
-    /// Chooses the targets and the timing. It skips a routed address that `is_pointless` to probe,
-    /// because it is bound here or closed.
+    /// Keeps one probe task running for each floating IP, and restarts those whose settings have
+    /// changed. It skips a routed address that `is_pointless` to probe, because it is bound here or
+    /// closed.
     pub(crate) fn configure<M: NodeRuntime>(
         &self,
         spec: &ClusterSpec,
@@ -224,15 +225,17 @@ impl AddressProbe {
             };
             let silent = matches!(identity, ExternalProbeResult::Silent { .. });
 
-            // The results of another owner must not verify a move.
-            let is_new = !silent && self.history.lock().identity().as_ref() != Some(&identity);
-            let others = if is_new {
+            // A new responder's other ports are probed before it is published. Otherwise the former
+            // owner's results at those ports could verify the move.
+            let is_new_responder =
+                !silent && self.history.lock().identity().as_ref() != Some(&identity);
+            let other_port_results = if is_new_responder {
                 self.probe_other_ports().await
             } else {
                 Vec::new()
             };
             self.publish::<M>(|history| {
-                history.record(others);
+                history.record(other_port_results);
                 history.record_identity(self.config.address.port(), identity);
             });
             if !silent {
@@ -250,6 +253,7 @@ impl AddressProbe {
             tokio::select! {
                 biased;
                 () = M::sleep(pause) => {}
+                // The address has a new owner.
                 () = self.soon.notified() => {
                     fast_until = M::boot_now() + FAST_PACE_DURATION;
                     if !pace.move_delay.is_zero() {
@@ -258,6 +262,8 @@ impl AddressProbe {
                 }
             }
 
+            // The probes of all answering addresses take turns, `gap` apart. A silent one does not
+            // queue.
             if !silent && !pace.gap.is_zero() {
                 wait_for_slot::<M>(&self.slots, pace.gap).await;
             }

@@ -133,6 +133,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         }
     }
 
+    /// Runs one round: judges all paths, and publishes the findings if they have changed. It also
+    /// samples the client traffic at the addresses that this node owns.
     fn measure(&mut self) {
         let state = self.context.raft.state();
         let now = M::boot_now();
@@ -146,16 +148,16 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             self.survey(&state, spec);
         }
 
-        let found = PathFindings {
+        let findings = PathFindings {
             own: self.own_paths(spec, now),
             observed: self.observed(),
             is_busy: self.is_busy,
         };
-        self.announce_again(&found);
-        self.found.send_if_modified(|known| {
-            let changed = **known != found;
+        self.announce_again(&findings);
+        self.found.send_if_modified(|published| {
+            let changed = **published != findings;
             if changed {
-                *known = Arc::new(found);
+                *published = Arc::new(findings);
             }
             changed
         });
@@ -212,6 +214,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         let survey = self.network.survey(spec, !measured.is_empty());
         self.is_busy = survey.is_busy;
 
+        // A probe of an address that this host has too would never leave the host.
         let public_addresses = |node: NodeId| {
             let addresses = self.network.public_addresses(node).into_iter();
             (
@@ -222,15 +225,15 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             )
         };
 
-        let running = self.context.peers_heard.lock().clone();
-        let hosts = running.into_iter().map(public_addresses).collect();
-        let before = std::mem::take(&mut self.observers);
+        let running_peers = self.context.peers_heard.lock().clone();
+        let hosts = running_peers.into_iter().map(public_addresses).collect();
+        let former_observers = std::mem::take(&mut self.observers);
         for (ip, address) in measured {
             // An observer that has lost its route was still beyond the router.
             let beyond_router = self
                 .network
                 .is_beyond_router(address)
-                .or_else(|| before.get(&ip.name)?.beyond_router);
+                .or_else(|| former_observers.get(&ip.name)?.beyond_router);
 
             // A closed entrance refuses connections, so its owner is not probed.
             let is_closed = state.closure(&ip.name).is_some();
@@ -258,7 +261,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         );
     }
 
-    /// Judges this node's path to the clients of each address that it may own.
+    /// Judges this node's path to the clients of each address that it may own. The evidence is the
+    /// kernel's carrier, route and gateway, and the probes of the configured `probe_target`.
     fn own_paths(
         &mut self,
         spec: &ClusterSpec,
@@ -268,19 +272,20 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             self.observers.contains_key(&ip.name) && spec.is_candidate(ip, self.context.me)
         };
         let ips: Vec<_> = spec.floating_ips.iter().filter(is_measured).collect();
-        let mut before = std::mem::take(&mut self.own);
+        let mut former_paths = std::mem::take(&mut self.own);
         let mut views = BTreeMap::new();
         let mut silent_target = None;
 
-        for (ip, local) in ips.iter().zip(self.network.client_paths(&ips)) {
+        for (ip, kernel_evidence) in ips.iter().zip(self.network.client_paths(&ips)) {
             let probed = self.observers[&ip.name].targets.probe_target;
             let target = ip
                 .probe_target
                 .zip(probed.map(|target| self.probes.quality(target)));
-            let mut path = before.remove(&ip.name).unwrap_or_default();
-            let view = match path.judge(local, target, now) {
-                // No standby can make the same probe, so a dead target looks alike. It only raises
-                // the alarm.
+            let mut path = former_paths.remove(&ip.name).unwrap_or_default();
+            let view = match path.judge(kernel_evidence, target, now) {
+                // With its own gateway, only the holder of the address can probe the target. No
+                // standby can then tell a dead target from a broken path, so the silence only
+                // raises the fault below.
                 PathView::Broken {
                     fault: PathFault::TargetSilent,
                     ..

@@ -114,9 +114,12 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
         self.host.vote(upstream)
     }
 
+    /// Collects this node's readiness, load, faults and views of the addresses for the leader.
     fn report(&self, state: &State, seq: u64, with_rooms: bool) -> NodeReport {
         let context = &self.context;
         let facts = self.host.facts(state);
+
+        // A witness has no proxy, so readiness does not apply to it.
         let not_ready = if facts.proxy.is_some() {
             self.not_ready(state, &facts)
         } else {
@@ -124,6 +127,8 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
         };
 
         let proxy = facts.proxy.unwrap_or_default();
+
+        // The leader needs the rooms in use only to keep their pins in the embedded session store.
         let is_embedded = state
             .spec
             .as_ref()
@@ -169,6 +174,8 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
             ..NodeReport::empty(context.me, context.incarnation, seq)
         };
 
+        // Each meeting instance is listed with the media address that it announces, or as lacking a
+        // valid one.
         let token = *context.announced_token.lock();
         for (upstream, seen) in facts.announced {
             match seen {
@@ -274,7 +281,8 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
         }
     }
 
-    /// Returns the observations of each address that has any.
+    /// Returns the observations of each address that has any. They come from the local driver, the
+    /// provider's API, and this node's probes from outside.
     fn floating_ips(
         &self,
         spec: &ClusterSpec,

@@ -10,7 +10,8 @@ use twinsite_model::Timing;
 /// Pause after an attempt.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Follows the specification. Never returns.
+/// Applies each change of the specification's election timings to the running consensus, after a
+/// [`delay`]. Never returns.
 pub(crate) async fn follow_election_timing<M: NodeRuntime>(raft: Consensus<M>, margins: Margins) {
     let mut status = raft.status();
     let mut refused = None;
@@ -22,6 +23,7 @@ pub(crate) async fn follow_election_timing<M: NodeRuntime>(raft: Consensus<M>, m
             .await
             .map(|status| status.is_leader)
         else {
+            // The consensus has stopped, so there is nothing left to follow.
             return std::future::pending().await;
         };
         let Some(timing) = wanted(&raft) else {
@@ -29,6 +31,8 @@ pub(crate) async fn follow_election_timing<M: NodeRuntime>(raft: Consensus<M>, m
         };
 
         M::sleep(delay(&raft.timing(), &timing, is_leader)).await;
+
+        // The specification may have changed again during the delay.
         if wanted(&raft) != Some(timing) {
             continue;
         }

@@ -23,7 +23,8 @@ pub fn ping_interval(timing: &Timing) -> Duration {
 }
 
 /// Pings the other nodes periodically, so that each node knows which peers it could reach as
-/// leader, and how distant the voters are.
+/// leader, and how distant the voters are. `heard` receives the peers that answered their last
+/// ping, and `margins` the voters' round trips.
 pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
     raft: Consensus<M>,
     peers: P,

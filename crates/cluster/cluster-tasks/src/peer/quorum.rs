@@ -108,13 +108,13 @@ impl QuorumWatch {
     }
 }
 
-/// Waits until `is_as_before` returns false for the state.
-pub(crate) async fn wait_for_change<M: NodeRuntime>(
+/// Waits as long as `condition` holds for the replicated state.
+pub(crate) async fn wait_while_state<M: NodeRuntime>(
     raft: &Consensus<M>,
     changes: &mut StateSubscription,
-    is_as_before: impl Fn(&State) -> bool,
+    condition: impl Fn(&State) -> bool,
 ) {
-    while is_as_before(&raft.state()) {
+    while condition(&raft.state()) {
         if changes.next().await.is_err() {
             *changes = raft.subscribe().1;
         }

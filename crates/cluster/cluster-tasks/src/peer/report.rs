@@ -91,13 +91,15 @@ pub(crate) struct Reporter<M: NodeRuntime, P: PeerRpc, O: ProbeSource> {
 }
 
 impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
-    /// Reports until cancelled.
+    /// Sends a report to the leader in each interval, and sooner after a change, until cancelled. A
+    /// vote is this node's opinion on an upstream's health. Changed votes are sent until the leader
+    /// acknowledges them.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut status = self.raft.status();
         let mut seq = 0;
         let mut tracker = VoteTracker::default();
         let acknowledged = Arc::new(AtomicU64::new(0));
-        let mut next_votes = BootTime::default();
+        let mut next_votes_at = BootTime::default();
 
         let resends = DisabledRule::OpinionsToldOnce.hook(true, false);
 
@@ -115,6 +117,8 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 tracker.changed(upstream, has_vote);
             }
             tracker.acknowledged(acknowledged.load(Ordering::Relaxed));
+
+            // A new leader, term or generation makes the tracker send all votes again.
             if resends && let Some(leader) = leader {
                 tracker.set_recipient(Recipient {
                     leader,
@@ -123,8 +127,8 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 });
             }
 
-            let repeats = seq % REPEAT_EVERY == 0;
-            let mut report = self.observations.report(&state, seq, repeats);
+            let is_repeat_round = seq % REPEAT_EVERY == 0;
+            let mut report = self.observations.report(&state, seq, is_repeat_round);
             *report.provider_requests = self.provider_statuses.requests::<M>();
             report.quorum_gap = self
                 .quorum
@@ -132,16 +136,17 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
 
             let now = M::boot_now();
             let interval = report_interval(&timing);
-            let mut next = now + interval;
+            let mut next_report_at = now + interval;
 
             // Votes have a slower pace than reports, so that close changes share a log entry.
-            let repeats_votes = repeats && resends;
+            let repeats_votes = is_repeat_round && resends;
             let has_votes_to_send = tracker.has_pending() || repeats_votes;
-            let mut through = 0;
-            if now < next_votes && tracker.has_pending() {
-                next = next.min(next_votes);
-            } else if now >= next_votes && leader.is_some() && has_votes_to_send {
-                through = self.add_votes(&mut report, &mut tracker, state.format, repeats_votes);
+            let mut newest_sent_change = 0;
+            if now < next_votes_at && tracker.has_pending() {
+                next_report_at = next_report_at.min(next_votes_at);
+            } else if now >= next_votes_at && leader.is_some() && has_votes_to_send {
+                newest_sent_change =
+                    self.add_votes(&mut report, &mut tracker, state.format, repeats_votes);
                 let pause = PAUSE_PER_VOTE
                     .saturating_mul(u32::try_from(tracker.count()).unwrap_or(u32::MAX));
                 let is_complete_list = report.upstreams.is_some();
@@ -150,23 +155,26 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 } else {
                     pause.min(interval / 4)
                 };
-                next_votes = now + pause;
+                next_votes_at = now + pause;
             }
 
             if DisabledRule::OpinionsToldOnce.is_seeded() {
-                tracker.acknowledged(through);
+                tracker.acknowledged(newest_sent_change);
             }
 
-            let addresses =
+            let further_addresses =
                 u32::try_from(report.floating_ips.len().saturating_sub(1)).unwrap_or(u32::MAX);
-            let earliest = now + PAUSE_PER_ADDRESS.saturating_mul(addresses).min(interval);
+            let earliest = now
+                + PAUSE_PER_ADDRESS
+                    .saturating_mul(further_addresses)
+                    .min(interval);
             self.spread_fault(leader, &state, &report, &timing);
             self.send(
                 leader,
                 report,
                 PendingVotes {
                     acknowledged: Arc::clone(&acknowledged),
-                    through,
+                    through: newest_sent_change,
                 },
                 &timing,
             );
@@ -174,23 +182,23 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             record_success();
 
             // A change brings the next report forward. Further changes may delay it until `due`.
-            let quiet = QUIET_TIME_PER_TEN_ADDRESSES.saturating_mul(addresses / 10);
-            let mut due = next;
-            while M::boot_now() < next {
+            let quiet_time = QUIET_TIME_PER_TEN_ADDRESSES.saturating_mul(further_addresses / 10);
+            let mut due = next_report_at;
+            while M::boot_now() < next_report_at {
                 tokio::select! {
                     biased;
                     () = stop.cancelled() => return,
                     changed = self.observations.changed() => match changed {
                         ObservationChange::Opinions => {
-                            due = due.min(next_votes.max(earliest));
-                            next = next.min(due);
+                            due = due.min(next_votes_at.max(earliest));
+                            next_report_at = next_report_at.min(due);
                         }
                         ObservationChange::Rest => {
-                            next = due.min(earliest.max(M::boot_now() + quiet));
+                            next_report_at = due.min(earliest.max(M::boot_now() + quiet_time));
                         }
                     },
                     () = leader_changes(&mut status, leader) => break,
-                    () = M::sleep(next.since(M::boot_now())) => break,
+                    () = M::sleep(next_report_at.since(M::boot_now())) => break,
                 }
             }
         }
@@ -237,12 +245,12 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         report: &NodeReport,
         timing: &Timing,
     ) {
-        if !report.may_miss_elections()
-            || self
-                .quorum
+        let has_recent_quorum = || {
+            self.quorum
                 .age::<M>()
                 .is_some_and(|age| age < timing.lease / 2)
-        {
+        };
+        if !report.may_miss_elections() || has_recent_quorum() {
             return;
         }
 
@@ -270,7 +278,9 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         }
     }
 
-    /// Sends a report to the leader.
+    /// Sends a report to the leader, without waiting. The response acknowledges the votes, and
+    /// brings the leader's view of the quorum, the providers' routing and the cluster's health. A
+    /// lost report is not retried, because the next one replaces it.
     fn send(
         &self,
         leader: Option<NodeId>,
@@ -281,10 +291,10 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         let Some(leader) = leader else { return };
         let routes = self.routes.clone();
         let statuses = self.provider_statuses.clone();
-        let requested = M::boot_now();
-        let adopt = move |digest: ProviderDigest| {
-            statuses.adopt(requested, &digest);
-            routes.update(requested, digest);
+        let sent_at = M::boot_now();
+        let adopt_routing = move |digest: ProviderDigest| {
+            statuses.adopt(sent_at, &digest);
+            routes.update(sent_at, digest);
         };
 
         if leader == self.me {
@@ -296,7 +306,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             let raft = self.raft.clone();
             drop(M::spawn(async move {
                 if let Ok(digest) = controller_task.provider_digest(&raft).await {
-                    adopt(digest);
+                    adopt_routing(digest);
                 }
             }));
             return;
@@ -307,16 +317,16 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         let timeout = timing.lease;
         let controller_task = self.controller_task.clone();
         drop(M::spawn(async move {
-            let Ok(heard) = peers.report(leader, report, timeout).await else {
+            let Ok(response) = peers.report(leader, report, timeout).await else {
                 return;
             };
-            if let Some(age) = heard.quorum_age {
+            if let Some(age) = response.quorum_age {
                 quorum.record_quorum::<M>(age);
             }
-            if heard.leads {
+            if response.leads {
                 votes.acknowledge();
-                adopt(heard.providers);
-                controller_task.store_health_digest(heard.health);
+                adopt_routing(response.providers);
+                controller_task.store_health_digest(response.health);
             }
         }));
     }

@@ -19,6 +19,9 @@ use twinsite_model::{
 pub(super) struct Drains(BTreeMap<FloatingIpName, ((OperationId, Token), CancellationToken)>);
 
 impl Drains {
+    /// Cancels the drains whose moves no longer need them, and starts those that are due. A drain
+    /// lets the running requests at an address finish, and then tells the leader that the move can
+    /// continue.
     pub(super) fn reconcile<M: NodeRuntime, P: PeerRpc>(
         &mut self,
         state: &State,
@@ -27,8 +30,8 @@ impl Drains {
     ) {
         let me = (context.me, context.incarnation);
         self.0.retain(|ip, (running, stop)| {
-            let goes_on = due_drain(state, ip, me) == Some(*running);
-            if !goes_on {
+            let is_still_due = due_drain(state, ip, me) == Some(*running);
+            if !is_still_due {
                 stop.cancel();
                 traffic.connections.set_draining(ip, false);
                 if let Some(ip_driver) = context.ip_driver.of(ip) {
@@ -36,7 +39,7 @@ impl Drains {
                     context.report_soon.notify_one();
                 }
             }
-            goes_on
+            is_still_due
         });
 
         for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
@@ -53,9 +56,16 @@ impl Drains {
             let stop = CancellationToken::new();
             self.0
                 .insert(ip.name.clone(), ((operation, token), stop.clone()));
-            let empty = traffic.drain_for_move::<M>(ip);
+            let drained = traffic.drain_for_move::<M>(ip);
             let report_soon = Arc::clone(&context.report_soon);
-            let drain = drain(ip.name.clone(), token, ip_driver, empty, report_soon, stop);
+            let drain = drain(
+                ip.name.clone(),
+                token,
+                ip_driver,
+                drained,
+                report_soon,
+                stop,
+            );
             drop(M::spawn(
                 context
                     .supervisor

@@ -37,6 +37,7 @@ pub(super) fn stale_connections(
         return None;
     }
 
+    // Connections from an IP address that other nodes use too may belong to a living node.
     let is_shared = |host: &IpAddr| {
         host.is_loopback()
             || spec

@@ -86,10 +86,14 @@ impl ConditionTracker {
         if let RedisRole::Primary { replicas } = &mut server.part {
             let replica_lags = self.replica_lags(at, seen);
             let replica_lags = DisabledRule::RedisLagIgnored.hook(replica_lags, false);
+
+            // A replica that lags does not protect recent writes, so the primary reports none.
             if replica_lags {
                 *replicas = 0;
             }
 
+            // If the primary restarts from its disk, `restored` derives the age of its data from
+            // this checkpoint.
             let saves_to_disk = seen.persistent && !seen.disk_fails;
             if saves_to_disk && let Some(token) = token {
                 let incarnation = server.incarnation;

@@ -106,16 +106,19 @@ pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
 
     loop {
         let duration = client.permit_duration();
-        let sent = M::boot_now();
+        let requested_at = M::boot_now();
+
+        // The local node normally renews a permit before a quarter of its validity has passed.
         let is_overdue = client
             .permit()
-            .is_none_or(|permit| permit.until < sent + duration / 4 * 3);
+            .is_none_or(|permit| permit.until < requested_at + duration / 4 * 3);
         let nodes = if is_overdue {
             client.nodes()
         } else {
             Vec::new()
         };
 
+        // The nodes take turns. With an empty list, `checked_rem` is `None` and no node is asked.
         if let Some(index) = turn.checked_rem(nodes.len()) {
             let node = nodes[index];
             turn = index + 1;
@@ -129,7 +132,7 @@ pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
                     return;
                 };
 
-                let start = DisabledRule::PermitFromReceipt.hook(sent, M::boot_now());
+                let start = DisabledRule::PermitFromReceipt.hook(requested_at, M::boot_now());
                 client.apply(&RedisRouteUpdate::Use {
                     server,
                     token,
@@ -138,6 +141,7 @@ pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
             });
         }
 
+        // The open requests make progress while the loop waits for the next turn.
         let mut pause = pin!(M::sleep(duration / RENEWALS));
         loop {
             tokio::select! {

@@ -4,7 +4,7 @@
 
 use super::holder::PermitGrant;
 use crate::peer::peers::PeerRpc;
-use crate::peer::quorum::{confirmed_state, wait_for_change};
+use crate::peer::quorum::{confirmed_state, wait_while_state};
 use crate::runtime::NodeRuntime;
 use crate::supervise::record_success;
 use crate::timing::timing;
@@ -159,7 +159,7 @@ impl PermitIssuer {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = wait_for_change(&raft, &mut changes, |now| now.redis == state.redis) => {}
+                () = wait_while_state(&raft, &mut changes, |now| now.redis == state.redis) => {}
                 () = work => {}
             }
         }

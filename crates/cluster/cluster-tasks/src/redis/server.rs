@@ -3,7 +3,7 @@
 use super::control::{RedisControl, RedisObservation, RedisRoleChange};
 use super::probes;
 use super::status::LocalRedisStatus;
-use crate::peer::quorum::wait_for_change;
+use crate::peer::quorum::wait_while_state;
 use crate::runtime::NodeRuntime;
 use crate::supervise::record_success;
 use crate::timing::timing;
@@ -29,8 +29,8 @@ pub struct RedisRoleReconciler<M: NodeRuntime, C: RedisControl> {
     pub raft: Consensus<M>,
     /// Client for the server.
     pub control: C,
-    /// Stores the observed status.
-    pub beside: LocalRedisStatus,
+    /// The latest observations, which this node's reports carry to the leader.
+    pub status: LocalRedisStatus,
     /// Notified when the status changes.
     pub changed: Arc<Notify>,
 }
@@ -42,47 +42,57 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             biased;
             () = stop.cancelled() => {}
             () = self.follow_state() => {}
-            () = probes::run(self.me, &self.raft, &self.control, &self.beside) => {}
+            () = probes::run(self.me, &self.raft, &self.control, &self.status) => {}
         }
     }
 
+    /// Keeps the local server in the role that the replicated state assigns, and its status current
+    /// for the leader. A pass runs after each change of the agreed Redis roles. It also runs
+    /// periodically, because the server may fail or restart at any time.
     async fn follow_state(&self) {
         let (_, mut changes) = self.raft.subscribe();
         loop {
-            self.beside.record_endpoint(self.control.endpoint());
+            // The endpoint is the local proxy through which applications reach the primary. A host
+            // may have one without a server.
+            self.status.record_endpoint(self.control.endpoint());
             let state = self.raft.state();
-            let at = state
+            let server_address = state
                 .spec
                 .as_ref()
                 .and_then(|spec| spec.redis_server(self.me))
                 .map(|server| server.address);
-            if let Some(at) = at {
-                self.reconcile(&state, at).await;
+            if let Some(server_address) = server_address {
+                self.reconcile(&state, server_address).await;
             } else {
-                self.beside.record(M::boot_now(), None, None);
+                // The specification gives this node no server, so it reports none.
+                self.status.clear_server();
             }
-            record_success();
+            record_success(); // shows the supervisor that this task makes progress
 
-            // Commands wait until the leader has seen both new roles.
+            // In a planned switch, primary and replica swap roles once the old primary is fenced.
+            // The applications' Redis commands wait until the leader has seen both new roles, so
+            // frequent inspections shorten that wait.
             let is_swapping = state
                 .redis
                 .switch
                 .as_ref()
                 .is_some_and(|switch| switch.fenced && switch.to.is_some());
-            let pause = if is_swapping {
+            let inspection_interval = if is_swapping {
                 INTERVAL_MIN
             } else {
                 (timing(&self.raft).renew * 2).clamp(INTERVAL_MIN, INTERVAL_MAX)
             };
 
+            let is_redis_unchanged = |newest: &State| newest.redis == state.redis;
             tokio::select! {
                 biased;
-                () = wait_for_change(&self.raft, &mut changes, |now| now.redis == state.redis) => {}
-                () = M::sleep(pause) => {}
+                () = wait_while_state(&self.raft, &mut changes, is_redis_unchanged) => {}
+                () = M::sleep(inspection_interval) => {}
             }
         }
     }
 
+    /// Inspects the server, changes its role if the state requires that, and records the result.
     async fn reconcile(&self, state: &State, at: SocketAddr) {
         let seen = self.inspect(state, at).await;
         let is_current = state
@@ -116,7 +126,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             .as_ref()
             .filter(|primary| Some((primary.node, primary.incarnation)) == inspected);
 
-        if self.beside.record(
+        if self.status.record(
             inspected_at,
             seen.as_ref(),
             primary.map(|primary| primary.token),

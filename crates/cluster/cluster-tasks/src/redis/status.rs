@@ -82,6 +82,11 @@ impl LocalRedisStatus {
         before.map(|(_, before)| kind(before)) != seen.map(kind)
     }
 
+    /// Forgets the last inspection of the local server.
+    pub(super) fn clear_server(&self) {
+        self.known().server = None;
+    }
+
     pub(super) fn record_endpoint(&self, endpoint: RedisEndpointStatus) {
         self.known().endpoint = endpoint;
     }

@@ -332,25 +332,29 @@ impl PathDelivery {
             return None;
         }
 
-        let fault = if self
+        // Counting the addresses visits all connections, so it happens once in a round of probes.
+        let has_just_probed = self.probed_at == Some(now);
+        let blamed_end = if self
             .unsent_since
             .is_some_and(|since| now.since(since) >= EVIDENCE_TIME)
         {
+            // The probed sockets send nothing, so the packets are lost on this host.
             Some(RelayEnd::Keeper)
         } else if self.has_stopped_with_move {
+            // The clients fell silent with the move, so the packets are lost at the new owner.
             Some(RelayEnd::Owner)
-        } else if silence >= SILENCE_MAX
-            && self.probed_at == Some(now)
-            && heard_addresses() >= SILENT_ADDRESSES
+        } else if silence >= SILENCE_MAX && has_just_probed && heard_addresses() >= SILENT_ADDRESSES
         {
+            // Several clients have stopped together, which blames neither host.
             None
         } else {
             return None;
         };
 
+        // The evidence starts afresh, so that the next call does not repeat this verdict.
         self.record_break(now);
         self.has_stopped_with_move = false;
-        Some(Verdict::Broken(fault))
+        Some(Verdict::Broken(blamed_end))
     }
 }
 

@@ -341,10 +341,13 @@ impl Forwarder {
                 continue;
             }
 
+            // The client of an aborted connection does not know its end, so `tick` must reset it.
             match change {
                 FlowChange::Aborted => self.orphans.insert(*flow, now),
                 FlowChange::Added | FlowChange::Closed => self.orphans.remove(flow),
             };
+
+            // For any other address, `prepare_addresses` diverts the whole list later.
             if self.prepared.contains(&flow.address) {
                 touched.push(*flow);
             }
@@ -407,6 +410,8 @@ impl Forwarder {
                 .for_each(|link| link.update_status(&self.roles));
         }
 
+        // Once an address is here, the ICE checks from its handover are repeated, so that its calls
+        // continue through this host.
         self.inherited_checks.expire(now);
         let held = self
             .inherited_checks
@@ -417,9 +422,9 @@ impl Forwarder {
         }
 
         // `None` marks an address that is not held here. Its orphans wait for it to arrive.
-        let mut due: BTreeMap<IpAddr, Option<Vec<_>>> = BTreeMap::new();
+        let mut clients_to_reset: BTreeMap<IpAddr, Option<Vec<_>>> = BTreeMap::new();
         self.orphans.retain(|flow, lost_at| {
-            let clients = due
+            let clients = clients_to_reset
                 .entry(flow.address)
                 .or_insert_with(|| self.roles.holds(flow.address).then(Vec::new));
             if let Some(clients) = clients {
@@ -429,7 +434,7 @@ impl Forwarder {
             now.since(*lost_at) < ORPHAN_TIME
         });
 
-        for (address, clients) in due
+        for (address, clients) in clients_to_reset
             .into_iter()
             .filter_map(|(address, clients)| Some((address, clients?)))
         {

@@ -87,11 +87,13 @@ impl Relay {
     ) {
         let mut handovers = self.0.handovers.lock();
         handovers.retain(|ip, handover| {
+            // A reload's handover belongs to no move, so the state does not end it.
             let Some(operation) = handover.operation else {
                 return true;
             };
-            let is_routed_here = handover.sweep.is_routed && arrivals.of(ip) != Arrival::Completed;
-            let next = next_owner(state, ip, operation, is_routed_here);
+            let may_be_routed_here =
+                handover.sweep.is_routed && arrivals.of(ip) != Arrival::Completed;
+            let next = next_owner(state, ip, operation, may_be_routed_here);
             // The address may return to this node while the provider still works on the move away.
             if let Some(node) = next.filter(|node| *node != self.0.me) {
                 handover.sweep.targets = vec![node];
@@ -100,7 +102,7 @@ impl Relay {
         });
 
         for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
-            let is_kept = |operation: &&Operation| {
+            let needs_handover = |operation: &&Operation| {
                 let from = operation
                     .from
                     .as_ref()
@@ -118,7 +120,7 @@ impl Relay {
                 })
             };
 
-            if let Some(operation) = move_to_prepare(state, ip, arrivals).filter(is_kept)
+            if let Some(operation) = move_to_prepare(state, ip, arrivals).filter(needs_handover)
                 && self.0.roles.is_known(ip.address)
             {
                 let start = || self.start::<M>(ip, vec![operation.target], Some(operation.id));
@@ -181,14 +183,16 @@ impl Relay {
         sweep: &Sweep,
         ready: &watch::Sender<Readiness>,
     ) -> Result<std::convert::Infallible, HandoverError> {
+        // Earlier failures of links do not count. Binding no sockets opens the links, and shows
+        // that all targets relay before any connection is listed.
         self.0.refusals.lock().clear();
         self.bind::<M>(sweep, Vec::new(), &sweep.targets).await?;
         let sockets = self.0.sockets.unbound(&sweep.ip);
         let interval =
             SWEEP_INTERVAL * (1 + u32::try_from(sockets.len() / SOCKETS_PER_INTERVAL).unwrap_or(0));
 
-        // A quick provider may switch before the targets would learn of the connections that open
-        // during this wait.
+        // Connections that open while `bind` waits are listed at the targets too. Otherwise a quick
+        // provider may switch the route before the targets know them.
         let list_newer = async {
             loop {
                 M::sleep(interval).await;
@@ -206,11 +210,15 @@ impl Relay {
             never = list_newer => never,
         };
 
+        // Answers from before the move make a silence after it evidence of a fault.
         self.0
             .keeper
             .lock()
             .probe_before_move(sweep.address, M::boot_now());
         ready.send_replace(Some(Ok(())));
+
+        // The next owner also gets the ICE checks of running calls, which it repeats to keep their
+        // media flowing. New sockets wait only for this host's confirmation.
         self.0.forwarder.lock().own_checks.expire(M::boot_now());
 
         let mut cursor = 0;
@@ -291,6 +299,7 @@ impl Relay {
     }
 
     /// Ends the handover of an address that leaves now. Returns whether its connections are kept.
+    /// It runs steps 3 and 4 of the module's list, provided that the first two have succeeded.
     pub fn finish_handover<M: NodeRuntime>(
         &self,
         ip: &FloatingIpName,
@@ -311,6 +320,8 @@ impl Relay {
             let mut is_kept = false;
             let finish = async {
                 let version = relay.detach::<M>(&sweep).await?;
+
+                // Detached connections stay kept, even if the confirmation fails or times out.
                 is_kept = true;
                 if DisabledRule::LastConnectionsUnconfirmed.is_seeded() {
                     return Ok(());

@@ -415,19 +415,23 @@ impl Keeper {
 
         // Replies go through the forwarder that has most recently claimed their address.
         for (address, path) in &mut self.paths {
-            let is_new = held_before
+            let was_not_held = held_before
                 .as_ref()
                 .is_some_and(|held| !held.contains(address));
-            if link.holds(*address) && (is_new || path.link().is_none()) {
+            if link.holds(*address) && (was_not_held || path.link().is_none()) {
                 path.switch_to(id, link, now);
             } else if path.link() == Some(id) && (path.is_routed || link.holds(*address)) {
+                // A provider's route may differ from the agreed owner, so a routed address needs no
+                // claim.
                 path.alive_at = now;
             } else if path.link() == Some(id) {
+                // The serving forwarder has released the address.
                 path.state = PathState::Vacant;
             }
         }
 
-        if message.delivers.get(&RelayEnd::Owner) == Some(&false) {
+        let owner_drops_packets = message.delivers.get(&RelayEnd::Owner) == Some(&false);
+        if owner_drops_packets {
             self.abort_served_by(id);
         }
 

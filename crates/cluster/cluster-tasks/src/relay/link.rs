@@ -256,6 +256,7 @@ impl Outbox {
             *congested_since = None;
         }
 
+        // Every message acknowledges the bytes received so far, which opens the other end's window.
         *acknowledged_bytes = *received_bytes;
         RelayMessage {
             packets,

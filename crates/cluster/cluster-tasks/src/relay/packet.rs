@@ -22,20 +22,26 @@ pub struct TcpHeader {
 }
 
 impl TcpHeader {
-    /// Returns `None` for other protocols, for fragments, and for IPv6 with extension headers.
+    /// Reads the IP and TCP headers, at the offsets of RFC 791, RFC 8200 and RFC 9293. Returns
+    /// `None` for other protocols, for fragments, and for IPv6 with extension headers.
     pub fn parse(packet: &[u8]) -> Option<Self> {
-        let (source, destination, segment): (IpAddr, IpAddr, _) = match packet.first()? >> 4 {
+        let ip_version = packet.first()? >> 4;
+        let (source, destination, segment): (IpAddr, IpAddr, _) = match ip_version {
             4 => {
                 let header = packet.first_chunk::<20>()?;
-                let length = usize::from(packet[0] & 0x0f) * 4;
+                let header_bytes = usize::from(packet[0] & 0x0f) * 4;
                 let is_fragment = u16::from_be_bytes([header[6], header[7]]) & FRAGMENT_BITS != 0;
-                if header[9] != TCP || is_fragment || length < 20 {
+                if header[9] != TCP || is_fragment || header_bytes < 20 {
                     return None;
                 }
 
                 let source = *header[12..].first_chunk::<4>()?;
                 let destination = *header.last_chunk::<4>()?;
-                (source.into(), destination.into(), packet.get(length..)?)
+                (
+                    source.into(),
+                    destination.into(),
+                    packet.get(header_bytes..)?,
+                )
             }
             6 => {
                 let (header, segment) = packet.split_first_chunk::<40>()?;

@@ -12,6 +12,8 @@ use std::sync::Arc;
 const UNCHANGED: HandlerResult = Ok((Effect::Unchanged, Vec::new()));
 
 impl State {
+    /// Applies a command about ACME accounts or certificates. Only the appointed issuer, the node
+    /// that talks to the authorities, may change accounts and orders.
     pub(super) fn apply_acme(
         &mut self,
         revision: Revision,
@@ -100,6 +102,7 @@ impl State {
                 }
             }
             AcmeCommand::Import { hosts, certificate } => {
+                // An imported certificate replaces each wanted one whose host names it covers.
                 let covered: Vec<_> = wanted
                     .iter()
                     .filter(|wanted| hosts.covers_all(wanted))
@@ -110,6 +113,9 @@ impl State {
 
                 for hosts in covered {
                     let mut record = self.managed_certificate(hosts);
+
+                    // The revision stands in for a random number that spreads the renewals, because
+                    // all nodes must compute the same state.
                     record.install((**certificate).clone(), self.wall, revision.0);
                     events.push(self.put_certificate(revision, hosts, record));
                 }

@@ -79,13 +79,16 @@ impl State {
             if let Some(call) = &mut ip.call {
                 change(&mut call.since);
             }
+
+            // An empty record has no time, and must stay equal to the default.
             if ip.failed_owners != FailedOwners::default() {
                 change(&mut ip.failed_owners.last);
             }
         });
     }
 
-    /// Changes the times of past events.
+    /// Changes the times of past events. Only a correction backwards needs this, so that no past
+    /// event lies in the future.
     fn change_records(&mut self, change: &impl Fn(&mut WallTime)) {
         if let Some(pause) = &mut self.pause {
             change(&mut pause.since);

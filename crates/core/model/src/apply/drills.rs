@@ -38,6 +38,8 @@ pub enum DrillBlock {
 }
 
 impl State {
+    /// Records the start of a drill, unless another one runs or [`Self::drill_block`] forbids it.
+    /// The node that runs it must not have restarted since the proposal.
     pub(super) fn begin_drill(&mut self, revision: Revision, command: &Command) -> HandlerResult {
         let Command::BeginDrill {
             name,

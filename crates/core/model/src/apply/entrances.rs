@@ -14,6 +14,8 @@ use std::time::Duration;
 const REPEAT_WINDOW: Duration = Duration::from_mins(10);
 
 impl State {
+    /// Records that a second entrance, a further address of the same service, must refuse its
+    /// clients. They then use the first entrance.
     pub(super) fn close_entrance(
         &mut self,
         ip: &FloatingIpName,
@@ -21,14 +23,15 @@ impl State {
         is_manual: bool,
     ) -> HandlerResult {
         let spec = self.spec.as_ref().ok_or(Refusal::NoSpec)?;
-        let named = spec
+        let entrance = spec
             .floating_ip(ip)
             .ok_or_else(|| Refusal::UnknownFloatingIp(ip.clone()))?;
-        if !spec.may_close(named) {
+        if !spec.may_close(entrance) {
             return Err(Refusal::EntranceMustStayOpen(ip.clone()));
         }
 
-        // An operator's closure replaces an automatic one, which would end automatically.
+        // A closed entrance stays as it is, with one exception. An operator's closure replaces an
+        // automatic one, which would end automatically.
         if self
             .closure(ip)
             .is_some_and(|running| running.is_manual || !is_manual)
@@ -38,6 +41,8 @@ impl State {
 
         let now = self.wall;
         let entry = &mut self.floating_ips[ip];
+
+        // The controller keeps an entrance closed for longer if its closures repeat.
         let is_recent = |last: &&Closure| {
             !last.is_manual && last.ended.is_some_and(|at| now.since(at) < REPEAT_WINDOW)
         };
@@ -88,7 +93,7 @@ impl State {
     }
 
     /// Drops the closures of addresses that must be open by a new specification.
-    pub(super) fn drop_forbidden_closures(&mut self, spec: &ClusterSpec) {
+    pub(super) fn reopen_required_entrances(&mut self, spec: &ClusterSpec) {
         for (name, _) in self
             .floating_ips
             .clone()

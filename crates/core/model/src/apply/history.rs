@@ -24,7 +24,8 @@ impl State {
         };
 
         // The controller judges an owner by the last moves of its address, so another address must
-        // not displace them.
+        // not displace them. `surplus` counts each address's moves beyond its guaranteed share.
+        // Only those, and the moves of removed addresses, are dropped.
         let mut surplus: BTreeMap<&FloatingIpName, isize> = addresses
             .iter()
             .map(|ip| (&ip.name, -HISTORY_PER_ADDRESS.cast_signed()))

@@ -145,6 +145,8 @@ impl State {
         Ok((Effect::Done, vec![Event::FormatRaised(format)]))
     }
 
+    /// Records that a member has started a new process. Rejects a program that cannot read the
+    /// cluster's format.
     pub(super) fn record_incarnation(
         &mut self,
         node: NodeId,

@@ -32,6 +32,9 @@ impl State {
                 step,
             } => {
                 self.running(ip, *operation)?.start(now, *step)?;
+
+                // The fence waits for the end of the old owner's lease, so no renewal may be
+                // granted any more.
                 if *step == Step::Fence
                     && let Some(owner) = &mut self.floating_ip_mut(ip)?.owner
                 {
@@ -102,6 +105,9 @@ impl State {
                 outcome,
             } => {
                 let entry = self.running(ip, *operation)?;
+
+                // Only a move that has assigned a token can be closed. Any other ends by
+                // `AbortOperation`.
                 if entry.token.is_none() || *outcome == Outcome::Aborted {
                     return Err(Refusal::WrongStep {
                         operation: *operation,
@@ -157,7 +163,8 @@ impl State {
         }
     }
 
-    /// Opens the journal of a move, and counts an automatic failover for the breaker.
+    /// Opens the journal of a move, and counts an automatic failover for the breaker. The breaker
+    /// limits the number of such failovers within a time window.
     fn begin_operation(
         &mut self,
         revision: Revision,
@@ -194,6 +201,7 @@ impl State {
             return Err(Refusal::OperationRunning(running.id));
         }
 
+        // A decision about an earlier owner is outdated.
         let current = entry.owner.as_ref().map(|owner| owner.token);
         if current != *from {
             return Err(Refusal::OwnerChanged {
@@ -207,12 +215,13 @@ impl State {
         let is_automatic_failover = *kind == OperationKind::Failover
             && *reason != Reason::OwnerStopped
             && proposal.is_by_controller();
-        let is_counted = old_owner
+        let is_loss_already_counted = old_owner
             .as_ref()
             .is_some_and(|owner| self.is_counted(owner, *reason, now));
-        let counts_for_breaker = is_automatic_failover && !is_counted;
+        let counts_for_breaker = is_automatic_failover && !is_loss_already_counted;
 
-        // Blocking the replacement of an owner that is gone would cause an outage.
+        // The breaker blocks only moves away from a living owner, because keeping an owner that is
+        // gone would cause an outage. In older formats it blocks every counted failover.
         if counts_for_breaker
             && (self.format < Format::AVAILABILITY || reason.leaves_living_owner())
         {
@@ -237,7 +246,7 @@ impl State {
             finished: Some((now, StepResult::Done)),
             detail: reason.as_str().to_owned(),
         };
-        let next = if kind.drains() {
+        let first_step = if kind.drains() {
             Step::Drain
         } else {
             Step::Fence
@@ -261,7 +270,7 @@ impl State {
             steps: vec![
                 decided,
                 StepRecord {
-                    step: next,
+                    step: first_step,
                     started: now,
                     finished: None,
                     detail: String::new(),
@@ -302,7 +311,7 @@ impl State {
         let started = Event::StepStarted {
             ip: ip.clone(),
             operation: id,
-            step: next,
+            step: first_step,
         };
         Ok((Effect::Began(id), vec![began, started]))
     }
@@ -369,6 +378,8 @@ impl State {
         }
         self.check_target(target, incarnation)?;
 
+        // Two counters grow: the cluster's, which guards session writes, and the address's, which
+        // forms its token.
         self.moves = Epoch(self.moves.0 + 1);
         let entry = self.floating_ip_mut(ip)?;
         entry.epoch = Epoch(entry.epoch.0 + 1);

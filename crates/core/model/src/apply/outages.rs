@@ -25,6 +25,8 @@ impl State {
             let last = entries.iter_mut().rfind(|known| known.ip == new.ip);
             let recorded =
                 match last.filter(|last| last.ended.is_none_or(|ended| new.began < ended)) {
+                    // Only a first or a later end is news. `None`, a lasting outage, sorts before
+                    // every time.
                     Some(last) if new.ended <= last.ended => continue,
                     Some(last) => {
                         last.ended = new.ended;

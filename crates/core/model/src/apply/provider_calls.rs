@@ -60,6 +60,9 @@ impl State {
             .ok_or_else(|| Refusal::UnknownFloatingIp(ip.clone()))
     }
 
+    /// Records that node `by` must ask the provider to route an address to its owner `to`. That
+    /// node makes the call when it sees the record. An order for an earlier incarnation or owner is
+    /// rejected.
     fn order_provider_call(&mut self, ip: &FloatingIpName, command: &Command) -> HandlerResult {
         let Command::SendProviderCall {
             by,
@@ -74,8 +77,8 @@ impl State {
         };
 
         let now = self.wall;
-        let named = self.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
-        if !named.is_some_and(|ip| ip.provider.is_routed()) {
+        let ip_spec = self.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
+        if !ip_spec.is_some_and(|ip| ip.provider.is_routed()) {
             return Err(Refusal::UnknownFloatingIp(ip.clone()));
         }
         if self.nodes.get(by).map(|recorded| recorded.incarnation) != Some(*incarnation) {

@@ -11,6 +11,9 @@ use crate::state::State;
 use crate::time::WallTime;
 
 impl State {
+    /// Applies a command about the primary Redis. A switch has three: `Begin` gives the primary up,
+    /// `Fence` records that it is out of use, and `Appoint` names the next under a new token. Each
+    /// command names the token that its proposer saw, so an outdated one is rejected.
     pub(super) fn drive_redis(
         &mut self,
         now: WallTime,
@@ -115,6 +118,8 @@ impl State {
         Ok((Effect::Done, vec![Event::RedisFenced { token }]))
     }
 
+    /// Installs a primary, and moves the finished switch to the history. `loss` describes the
+    /// writes that the new primary may lack.
     fn appoint_redis(&mut self, primary: RedisPrimary, loss: Option<RedisLoss>) -> HandlerResult {
         let RedisPrimary {
             node,
@@ -125,7 +130,8 @@ impl State {
         } = primary;
         self.check_redis_server(node)?;
 
-        // Endpoints may still be using the previous primary.
+        // Until its fence, clients may still write to the previous primary, so no second one may
+        // exist.
         if self.redis.primary.is_some()
             && self
                 .redis

@@ -49,7 +49,9 @@ impl State {
         }
     }
 
-    /// Checks the request id, the required format and the expected revisions.
+    /// Checks the request id, the required format and the expected revisions. A request that was
+    /// applied before is recognised first, because its own effect has outdated the revisions that
+    /// it expects.
     pub(super) fn admit(&self, proposal: &Proposal) -> Result<Admission, Refusal> {
         if let Some(id) = &proposal.request
             && let Some(revision) = self.earlier_call(id)?
@@ -60,10 +62,11 @@ impl State {
         let required = proposal.required_format();
         // The first specification is exempt, because the format can only be raised once the members
         // are known.
-        let first = self.spec.is_none() && matches!(proposal.command, Command::ApplySpec { .. });
-        let raises =
+        let is_first_spec =
+            self.spec.is_none() && matches!(proposal.command, Command::ApplySpec { .. });
+        let raises_to_required =
             matches!(proposal.command, Command::RaiseFormat { format } if format == required);
-        if required > self.format && !first && !raises {
+        if required > self.format && !is_first_spec && !raises_to_required {
             return Err(Refusal::FormatTooNew(required));
         }
 
@@ -105,12 +108,14 @@ impl State {
     }
 
     /// Sets the revision of each object that the last command changed. `former` is the
-    /// specification before it.
+    /// specification before it. The preconditions of later requests are compared with these
+    /// revisions.
     pub(super) fn record_object_revisions(
         &mut self,
         former: Option<&Arc<ClusterSpec>>,
         events: &[Event],
     ) {
+        // Snapshots of older formats cannot hold these revisions.
         if self.format < Format::API {
             return;
         }
@@ -118,13 +123,15 @@ impl State {
             return;
         };
 
-        // The first command of the format gives every object a revision.
+        // The table is empty right after the format was raised. Without a former specification,
+        // every object counts as changed and gets a revision.
         let former = if self.object_revisions.is_empty() {
             None
         } else {
             former
         };
-        if !former.is_some_and(|former| Arc::ptr_eq(former, &spec)) {
+        let is_same_spec = former.is_some_and(|former| Arc::ptr_eq(former, &spec));
+        if !is_same_spec {
             self.object_revisions =
                 self.revisions_after_spec_change(former.map(Arc::as_ref), &spec);
         }
@@ -135,6 +142,7 @@ impl State {
                 | Event::AnnouncedChanged { upstream, .. } => {
                     Some(StateObject::Upstream(upstream.clone()))
                 }
+                // An outage names an address, but does not change it.
                 Event::OutageRecorded(_) => None,
                 other => other.floating_ip().cloned().map(StateObject::FloatingIp),
             };

@@ -29,6 +29,8 @@ impl State {
         self.sessions.token = self.session_token();
     }
 
+    /// Places a room on an upstream, so that all its participants meet there. Returns the placement
+    /// in force, which may be an earlier writer's.
     pub(super) fn pin_room(
         &mut self,
         revision: Revision,
@@ -43,10 +45,10 @@ impl State {
         self.admit_session_token(token)?;
 
         // The first writer wins, unless this one names the upstream that it replaces.
-        if let Some(known) = self.sessions.pins.get(&room)
-            && Some(&known.upstream) != replace
+        if let Some(existing) = self.sessions.pins.get(&room)
+            && Some(&existing.upstream) != replace
         {
-            return Ok((Effect::Placed(known.clone()), Vec::new()));
+            return Ok((Effect::Placed(existing.clone()), Vec::new()));
         }
         if !self.sessions.pins.contains_key(&room) && self.sessions.pins.len() >= EMBEDDED_PINS_MAX
         {
@@ -54,6 +56,8 @@ impl State {
         }
 
         self.keep_session_token();
+
+        // Snapshots of older formats cannot hold the revision of a placement.
         let placed = (self.format >= Format::PLACES).then_some(revision);
         let pin = Pin {
             upstream: upstream.clone(),

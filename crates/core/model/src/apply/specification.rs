@@ -17,6 +17,8 @@ use crate::timing::LeaseBound;
 use std::sync::Arc;
 
 impl State {
+    /// Accepts an operator's specification, unless it endangers the members, a held address or the
+    /// primary Redis. The former one is kept for rollbacks.
     pub(super) fn apply_spec(
         &mut self,
         revision: Revision,
@@ -41,22 +43,30 @@ impl State {
             return Ok((Effect::Unchanged, Vec::new()));
         }
 
-        if let Some(known) = self.wanted_spec().cloned() {
+        if let Some(former) = self.wanted_spec().cloned() {
             // An outdated file must not remove nodes by omitting them.
-            if let Some(missing) = known.nodes.iter().find(|node| spec.node(node.id).is_none()) {
+            if let Some(missing) = former
+                .nodes
+                .iter()
+                .find(|node| spec.node(node.id).is_none())
+            {
                 return Err(Refusal::NodeMissing(missing.id));
             }
 
             for node in &spec.nodes {
-                check_vote_is_kept(&known, node)?;
+                check_vote_is_kept(&former, node)?;
             }
-            self.ids_keep_their_machines(&known, spec)?;
+            self.ids_keep_their_machines(&former, spec)?;
+
+            // Older formats must reject a change to a held address. Newer ones postpone it, in
+            // `addresses_in_force`.
             if self.format < Format::AVAILABILITY {
-                self.check_floating_ip_changes(&known, spec)?;
+                self.check_floating_ip_changes(&former, spec)?;
             }
 
+            // The primary's server can be removed only together with all other managed servers.
             if let Some(primary) = self.redis.primary.as_ref().map(|primary| primary.node)
-                && known.redis_server(primary).is_some()
+                && former.redis_server(primary).is_some()
                 && spec.redis_server(primary).is_none()
                 && !spec.redis.servers.is_empty()
             {
@@ -159,28 +169,31 @@ impl State {
         }
     }
 
-    /// Returns the floating IPs that can be in force now; `None` if they are those of the
-    /// specification.
+    /// Returns the floating IPs that can be in force now, without two nodes answering for one
+    /// address. Returns `None` if all changes of `wanted` can take effect at once.
     ///
     /// An address that may be held keeps its old settings until its last token is fenced. A new
     /// address waits while it may be held under another name, because its own entry has no owner
     /// and would be assigned immediately.
     fn addresses_in_force(&self, wanted: &ClusterSpec) -> Option<Vec<FloatingIpSpec>> {
+        // Older formats postpone nothing, because `apply_spec` rejects the unsafe changes.
         if self.format < Format::AVAILABILITY {
             return None;
         }
 
-        let known = self.spec.as_ref()?;
-        let held: Vec<_> = self
+        let in_force = self.spec.as_ref()?;
+        let held_names: Vec<_> = self
             .floating_ips
             .iter()
             .filter(|(_, ip)| ip.may_be_held())
             .map(|(name, _)| name)
             .collect();
 
-        let kept: Vec<_> = held
+        // The old settings of the held entries that `wanted` removes, or gives another address or
+        // provider.
+        let retiring: Vec<_> = held_names
             .iter()
-            .filter_map(|name| known.floating_ip(name))
+            .filter_map(|name| in_force.floating_ip(name))
             .filter(|old| {
                 wanted
                     .floating_ip(&old.name)
@@ -188,29 +201,33 @@ impl State {
             })
             .collect();
 
-        // Removed under an earlier format and not fenced yet, so its address is not recorded.
-        let holds_unknown_address = held.iter().any(|name| known.floating_ip(name).is_none());
+        // An older format let a held entry leave the specification before its fence. Its IP address
+        // is then unknown, and any new entry might have the same one.
+        let holds_unknown_address = held_names
+            .iter()
+            .any(|name| in_force.floating_ip(name).is_none());
         let must_wait = |ip: &&FloatingIpSpec| {
-            let is_new_or_changed = known
+            let is_new_or_changed = in_force
                 .floating_ip(&ip.name)
                 .is_none_or(|old| !same_address_and_provider(old, ip));
             is_new_or_changed
-                && (holds_unknown_address || kept.iter().any(|old| old.address == ip.address))
+                && (holds_unknown_address || retiring.iter().any(|old| old.address == ip.address))
         };
 
+        // Each wanted entry keeps its old settings, stays out for now, or takes effect.
         let mut addresses: Vec<_> = wanted
             .floating_ips
             .iter()
-            .filter_map(|ip| match kept.iter().find(|old| old.name == ip.name) {
+            .filter_map(|ip| match retiring.iter().find(|old| old.name == ip.name) {
                 Some(old) => Some(FloatingIpSpec::clone(old)),
                 None => (!must_wait(&ip)).then(|| ip.clone()),
             })
             .collect();
 
-        let left_out = kept
+        let removed_but_held = retiring
             .into_iter()
             .filter(|old| wanted.floating_ip(&old.name).is_none());
-        addresses.extend(left_out.cloned());
+        addresses.extend(removed_but_held.cloned());
         (addresses != wanted.floating_ips).then_some(addresses)
     }
 
@@ -226,7 +243,7 @@ impl State {
             return (Effect::Unchanged, Vec::new());
         }
 
-        self.longest = bound;
+        self.longest_lease = bound;
         (Effect::Done, Vec::new())
     }
 
@@ -243,20 +260,19 @@ impl State {
     }
 
     /// Replaces the specification in force, and drops the records of items that the new one lacks.
-    pub(super) fn install_spec(&mut self, written: Arc<ClusterSpec>) {
-        // The previous specification counts too, because it may predate this record.
-        self.longest = self.lease_bound().or(LeaseBound::of(&written.timing()));
+    /// `as_written` is the operator's form, in which a dynamic upstream is still one host name.
+    pub(super) fn install_spec(&mut self, as_written: Arc<ClusterSpec>) {
+        // Leases from earlier specifications may still run, and a new leader must wait them out. So
+        // a shorter lease does not lower this bound. `lease_bound` includes the outgoing
+        // specification.
+        self.longest_lease = self
+            .lease_bound()
+            .max_each(LeaseBound::of(&as_written.timing()));
 
-        let former = self.spec_as_written().cloned();
-        self.resolved.retain(|name, _| {
-            let former = former.as_ref().and_then(|spec| spec.upstream(name));
-            let both = former.zip(written.upstream(name));
-            both.is_some_and(|(old, new)| {
-                new.dynamic && (&old.address, &old.site) == (&new.address, &new.site)
-            })
-        });
+        // In `spec`, each dynamic upstream is expanded to one upstream for each resolved address.
+        self.forget_outdated_dns_results(&as_written);
+        let spec = self.set_spec(as_written);
 
-        let spec = self.set_spec(written);
         let upstreams = self.upstream_index.names(&spec);
         retain(&mut self.verdicts, |name, _| upstreams.contains(name));
         retain(&mut self.drains, |name, _| upstreams.contains(name));
@@ -270,21 +286,36 @@ impl State {
 
         for ip in &spec.floating_ips {
             // Entries are never deleted, so that a name keeps its epoch if it is removed and added
-            // again.
+            // again. Its fencing tokens therefore never repeat.
             self.floating_ips.entry(ip.name.clone()).or_default();
         }
 
         if spec.redis.servers.is_empty() {
-            // The epoch survives the removal, as it does for floating IPs.
+            // The cluster manages no Redis. Only the epoch stays, for the same reason.
             self.redis = RedisState {
                 epoch: self.redis.epoch,
                 ..RedisState::default()
             };
         }
 
+        // Certificate orders, lasting outages and closures of entrances end if `spec` no longer has
+        // or allows them.
         self.prune_acme(&spec);
         self.end_outages_of_removed(&spec);
-        self.drop_forbidden_closures(&spec);
+        self.reopen_required_entrances(&spec);
+    }
+
+    /// Keeps the resolved addresses only of upstreams that stay dynamic, with the same host name,
+    /// port and site.
+    fn forget_outdated_dns_results(&mut self, as_written: &ClusterSpec) {
+        let former = self.spec_as_written().cloned();
+        self.resolved.retain(|name, _| {
+            let old = former.as_ref().and_then(|spec| spec.upstream(name));
+            old.zip(as_written.upstream(name))
+                .is_some_and(|(old, new)| {
+                    new.dynamic && (&old.address, &old.site) == (&new.address, &new.site)
+                })
+        });
     }
 
     /// Rejects unsafe changes to floating IPs. The journal identifies an address by its name. After

@@ -49,12 +49,14 @@ impl State {
         Ok((Effect::Done, vec![event]))
     }
 
+    /// Records the agreed health of upstreams, with an event for each change. The event has the
+    /// effective verdicts, which also reflect a drain.
     pub(super) fn set_verdicts(&mut self, now: WallTime, verdicts: &[NewVerdict]) -> HandlerResult {
-        let named = self.upstream_names()?;
+        let upstream_names = self.upstream_names()?;
         let mut events = Vec::new();
 
         for new in verdicts {
-            if !named.contains(&new.upstream) {
+            if !upstream_names.contains(&new.upstream) {
                 continue; // removed by a specification that overtook the verdict
             }
 
@@ -66,11 +68,11 @@ impl State {
                 new.health
             };
             let evidence: Vec<_> = new.evidence.iter().take(EVIDENCE_MAX).cloned().collect();
-            let known = self
+            let recorded_health = self
                 .verdicts
                 .get(&new.upstream)
                 .map_or(Verdict::Unknown, |record| record.health);
-            if known == health {
+            if recorded_health == health {
                 continue;
             }
 
@@ -97,6 +99,8 @@ impl State {
         })
     }
 
+    /// Starts the drain of an upstream or changes its deadline; `None` ends the drain. The event is
+    /// a change of verdict, because the effective verdict reflects a drain.
     pub(super) fn set_drain(
         &mut self,
         upstream: &UpstreamName,
@@ -107,8 +111,9 @@ impl State {
         }
 
         let deadline = |drain: &Drain| drain.deadline;
-        let known = self.drains.get(upstream);
-        if known.is_some() == drain.is_some() && known.map(deadline) == drain.as_ref().map(deadline)
+        let running = self.drains.get(upstream);
+        if running.is_some() == drain.is_some()
+            && running.map(deadline) == drain.as_ref().map(deadline)
         {
             return Ok((Effect::Unchanged, Vec::new()));
         }
@@ -135,29 +140,32 @@ impl State {
         ))
     }
 
+    /// Records the media address that each meeting instance announces to its clients, as node `by`
+    /// has seen it. Unchanged entries and removed upstreams are skipped.
     pub(super) fn record_announced(
         &mut self,
         now: WallTime,
         by: NodeId,
         announced: &[(UpstreamName, IpAddr, Token)],
     ) -> (Effect, Vec<Event>) {
-        let Ok(named) = self.upstream_names() else {
+        let Ok(upstream_names) = self.upstream_names() else {
             return (Effect::Unchanged, Vec::new());
         };
 
         let mut events = Vec::new();
         for (upstream, address, token) in announced {
-            let known = self.announced.get(upstream);
-            let same =
-                known.is_some_and(|record| record.address == *address && record.token == *token);
-            if same || !named.contains(upstream) {
+            let former = self.announced.get(upstream);
+            let is_unchanged =
+                former.is_some_and(|record| record.address == *address && record.token == *token);
+            if is_unchanged || !upstream_names.contains(upstream) {
                 continue;
             }
 
-            // Keeps the start time while the address stays the same, even if the token changes.
+            // The start time stays while the address is the same, even if the token changes. Older
+            // formats restart it, because members with older programs must compute the same state.
             let keeps_start = self.format >= Format::TWO_SITES;
-            let since = match known {
-                Some(known) if keeps_start && known.address == *address => known.since,
+            let since = match former {
+                Some(former) if keeps_start && former.address == *address => former.since,
                 _ => now,
             };
             let record = AnnouncedRecord {

@@ -62,6 +62,8 @@ pub(super) fn command() -> BoxedStrategy<RedisCommand> {
     .boxed()
 }
 
+/// Any state of the managed Redis: a primary, a running switch and past moves, each independent of
+/// the others.
 pub(super) fn state() -> impl Strategy<Value = RedisState> {
     let primary = (
         node(),

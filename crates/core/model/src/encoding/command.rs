@@ -21,6 +21,8 @@ use crate::time::WallTime;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+/// Converts a command to its protobuf message for the log. The messages keep older names: an errand
+/// is a provider call, and a life is an incarnation.
 pub(super) fn write(command: &Command) -> Wire {
     match command {
         Command::ApplySpec { spec } => Wire::ApplySpec(wire::ApplySpec {
@@ -276,6 +278,8 @@ pub(super) fn write(command: &Command) -> Wire {
     }
 }
 
+/// Converts a protobuf message from the log to its command, and rejects missing or invalid fields.
+/// It is the inverse of [`write()`].
 pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
     Ok(match command {
         Wire::ApplySpec(c) => Command::ApplySpec {

@@ -43,6 +43,7 @@ fn every_command_is_written_and_read_as_in_the_golden_files() {
     }
 }
 
+/// Returns each sample state with the name of its golden file.
 fn states() -> Vec<(&'static str, State)> {
     vec![
         ("state", samples::rich_state()),

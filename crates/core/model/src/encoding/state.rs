@@ -27,6 +27,8 @@ use crate::timing::LeaseBound;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+/// Converts the state to its protobuf snapshot. The specification is stored as written, and
+/// [`read`] expands its dynamic upstreams again.
 pub(super) fn write(state: &State) -> wire::Snapshot {
     wire::Snapshot {
         revision: state.revision.0,
@@ -74,8 +76,8 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
             .iter()
             .map(request::write_revision)
             .collect(),
-        longest_lease_ns: write_nanos(state.longest.lease),
-        longest_wait_ns: write_nanos(state.longest.wait),
+        longest_lease_ns: write_nanos(state.longest_lease.lease),
+        longest_wait_ns: write_nanos(state.longest_lease.wait),
         drill: state.drill.as_ref().map(drill::write),
         drills: state.drills.iter().map(drill::write_record).collect(),
         ticket_keys: state.ticket_keys.iter().map(write_ticket_key).collect(),
@@ -137,7 +139,7 @@ fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), Decod
         return Err(DecodeError::invalid("redis", "this format has none"));
     }
 
-    if format < Format::AVAILABILITY && has_format_9(state) {
+    if format < Format::AVAILABILITY && has_availability_data(state) {
         return Err(DecodeError::invalid(
             "pending_spec",
             "this format has neither pending specifications, failed owners nor lost incarnations",
@@ -198,6 +200,8 @@ fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), Decod
     Ok(())
 }
 
+/// Rebuilds the state from a snapshot. Rejects a format after `newest`, and data that the
+/// snapshot's format cannot hold.
 pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, DecodeError> {
     let format = Format(state.format);
     if format > newest {
@@ -220,7 +224,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
     let retired = state.retired_nodes.into_iter().map(NodeId);
     let requests = state.requests.into_iter();
 
-    let mut read = State {
+    let mut decoded = State {
         revision: Revision(state.revision),
         format,
         generation: Generation(state.generation),
@@ -232,7 +236,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         spec_revision: Revision(state.spec_revision),
         pending_spec: state.pending_spec.as_ref().map(spec::read).transpose()?,
         spec_settled: Revision(state.spec_settled),
-        longest: LeaseBound {
+        longest_lease: LeaseBound {
             lease: read_nanos(state.longest_lease_ns),
             wait: read_nanos(state.longest_wait_ns),
         },
@@ -308,13 +312,15 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         upstream_index: UpstreamIndex::default(),
     };
 
+    // The specification comes last, because its dynamic upstreams expand to the addresses in
+    // `resolved`.
     if let Some(written) = written {
-        read.set_spec(written);
+        decoded.set_spec(written);
     }
-    Ok(read)
+    Ok(decoded)
 }
 
-fn has_format_9(state: &wire::Snapshot) -> bool {
+fn has_availability_data(state: &wire::Snapshot) -> bool {
     state.pending_spec.is_some()
         || state.spec_settled > 0
         || !state.lost_lives.is_empty()

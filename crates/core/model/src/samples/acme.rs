@@ -55,6 +55,7 @@ pub(crate) fn issued_certificate(number: u8) -> IssuedCertificate {
     }
 }
 
+/// A certificate's record with every field set, so that the golden files cover them all.
 fn record() -> Arc<ManagedCertificate> {
     let at = WallTime(1_800_300_000_000);
     let challenge = ChallengeResponse {
@@ -105,6 +106,8 @@ fn addresses() -> BTreeSet<IpAddr> {
         .into()
 }
 
+/// Returns the sample commands for automatic HTTPS, rewrites and dynamic upstreams, each with the
+/// name of its golden file.
 pub(super) fn acme_commands() -> Vec<(&'static str, Command)> {
     let issuer = NodeId(1);
     let upstream = spec().upstreams[0].name.clone();

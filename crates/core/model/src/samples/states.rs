@@ -42,6 +42,7 @@ fn owner(node: u64, epoch: u64) -> Owner {
     }
 }
 
+/// An operator's switchover from node 1 to node 3. Only an ended one has a fence and a token.
 fn operation(id: u64, ended: Option<Outcome>) -> Operation {
     let at = |ms: u64| WallTime(1_800_000_000_000 + ms);
     Operation {
@@ -126,7 +127,7 @@ pub(crate) fn rich_state() -> State {
         spec_revision: Revision(3),
         pending_spec: None,
         spec_settled: Revision(0),
-        longest: LeaseBound::default(),
+        longest_lease: LeaseBound::default(),
         nodes: BTreeMap::from([(NodeId(1), incarnation)]),
         retired_nodes: BTreeSet::from([NodeId(9), NodeId(10)]),
         retired_names: BTreeMap::new(),
@@ -379,7 +380,7 @@ pub(crate) fn state_with_provider_call() -> State {
 /// A state that once had a longer lease than now, with a move after a graceful stop.
 pub(crate) fn state_with_longer_lease() -> State {
     let mut state = rich_state();
-    state.longest = LeaseBound {
+    state.longest_lease = LeaseBound {
         lease: Duration::from_secs(3),
         wait: Duration::from_millis(3_107),
     };

@@ -84,6 +84,8 @@ fn by_name(list: &[Value]) -> BTreeMap<Option<&str>, &Value> {
         .collect()
 }
 
+/// Compares two lists by the names of their items. Reports changed, removed and added items, and
+/// then a different order of the items that both lists have.
 fn compare_named(key: &str, before: &[Value], after: &[Value], found: &mut Vec<Change>) {
     let old_items = by_name(before);
     let new_items = by_name(after);

@@ -118,11 +118,11 @@ impl MediaPlan {
     /// as long as the range is large enough.
     pub fn of(spec: &ClusterSpec) -> Result<Self, PortAllocationError> {
         let media = &spec.media;
-        let given: Vec<_> = spec
+        let explicit_ranges: Vec<_> = spec
             .http_upstreams()
             .filter_map(|upstream| upstream.media_ports)
             .collect();
-        let given = given.as_slice();
+        let explicit_ranges = explicit_ranges.as_slice();
 
         // The blocks of one size that overlap no explicit range.
         let free_blocks = |each: u32| {
@@ -134,22 +134,22 @@ impl MediaPlan {
                     .filter(|last| *last <= media.ports.last)?;
                 PortRange::new(u16::try_from(first).ok()?, last)
             });
-            blocks.filter(move |block| !given.iter().any(|given| given.overlaps(*block)))
+            blocks.filter(move |block| !explicit_ranges.iter().any(|range| range.overlaps(*block)))
         };
 
-        let needed = spec.http_upstreams().count() - given.len();
+        let blocks_needed = spec.http_upstreams().count() - explicit_ranges.len();
         let each = match media.ports_each {
             Some(each) => u32::from(each).max(MEDIA_PORTS_MIN),
             // The default size is halved until every instance gets a block.
             None => std::iter::successors(Some(PORTS_EACH), |size| Some(size / 2))
                 .take_while(|size| *size >= MEDIA_PORTS_MIN)
-                .find(|size| free_blocks(*size).take(needed).count() == needed)
+                .find(|size| free_blocks(*size).take(blocks_needed).count() == blocks_needed)
                 .unwrap_or(MEDIA_PORTS_MIN),
         };
 
         let mut blocks = free_blocks(each);
         let ports = spec.http_upstreams().map(|upstream| {
-            let none = || PortAllocationError {
+            let no_room = || PortAllocationError {
                 upstream: upstream.name.clone(),
                 ports: media.ports,
                 each,
@@ -157,7 +157,7 @@ impl MediaPlan {
             let ports = upstream
                 .media_ports
                 .or_else(|| blocks.next())
-                .ok_or_else(none)?;
+                .ok_or_else(no_room)?;
             Ok((upstream.name.clone(), MediaPorts(ports)))
         });
         ports.collect::<Result<_, _>>().map(Self)

@@ -95,7 +95,7 @@ impl State {
     pub fn outage_of(&self, operation: &Operation) -> Option<Outage> {
         let began = operation.steps.first()?.started;
         let ended = operation.ended.map(|(at, _)| at);
-        let lasting = |length| Outage {
+        let outage_of_length = |length| Outage {
             ip: operation.ip.clone(),
             began,
             ended: Some(began.plus(length)),
@@ -114,7 +114,7 @@ impl State {
                 operation.is_planned() && ip.is_some_and(|ip| ip.provider.is_routed());
             return operation
                 .gap()
-                .map(|gap| lasting(if is_seamless { Duration::ZERO } else { gap }));
+                .map(|gap| outage_of_length(if is_seamless { Duration::ZERO } else { gap }));
         }
 
         let overlaps = |outage: &&Outage| {
@@ -124,7 +124,11 @@ impl State {
         };
         match self.outages.entries.iter().rfind(overlaps) {
             Some(outage) if outage.ended.is_some() => Some(outage.clone()),
-            None if operation.from.is_some() && ended.is_some() => Some(lasting(Duration::ZERO)),
+            // A finished move from an earlier owner, without a recorded outage, interrupted no
+            // client.
+            None if operation.from.is_some() && ended.is_some() => {
+                Some(outage_of_length(Duration::ZERO))
+            }
             _ => None,
         }
     }

@@ -73,7 +73,7 @@ pub(crate) struct FirewallRefresher {
 struct RefresherState {
     unblocked: AtomicBool,
     /// Whether the rules are in place.
-    guarded: Arc<AtomicBool>,
+    is_protected: Arc<AtomicBool>,
     /// Whether the thread has exited, for any reason.
     ended: AtomicBool,
     /// The current firewall error and the current address error. Each is cleared on recovery.
@@ -116,7 +116,9 @@ pub(crate) fn clear(place: &InterfaceBinding) -> io::Result<()> {
 }
 
 impl FirewallRefresher {
-    /// Takes over the address and starts the thread.
+    /// Blocks and removes the address, whatever an earlier process left, and starts the thread that
+    /// executes the commands. `layers` selects the kernel deadlines that end the address with its
+    /// lease.
     pub(crate) fn start(
         place: InterfaceBinding,
         layers: Layers,
@@ -126,7 +128,7 @@ impl FirewallRefresher {
         let (commands, receiver) = channel();
         let shared = Arc::new(RefresherState::default());
         let interface_address =
-            InterfaceAddress::new(address, layers, Arc::clone(&shared.guarded))?;
+            InterfaceAddress::new(address, layers, Arc::clone(&shared.is_protected))?;
         let link = interface_address.link_watch();
         let interface_address = Arc::new(Mutex::new(interface_address));
         let commands = Arc::new(commands);
@@ -287,47 +289,45 @@ impl Worker {
         let _gone = done.send(result);
     }
 
-    /// Installs the rules before it adds the address.
+    /// Adds the address to its interface for the duration of a lease, ready for [`Self::unblock`].
+    /// The rules come first, because they block the address in time if this process freezes.
     fn prepare(&mut self, lease: Lease) -> io::Result<()> {
         self.is_removed = false;
+
+        // If a previous lease is still recorded, the address may have gained connections under it.
+        // `destroy_stale_connections` would miss them in the cached list of sockets.
         if self.holding.is_some() {
-            stale_sockets::discard_lists();
+            stale_sockets::invalidate_connection_cache();
         }
+
+        // The address must not be on the interface while its rules are incomplete.
         if !self.firewall.verify()? {
-            self.interface_address.lock().unguard()?;
+            self.interface_address
+                .lock()
+                .mark_unprotected_and_remove()?;
             self.firewall.rebuild()?;
         }
 
         let mut interface_address = self.interface_address.lock();
-        interface_address.guard()?;
+        interface_address.mark_protected()?;
 
-        // Old connections end while the address is blocked, or they would send under an old token.
-        match stale_sockets::destroy_connections(self.place.address) {
-            Ok(0) => {}
-            Ok(count) => {
-                tracing::info!(
-                    ip = %self.place.address,
-                    count,
-                    "stale connections of an earlier incarnation destroyed"
-                );
-            }
-            // An outage would be worse than a late response.
-            Err(error) => tracing::warn!(
-                ip = %self.place.address, %error,
-                "kernel cannot destroy stale connections; they may still send data"
-            ),
-        }
+        destroy_stale_connections(self.place.address);
 
-        interface_address.begin(lease.clone())?;
+        // The kernel removes the address when its lifetime ends, so a thread keeps extending that.
+        interface_address.add_under_lease(lease.clone())?;
         let refreshed = Arc::clone(&self.interface_address);
         let shared = Arc::clone(&self.shared);
         thread::Builder::new()
             .name("address".to_owned())
             .spawn(move || refresh_lifetime(&refreshed, &lease, &shared))?;
-        interface_address.wait_delivered()
+
+        // `unblock` announces the address, and the kernel must accept its packets by then.
+        interface_address.wait_for_local_route()
     }
 
-    /// Writes the first window, leaves the next ones to the group, and starts the announcements.
+    /// Lets the traffic of a prepared address pass for a first window, and leaves the next windows
+    /// to the group. A new thread announces the address, and watches for other hosts that answer
+    /// for it.
     fn unblock(&mut self, lease: Lease) -> io::Result<()> {
         if !self.unblock_once(&lease)? {
             return Err(io::Error::new(
@@ -336,7 +336,7 @@ impl Worker {
             ));
         }
 
-        let interface = self.interface_address.lock().guard()?;
+        let interface = self.interface_address.lock().mark_protected()?;
         let link = self.interface_address.lock().link_watch();
         self.holding = Some(ActiveLease {
             lease: lease.clone(),
@@ -344,14 +344,16 @@ impl Worker {
         });
         self.join_group(&lease);
 
-        let announcing = AddressAnnouncer::new(self.place.address, &interface, link);
+        let announcer = AddressAnnouncer::new(self.place.address, &interface, link);
         let earlier = Arc::clone(&self.earlier);
         let token = lease.token();
         let earlier_connections = Arc::new(move || earlier(token));
         let shared = Arc::clone(&self.shared);
         let conflict_state = Arc::clone(&self.shared);
         let ip = self.place.address;
-        let holding = self.shared.reset_conflict();
+        let holding_period = self.shared.reset_conflict();
+
+        // `Some(false)` pauses the announcer, and `None` ends it with the lease.
         let is_unblocked = move || {
             lease
                 .holds()
@@ -361,8 +363,8 @@ impl Worker {
         let announcing = thread::Builder::new()
             .name("announcements".to_owned())
             .spawn(move || {
-                announcing.run(is_unblocked, earlier_connections, |foreign_host| {
-                    conflict_state.record_conflict(holding, foreign_host, ip);
+                announcer.run(is_unblocked, earlier_connections, |foreign_host| {
+                    conflict_state.record_conflict(holding_period, foreign_host, ip);
                 });
             })?;
         self.announcing = Some(announcing);
@@ -371,7 +373,7 @@ impl Worker {
 
     /// Unblocks the address for another window if the lease is valid. Returns whether it did.
     fn unblock_once(&mut self, lease: &Lease) -> io::Result<bool> {
-        if !self.shared.guarded.load(Ordering::Acquire) {
+        if !self.shared.is_protected.load(Ordering::Acquire) {
             self.restore_rules()?;
         }
 
@@ -397,7 +399,7 @@ impl Worker {
     /// unblocked.
     fn restore_rules(&mut self) -> io::Result<()> {
         let mut interface_address = self.interface_address.lock();
-        interface_address.unguard()?;
+        interface_address.mark_unprotected_and_remove()?;
         tracing::error!(
             ip = %self.place.address,
             interface = %self.place.interface,
@@ -406,7 +408,7 @@ impl Worker {
             UnblockError::Unprotected
         );
         self.firewall.rebuild()?;
-        interface_address.guard()?;
+        interface_address.mark_protected()?;
         interface_address.refresh().map(drop)
     }
 
@@ -434,10 +436,10 @@ impl Worker {
     fn join_group(&mut self, lease: &Lease) {
         let lease = lease.clone();
         let layers = self.layers;
-        let guarded = Arc::clone(&self.shared.guarded);
+        let is_protected = Arc::clone(&self.shared.is_protected);
         let window = Box::new(move || {
             let window = layers.window(&lease)?;
-            guarded.load(Ordering::Acquire).then_some(window)
+            is_protected.load(Ordering::Acquire).then_some(window)
         });
 
         let commands = Weak::clone(&self.commands);
@@ -468,24 +470,29 @@ impl Worker {
             self.shared.reset_conflict();
         }
         self.shared.unblocked.store(false, Ordering::Release);
+
+        // The announcer wakes, sees that the lease has ended, and exits.
         if let Some(announcing) = &self.announcing {
             announcing.thread().unpark();
         }
 
-        let blocked = self
+        let has_complete_rules = self
             .firewall
             .block()
             .and_then(|()| self.firewall.is_complete());
 
+        // The address may have gained connections, which the next `prepare` must find.
         if held.is_some() {
-            stale_sockets::discard_lists();
+            stale_sockets::invalidate_connection_cache();
         }
-        self.interface_address.lock().unguard()?;
+        self.interface_address
+            .lock()
+            .mark_unprotected_and_remove()?;
 
-        match blocked {
+        match has_complete_rules {
             Ok(true) => Ok(()),
-            // Otherwise sockets closed now would send packets: an IPv6 socket does so even without
-            // its address.
+            // Without the rules, sockets that close now would send packets: an IPv6 socket does so
+            // even without its address.
             Ok(false) => self.firewall.rebuild(),
             Err(error) => {
                 tracing::warn!(
@@ -578,6 +585,23 @@ impl RefresherState {
             }
             *known = error;
         }
+    }
+}
+
+/// Destroys the connections that earlier holders left at an address. They would send under an old
+/// token once the address is unblocked.
+fn destroy_stale_connections(ip: IpAddr) {
+    match stale_sockets::destroy_connections(ip) {
+        Ok(0) => {}
+        Ok(count) => {
+            tracing::info!(%ip, count, "stale connections of an earlier incarnation destroyed");
+        }
+        // The takeover continues, because an outage would be worse than a late response.
+        Err(error) => tracing::warn!(
+            %ip,
+            %error,
+            "kernel cannot destroy stale connections; they may still send data"
+        ),
     }
 }
 

@@ -151,7 +151,7 @@ pub(crate) enum HookPoint {
 pub(crate) struct Chain {
     pub(crate) name: &'static str,
     /// `None` for a chain that only receives packets from other chains.
-    pub(crate) seen: Option<HookPoint>,
+    pub(crate) hook_point: Option<HookPoint>,
 }
 
 /// One rule. Its name is stored in the kernel, so that a missing rule can be detected.
@@ -184,9 +184,9 @@ pub(crate) fn tables(address: IpAddr, interface: &str, egress: bool) -> Vec<Tabl
         IpAddr::V4(address) => {
             let key = address.octets().to_vec();
             let egress = egress.then(|| HookPoint::Egress(interface.to_owned()));
-            let arp_seen = [Some(HookPoint::ArpOutput), egress].into_iter().flatten();
-            let arp = arp_seen
-                .map(|seen| arp(key.clone(), seen))
+            let arp_hooks = [Some(HookPoint::ArpOutput), egress].into_iter().flatten();
+            let arp = arp_hooks
+                .map(|hook_point| arp(key.clone(), hook_point))
                 .collect::<Vec<_>>();
             std::iter::once(ipv4(key)).chain(arp).collect()
         }
@@ -194,15 +194,17 @@ pub(crate) fn tables(address: IpAddr, interface: &str, egress: bool) -> Vec<Tabl
     }
 }
 
+/// Returns the table that leads all packets from and to an IPv4 address through a [`gate`]. `key`
+/// is the address in network byte order.
 fn ipv4(key: Vec<u8>) -> Table {
-    let version = [meta(MetaKey::Nfproto), equals(&[NFPROTO_IPV4])];
-    let out = [
-        &version[..],
+    let is_ipv4 = [meta(MetaKey::Nfproto), equals(&[NFPROTO_IPV4])];
+    let from_address = [
+        &is_ipv4[..],
         &[load(IPV4_SOURCE), equals(&key), jump("gate-out")],
     ]
     .concat();
-    let to_us = [
-        &version[..],
+    let to_address = [
+        &is_ipv4[..],
         &[load(IPV4_DESTINATION), equals(&key), jump("gate-in")],
     ]
     .concat();
@@ -211,12 +213,12 @@ fn ipv4(key: Vec<u8>) -> Table {
         Rule {
             chain: "out",
             name: "from the address",
-            expressions: out,
+            expressions: from_address,
         },
         Rule {
             chain: "in",
             name: "to the address",
-            expressions: to_us,
+            expressions: to_address,
         },
     ];
     rules.extend(relayed());
@@ -230,23 +232,23 @@ fn ipv4(key: Vec<u8>) -> Table {
         chains: vec![
             Chain {
                 name: DEADLINE,
-                seen: None,
+                hook_point: None,
             },
             Chain {
                 name: "gate-out",
-                seen: None,
+                hook_point: None,
             },
             Chain {
                 name: "gate-in",
-                seen: None,
+                hook_point: None,
             },
             Chain {
                 name: "out",
-                seen: Some(HookPoint::Output),
+                hook_point: Some(HookPoint::Output),
             },
             Chain {
                 name: "in",
-                seen: Some(HookPoint::Input),
+                hook_point: Some(HookPoint::Input),
             },
         ],
         rules,
@@ -256,9 +258,9 @@ fn ipv4(key: Vec<u8>) -> Table {
 /// Gates all ARP with the address as its sender. Otherwise an open socket on a blocked host would
 /// announce the address when it resolves its peer. The kernel's ARP is gated on all interfaces,
 /// because it answers on each for all addresses.
-fn arp(key: Vec<u8>, seen: HookPoint) -> Table {
+fn arp(key: Vec<u8>, hook_point: HookPoint) -> Table {
     let sender = [load(ARP_SENDER), equals(&key), jump("gate-out")];
-    let (family, expressions) = match seen {
+    let (family, expressions) = match hook_point {
         HookPoint::Egress(_) => {
             let is_arp = [meta(MetaKey::EtherTypeProtocol), equals(&ETHERTYPE_ARP)];
             (
@@ -283,23 +285,26 @@ fn arp(key: Vec<u8>, seen: HookPoint) -> Table {
         chains: vec![
             Chain {
                 name: DEADLINE,
-                seen: None,
+                hook_point: None,
             },
             Chain {
                 name: "gate-out",
-                seen: None,
+                hook_point: None,
             },
             Chain {
                 name: "out",
-                seen: Some(seen),
+                hook_point: Some(hook_point),
             },
         ],
         rules,
     }
 }
 
+/// Returns the table that leads all packets from and to an IPv6 address through a [`gate`]. It also
+/// gates the neighbour discovery messages that claim the address. `key` is the address in network
+/// byte order.
 fn ipv6(key: Vec<u8>) -> Table {
-    let version = [meta(MetaKey::Nfproto), equals(&[NFPROTO_IPV6])];
+    let is_ipv6 = [meta(MetaKey::Nfproto), equals(&[NFPROTO_IPV6])];
     let neighbour = |kind| {
         let icmp = [
             meta(MetaKey::L4Proto),
@@ -307,23 +312,28 @@ fn ipv6(key: Vec<u8>) -> Table {
             load(ICMPV6_TYPE),
             equals(&[kind]),
         ];
-        [&version[..], &icmp].concat()
+        [&is_ipv6[..], &icmp].concat()
     };
-    let about_us = [load(ND_TARGET), equals(&key), jump("gate-target")];
-    let advertised = [&neighbour(NEIGHBOUR_ADVERTISEMENT)[..], &about_us].concat();
+    let targets_address = [load(ND_TARGET), equals(&key), jump("gate-target")];
+    let advertised = [&neighbour(NEIGHBOUR_ADVERTISEMENT)[..], &targets_address].concat();
 
     // Duplicate address detection uses the unspecified source address. A solicitation from another
     // address claims no ownership, and other nodes send those for their external probes.
-    let nobody = [load(IPV6_SOURCE), equals(&[0; 16])];
-    let duplicate = [&neighbour(NEIGHBOUR_SOLICITATION)[..], &nobody, &about_us].concat();
-    let out = [
-        &version[..],
+    let from_unspecified = [load(IPV6_SOURCE), equals(&[0; 16])];
+    let duplicate = [
+        &neighbour(NEIGHBOUR_SOLICITATION)[..],
+        &from_unspecified,
+        &targets_address,
+    ]
+    .concat();
+    let from_address = [
+        &is_ipv6[..],
         &[load(IPV6_SOURCE), equals(&key), jump("gate-out")],
     ]
     .concat();
 
-    let to_us = [
-        &version[..],
+    let to_address = [
+        &is_ipv6[..],
         &[load(IPV6_DESTINATION), equals(&key), jump("gate-in")],
     ]
     .concat();
@@ -342,12 +352,12 @@ fn ipv6(key: Vec<u8>) -> Table {
         Rule {
             chain: "out",
             name: "from the address",
-            expressions: out,
+            expressions: from_address,
         },
         Rule {
             chain: "in",
             name: "to the address",
-            expressions: to_us,
+            expressions: to_address,
         },
     ];
 
@@ -363,27 +373,27 @@ fn ipv6(key: Vec<u8>) -> Table {
         chains: vec![
             Chain {
                 name: DEADLINE,
-                seen: None,
+                hook_point: None,
             },
             Chain {
                 name: "gate-target",
-                seen: None,
+                hook_point: None,
             },
             Chain {
                 name: "gate-out",
-                seen: None,
+                hook_point: None,
             },
             Chain {
                 name: "gate-in",
-                seen: None,
+                hook_point: None,
             },
             Chain {
                 name: "out",
-                seen: Some(HookPoint::Output),
+                hook_point: Some(HookPoint::Output),
             },
             Chain {
                 name: "in",
-                seen: Some(HookPoint::Input),
+                hook_point: Some(HookPoint::Input),
             },
         ],
         rules,
@@ -528,7 +538,7 @@ mod tests {
                         table
                             .chains
                             .iter()
-                            .all(|chain| is_base_chain(chain.name) == chain.seen.is_some())
+                            .all(|chain| is_base_chain(chain.name) == chain.hook_point.is_some())
                     );
 
                     assert!(

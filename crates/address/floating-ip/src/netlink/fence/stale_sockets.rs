@@ -50,15 +50,15 @@ struct ConnectionList {
     addresses: BTreeSet<IpAddr>,
 }
 
-/// Discards the lists. Call it after an address was unblocked, because it may have gained
-/// connections.
-pub(super) fn discard_lists() {
+/// Discards the cached lists of connections. Call it after an address was unblocked, because it may
+/// have gained connections.
+pub(super) fn invalidate_connection_cache() {
     LISTS.lock().clear();
 }
 
 /// Destroys every TCP connection with this local address, and returns their number.
 pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
-    let (family, anything) = match address {
+    let (family, any_socket) = match address {
         IpAddr::V4(_) => (AF_INET, SocketId::new_v4()),
         IpAddr::V6(_) => (AF_INET6, SocketId::new_v6()),
     };
@@ -72,6 +72,7 @@ pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
         })
     };
 
+    // A recent list without this address saves the kernel's scan.
     let key = (network_namespace(), family);
     let mut lists = LISTS.lock();
     let list = lists
@@ -84,7 +85,7 @@ pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
     let mut netlink = NetlinkSocket::open(NETLINK_SOCK_DIAG)?;
     let began = Instant::now();
     let sockets = netlink
-        .list(request(anything))?
+        .list(request(any_socket))?
         .into_iter()
         .filter_map(|found| match found {
             SockDiagMessage::InetResponse(found) => Some(found.header.socket_id),
@@ -97,6 +98,8 @@ pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
 
     let mut destroyed = 0;
     let mut relays = BTreeMap::new();
+
+    // Index 0 means that the socket is bound to no device.
     let mut is_kept = |index| index != 0 && *relays.entry(index).or_insert_with(|| is_relay(index));
     for socket in sockets
         .into_iter()

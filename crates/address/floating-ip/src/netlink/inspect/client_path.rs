@@ -90,6 +90,8 @@ impl NetworkReading {
         })
     }
 
+    /// Returns the first fault on the way to clients. It checks the interface's carrier, the route,
+    /// the reverse path filter, and then the next hops.
     fn check_path(&mut self, address: IpAddr, interface: Option<&str>) -> io::Result<ClientPath> {
         let link = match interface.map(|name| (name, self.link(Link::named(name)))) {
             Some((name, Err(error))) if is_errno(&error, Errno::NODEV) => {
@@ -120,7 +122,8 @@ impl NetworkReading {
             return Ok(fault);
         }
 
-        // One working next hop serves some clients, and a move could make that worse.
+        // The best next hop decides: good, then unknown, then faulty. One working hop serves some
+        // clients, and a move could make that worse.
         let paths = route
             .hops
             .iter()

@@ -53,14 +53,16 @@ struct Senders {
     answered: Option<BTreeSet<IpAddr>>,
 }
 
-/// Whether the gateway would answer this host if it worked. `confirmed` is the age of its last
-/// answer.
+/// Whether the gateway would answer this host if it worked, so that its silence is a fault. A host
+/// without an address in the gateway's network needs an earlier answer as proof.
 fn must_answer(
     socket: &mut NetlinkSocket,
     key: GatewayKey,
-    confirmed: Option<Duration>,
+    last_answer_age: Option<Duration>,
 ) -> io::Result<bool> {
     let (_, interface, gateway) = key;
+
+    // The doubt about foreign senders concerns only ARP.
     if gateway.is_ipv6() {
         return Ok(true);
     }
@@ -84,6 +86,7 @@ fn must_answer(
         senders.since = since;
     }
 
+    // An earlier answer counts while the interface still has all addresses of that time.
     if senders
         .answered
         .as_ref()
@@ -92,8 +95,9 @@ fn must_answer(
         return Ok(true);
     }
 
+    // A new answer counts only if its request left after the last change of the addresses.
     let has_answered =
-        confirmed.is_some_and(|age| age + ANSWER_DELAY_MAX < senders.since.elapsed());
+        last_answer_age.is_some_and(|age| age + ANSWER_DELAY_MAX < senders.since.elapsed());
     if has_answered {
         senders.answered = Some(senders.current.clone());
     }
@@ -109,7 +113,8 @@ pub(super) enum GatewayState {
 }
 
 /// Reads the gateway's entry, and starts its verification if that is due. It does not wait for the
-/// reply.
+/// reply. The gateway is silent once its entry has stayed unconfirmed for [`SILENT_AFTER`] after a
+/// failure.
 pub(super) fn check_gateway(
     socket: &mut NetlinkSocket,
     interface: u32,
@@ -155,13 +160,15 @@ pub(super) fn check_gateway(
 
     let verification = match state {
         _ if is_fixed || is_recent || is_managed => Ok(()),
+        // The kernel is asking the gateway already.
         NeighbourState::Probe | NeighbourState::Incomplete => Ok(()),
-        // Packets keep flowing in this state. `NTF_USE` would not verify an entry that counts as
-        // reachable.
+        // The state `Probe` makes the kernel ask, while packets keep flowing. `NTF_USE` would not
+        // verify an entry that counts as reachable.
         _ if is_resolved => socket.change(
             request(RTM_NEWNEIGH, NeighbourState::Probe, NeighbourFlags::empty()),
             0,
         ),
+        // `NTF_USE` starts the resolution, as an outgoing packet would.
         _ => socket.change(
             request(RTM_NEWNEIGH, NeighbourState::None, NeighbourFlags::Use),
             NLM_F_CREATE,

@@ -103,7 +103,8 @@ fn list<T>(
     list_at_port(addresses, 0, states, read)
 }
 
-/// The local port 0 stands for all.
+/// Asks the kernel for the TCP sockets in `states` at these local addresses, and returns what
+/// `read` extracts from each. The local port 0 stands for all.
 fn list_at_port<T>(
     addresses: &BTreeSet<IpAddr>,
     source_port: u16,
@@ -117,10 +118,10 @@ fn list_at_port<T>(
         (AF_INET, SocketId::new_v4()),
         (AF_INET6, SocketId::new_v6()),
     ] {
-        if addresses
+        let is_family_wanted = addresses
             .iter()
-            .all(|address| address.is_ipv4() != (family == AF_INET))
-        {
+            .any(|address| address.is_ipv4() == (family == AF_INET));
+        if !is_family_wanted {
             continue;
         }
 
@@ -163,19 +164,21 @@ pub fn abort_listeners(servers: &[SocketAddr]) -> io::Result<usize> {
     abort(servers, &StateFlags::LISTEN, |_| true)
 }
 
+/// Destroys the TCP sockets in `states` whose local end is among `servers` and whose peer is
+/// selected. Returns their number, including those that have closed meanwhile.
 fn abort(
     servers: &[SocketAddr],
     states: &StateFlags,
-    has_peer: impl Fn(IpAddr) -> bool,
+    is_selected_peer: impl Fn(IpAddr) -> bool,
 ) -> io::Result<usize> {
     let mut socket = NetlinkSocket::open(NETLINK_SOCK_DIAG)?;
     let mut count = 0;
 
-    for (family, anything) in [
+    for (family, any_socket) in [
         (AF_INET, SocketId::new_v4()),
         (AF_INET6, SocketId::new_v6()),
     ] {
-        let about = |socket_id| {
+        let request_for = |socket_id| {
             SockDiagMessage::InetRequest(InetRequest {
                 family,
                 protocol: IPPROTO_TCP,
@@ -185,14 +188,16 @@ fn abort(
             })
         };
 
-        for response in socket.list(about(anything))? {
+        for response in socket.list(request_for(any_socket))? {
             let SockDiagMessage::InetResponse(response) = response else {
                 continue;
             };
             let ends = response.header.socket_id;
             let server = SocketAddr::new(ends.source_address.to_canonical(), ends.source_port);
-            if servers.contains(&server) && has_peer(ends.destination_address.to_canonical()) {
-                match socket.change(SockDiagDestroy::new(about(ends)), 0) {
+            if servers.contains(&server)
+                && is_selected_peer(ends.destination_address.to_canonical())
+            {
+                match socket.change(SockDiagDestroy::new(request_for(ends)), 0) {
                     Err(error) if !is_errno(&error, Errno::NOENT) => return Err(error),
                     _ => count += 1,
                 }

@@ -69,7 +69,8 @@ pub enum ExpectedHolder {
     AnotherHost,
 }
 
-/// Checks whether this host could hold the address on the interface.
+/// Checks whether this host could hold the address on the interface. An address that is in use is
+/// no finding if the `expected` holder explains it.
 pub fn preflight_check(
     ip: IpAddr,
     interface: &InterfaceName,

@@ -138,15 +138,19 @@ impl PolicyRoutes {
         })
     }
 
+    /// Returns the route of a packet from `source`: the first usable one in the tables of the
+    /// matching rules. Returns `None` if there is none, or if a rule rejects the packet.
     pub(crate) fn route(
         &mut self,
         socket: &mut NetlinkSocket,
         source: IpAddr,
     ) -> io::Result<Option<RouteEntry>> {
+        // If no rule selects by source, the kernel's own lookup without a source is right.
         if self.rules.iter().all(|rule| rule.source.length == 0) {
             return Ok(self.without_source.clone());
         }
 
+        // A `goto` skips all rules before the priority that it names.
         let mut priority_min = 0;
         for rule in self
             .rules
@@ -164,6 +168,8 @@ impl PolicyRoutes {
                             new.insert(best_route(socket, rule.table, self.destination)?)
                         }
                     };
+
+                    // `suppress_prefixlength` and a `throw` route both continue at the next rule.
                     let is_suppressed = |route: &RouteEntry| {
                         route.kind == RouteType::Unicast
                             && Some(route.destination.length) <= rule.suppressed_length

@@ -81,6 +81,7 @@ pub(crate) enum InterfaceMessage {
 }
 
 impl InterfaceMessage {
+    /// Returns the payload for the kernel: the message's fixed header, followed by its attributes.
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut append = |part: &dyn Emitable| {

@@ -69,12 +69,13 @@ pub(crate) fn commit(
 ) -> io::Result<()> {
     let Batch {
         bytes: mut changes,
-        last,
+        last: last_message_at,
     } = changes.into();
 
-    // The kernel responds after the whole batch, so one acknowledgement is enough.
+    // Only the last change asks for an acknowledgement, because the kernel responds after the whole
+    // batch. An empty batch has no such change, and is not sent.
     let flags = changes
-        .get_mut(last + FLAGS_AT..)
+        .get_mut(last_message_at + FLAGS_AT..)
         .and_then(|rest| rest.first_chunk_mut());
     let Some(flags) = flags else { return Ok(()) };
     *flags = (u16::from_ne_bytes(*flags) | NLM_F_ACK).to_ne_bytes();

@@ -272,6 +272,8 @@ pub(crate) struct RoutingRule {
 }
 
 impl RoutingRule {
+    /// Decodes a rule from the kernel's list. An unknown attribute counts as a further selector,
+    /// which an ordinary packet of this host does not meet.
     pub(crate) fn decode(payload: &[u8]) -> Result<Self, DecodeError> {
         let header = RuleHeader::parse(payload)?;
         let mut rule = Self {

@@ -107,7 +107,7 @@ impl NetlinkSocket {
         }
     }
 
-    /// Reads all responses up to the kernel's final message.
+    /// Reads all responses up to the kernel's final message. Fails with the first error among them.
     fn responses<M: NetlinkDeserializable>(&mut self) -> io::Result<Vec<M>> {
         let mut found = Vec::new();
         let mut error_code = None;
@@ -122,6 +122,7 @@ impl NetlinkSocket {
                     NetlinkPayload::Done(_) => is_done = true,
                     NetlinkPayload::Error(error) => match error.code {
                         Some(code) => error_code = error_code.or(Some(code.get())),
+                        // An error message without a code is netlink's acknowledgement.
                         None => is_done = true,
                     },
                     NetlinkPayload::Overrun(_) => {

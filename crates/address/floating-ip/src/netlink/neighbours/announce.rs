@@ -124,17 +124,17 @@ impl AddressAnnouncer {
     /// Announces the address, often at first and then periodically. Starts again when the link
     /// returns or changes, because switches and neighbours may have lost the address or know an old
     /// hardware address. Pauses while `is_unblocked` returns `Some(false)`, and stops at `None`.
-    /// `orphans` lists the connections of earlier owners. `conflicting_host` receives the
+    /// `orphans` lists the connections of earlier owners. `report_conflict` receives the
     /// conflicting host, or `None` if there is none.
     pub(crate) fn run(
         mut self,
         is_unblocked: impl Fn() -> Option<bool>,
         orphans: StaleConnections,
-        foreign_host: impl Fn(Option<HardwareAddress>),
+        report_conflict: impl Fn(Option<HardwareAddress>),
     ) {
-        let taken_over = Instant::now();
-        let mut began = taken_over;
-        let mut announced = taken_over;
+        let taken_over_at = Instant::now();
+        let mut schedule_start = taken_over_at;
+        let mut announced_at = taken_over_at;
         let may_send = || is_unblocked() == Some(true);
         let mut tickling = TickleSender::new(self.address, orphans);
         let mut detector = self.hardware.and_then(|hardware| self.listen(hardware));
@@ -151,7 +151,7 @@ impl AddressAnnouncer {
                 index, hardware, ..
             }) = self.link.take_change()
             {
-                began = Instant::now();
+                schedule_start = Instant::now();
                 due = schedule();
                 if (self.index, self.hardware) != (index, hardware) {
                     self.index = index;
@@ -160,13 +160,16 @@ impl AddressAnnouncer {
                 }
             }
 
-            let is_due = unblocked && due.next_if(|due| began.elapsed() >= *due).is_some();
-            let may_repeat = is_due || (unblocked && announced.elapsed() >= REQUEST_INTERVAL);
+            let is_due = unblocked
+                && due
+                    .next_if(|due| schedule_start.elapsed() >= *due)
+                    .is_some();
+            let may_repeat = is_due || (unblocked && announced_at.elapsed() >= REQUEST_INTERVAL);
             // A scheduled announcement also fulfils a pending request.
             let is_requested = may_repeat && self.link.take_request();
             let announces = is_due || is_requested;
             if announces {
-                announced = Instant::now();
+                announced_at = Instant::now();
             }
 
             if announces
@@ -177,12 +180,12 @@ impl AddressAnnouncer {
             }
 
             // After the announcement, so that the clients' responses reach this host.
-            if unblocked && let Err(error) = tickling.send_due(taken_over.elapsed(), &may_send) {
+            if unblocked && let Err(error) = tickling.send_due(taken_over_at.elapsed(), &may_send) {
                 tracing::warn!(ip = %self.address, %error, "sending tickle ACKs failed");
             }
 
             // The first announcements leave the network to the clients, so they carry no probe.
-            let is_probe_due = is_due && began.elapsed() >= FIRST_PROBE_DELAY;
+            let is_probe_due = is_due && schedule_start.elapsed() >= FIRST_PROBE_DELAY;
             if unblocked
                 && let Some(detector) = &mut detector
                 && let Err(error) = check_for_conflicts(detector, &self.link, is_probe_due)
@@ -194,7 +197,7 @@ impl AddressAnnouncer {
                 );
             }
 
-            foreign_host(
+            report_conflict(
                 detector
                     .as_ref()
                     .and_then(ConflictDetector::conflicting_host),
@@ -204,22 +207,24 @@ impl AddressAnnouncer {
                 || tickling.is_sending()
                 || detector.as_ref().is_some_and(ConflictDetector::has_suspect);
 
-            let announcement = due.peek().map(|due| due.saturating_sub(began.elapsed()));
-            let round = tickling
+            let until_announcement = due
+                .peek()
+                .map(|due| due.saturating_sub(schedule_start.elapsed()));
+            let until_tickles = tickling
                 .next_round()
-                .map(|round| round.saturating_sub(taken_over.elapsed()));
-            let idle = announcement
+                .map(|round| round.saturating_sub(taken_over_at.elapsed()));
+            let until_next_work = until_announcement
                 .into_iter()
-                .chain(round)
+                .chain(until_tickles)
                 .min()
                 .unwrap_or(IDLE_POLL_INTERVAL);
             thread::park_timeout(if is_busy {
                 BUSY_POLL_INTERVAL
             } else {
-                idle.min(IDLE_POLL_INTERVAL)
+                until_next_work.min(IDLE_POLL_INTERVAL)
             });
         }
-        foreign_host(None); // the next holder probes again
+        report_conflict(None); // the next holder probes again
     }
 
     fn listen(&self, hardware: [u8; 6]) -> Option<ConflictDetector> {

@@ -86,13 +86,16 @@ impl ArpSubscription {
 }
 
 impl ArpSocket {
+    /// Opens the ARP socket of the interface with this index. `receiver` and `sender` are two
+    /// descriptors of that one socket.
     fn open(index: u32) -> io::Result<Arc<Mutex<Self>>> {
-        // Linux adds and removes the link header. Without a protocol, binding waits for no grace
-        // period.
+        // With `DGRAM`, Linux adds and removes the link header. The socket starts without a
+        // protocol, so that binding it waits for no grace period in the kernel.
         let receiver = Socket::new(Domain::PACKET, Type::DGRAM, None)?;
         receiver.set_nonblocking(true)?;
 
-        // The library binds the socket to the index, and sends to the hardware address.
+        // `pnet_datalink` binds the socket to `index`, and sends every frame to `mac`. The other
+        // fields are placeholders.
         let name = String::new();
         let description = String::new();
         let mac = Some(MacAddr::broadcast());

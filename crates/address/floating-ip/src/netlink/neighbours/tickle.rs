@@ -99,11 +99,12 @@ impl TickleSender {
         since: Duration,
         may_send: &dyn Fn() -> bool,
     ) -> io::Result<()> {
-        if self.left.is_empty() {
+        if !self.is_sending() {
             if self.next_round().is_none_or(|at| since < at) {
                 return Ok(());
             }
 
+            // The round may defer the clients that have reconnected to this host already.
             let own = BTreeSet::from([self.address]);
             self.begin_round(|| {
                 open_connections(&own)

@@ -162,6 +162,8 @@ fn set_mark(index: u32, mark: u32) -> Vec<Expressions> {
 fn divert(index: u32, is_ipv6: bool) -> Vec<Expressions> {
     use Register::{Reg1, Reg2, Reg32_01, Reg32_02, Reg32_03, Reg32_04, Reg32_05, Reg32_09};
 
+    // The fields fill adjacent registers, so that the lookup reads them as one key. An IPv6 address
+    // takes four 32-bit registers.
     let key = if is_ipv6 {
         [
             (Reg1, IPV6_SOURCE),
@@ -178,7 +180,7 @@ fn divert(index: u32, is_ipv6: bool) -> Vec<Expressions> {
         ]
     };
 
-    let source = |kind, register: Register| {
+    let register_attribute = |kind, register: Register| {
         DefaultNla::new(kind, u32::from(register).to_be_bytes().to_vec())
     };
     let mut expressions = vec![meta(MetaKey::L4Proto), equals(&[IPPROTO_TCP])];
@@ -189,13 +191,14 @@ fn divert(index: u32, is_ipv6: bool) -> Vec<Expressions> {
             Lookup::SourceRegister(Reg1),
         ]),
         counter(),
+        // `dup` reads the copy's next hop and device from these two registers.
         constant(Reg1, octets(gateway(is_ipv6))),
         constant(Reg2, index.to_ne_bytes().to_vec()),
         Expressions::Other {
             expression_type: "dup".to_owned(),
             attributes: vec![
-                source(NFTA_DUP_SREG_ADDR, Reg1),
-                source(NFTA_DUP_SREG_DEV, Reg2),
+                register_attribute(NFTA_DUP_SREG_ADDR, Reg1),
+                register_attribute(NFTA_DUP_SREG_DEV, Reg2),
             ],
         },
         verdict(Verdict::Other(NF_DROP), None),

@@ -55,7 +55,9 @@ pub(super) const fn gateway(is_ipv6: bool) -> IpAddr {
     }
 }
 
-/// Configures the device, and adds the missing routes and rules of one family.
+/// Configures the device, and adds the missing routes and rules of one family. The table `outgoing`
+/// sends packets into the device, where the relay reads them. The table `incoming` delivers the
+/// packets that the relay writes to local sockets.
 pub(super) fn add(name: &str, index: u32, is_ipv6: bool) -> io::Result<()> {
     let mut socket = NetlinkSocket::open(NETLINK_ROUTE)?;
     socket.change(link_settings(index), 0)?;
@@ -89,7 +91,8 @@ pub(super) fn add(name: &str, index: u32, is_ipv6: bool) -> io::Result<()> {
         through_device(outgoing, RouteType::Unicast, RouteScope::Link, all)
             .with_bytes(RTA_METRICS, metrics),
         through_device(outgoing, RouteType::Unicast, RouteScope::Link, next_hop),
-        // The floating IP is on no interface of a former owner.
+        // Every destination counts as local, because the floating IP is on no interface of a former
+        // owner.
         through_device(incoming, RouteType::Local, RouteScope::Host, all),
     ];
 

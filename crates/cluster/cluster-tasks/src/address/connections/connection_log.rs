@@ -277,7 +277,8 @@ struct PartialSnapshot {
 pub struct TooManyConnections;
 
 impl ConnectionReplica {
-    /// Applies a message and returns the number of the last applied change.
+    /// Applies a message and returns the number of the last applied change. The parts of a snapshot
+    /// are collected in order, and replace the replica when the last one arrives.
     pub(super) fn apply(&mut self, piece: SyncChunk) -> Result<u64, TooManyConnections> {
         match piece {
             SyncChunk::Changes { from, changes, sum } if from == self.number => {
@@ -287,25 +288,28 @@ impl ConnectionReplica {
             SyncChunk::Changes { .. } => {}
             // Already applied: the part arrived late, or was sent again because the last response
             // was lost.
-            SyncChunk::Part { at, .. } if at <= self.number => {}
             SyncChunk::Part {
-                at,
-                number,
+                at: snapshot_at, ..
+            } if snapshot_at <= self.number => {}
+            SyncChunk::Part {
+                at: snapshot_at,
+                number: part_index,
                 connections,
                 until,
                 last,
             } => {
-                if number == 0 {
+                if part_index == 0 {
                     self.filling = Some(PartialSnapshot {
-                        at,
+                        at: snapshot_at,
                         next: 0,
                         open: ConnectionSet::default(),
                     });
                 }
 
-                let fits =
-                    |filling: &&mut PartialSnapshot| (filling.at, filling.next) == (at, number);
-                if let Some(filling) = self.filling.as_mut().filter(fits) {
+                let expects_this_part = |filling: &&mut PartialSnapshot| {
+                    (filling.at, filling.next) == (snapshot_at, part_index)
+                };
+                if let Some(filling) = self.filling.as_mut().filter(expects_this_part) {
                     filling.next += 1;
                     for connection in connections {
                         filling.open.set(connection, true);
@@ -316,7 +320,7 @@ impl ConnectionReplica {
                     }
                     if last && let Some(filled) = self.filling.take() {
                         self.open = filled.open;
-                        self.number = at;
+                        self.number = snapshot_at;
                         self.mixed_until = until;
                     }
                 }

@@ -54,21 +54,24 @@ impl PollSchedule {
         let is_awaited = self.is_awaited(view);
         if let Some((at, failures @ 1..)) = self.attempt {
             // A failing node retries regardless of the others, so that its error clears.
-            let longest = if is_awaited {
+            let back_off_max = if is_awaited {
                 awaited.max(idle / 2)
             } else {
                 idle
             };
             let back_off = awaited.saturating_mul(1 << (failures - 1).min(8));
-            return at + back_off.min(longest);
+            return at + back_off.min(back_off_max);
         }
 
-        let (call, ended) = self.last_call;
+        let (call, call_ended_at) = self.last_call;
         let mut rank_delay = stagger.saturating_mul(rank);
+
+        // The reader is due at once without a view, soon after a call that its view predates, and
+        // otherwise when its view is one interval old.
         let reader_due = match view {
-            None => ended,
-            Some(view) if view.after < call && rank == 0 => ended + after_call,
-            Some(view) if view.after < call => ended + awaited,
+            None => call_ended_at,
+            Some(view) if view.after < call && rank == 0 => call_ended_at + after_call,
+            Some(view) if view.after < call => call_ended_at + awaited,
             Some(view) => {
                 let interval = if view.busy { awaited } else { idle };
                 // An overdue view has used up a part of the stagger.
@@ -79,6 +82,8 @@ impl PollSchedule {
         };
 
         let due = reader_due + rank_delay;
+
+        // Two reads of this node are at least the interval `awaited` apart.
         self.attempt.map_or(due, |(at, _)| due.max(at + awaited))
     }
 }

@@ -39,7 +39,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
     }
 
     /// Reconciles the membership with the specification. A round changes at most one voter, and any
-    /// number of edge nodes.
+    /// number of edge nodes. `warned_nodes` has the nodes whose failed change is logged already.
     pub(super) async fn compare_members(
         &self,
         spec: &ClusterSpec,
@@ -63,10 +63,10 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                     self.raft.change_address(*id, &address).await
                 }
                 Some(member) if member.role == MemberRole::Learner && node.kind.votes() => {
-                    let newest = status.last_log.map_or(0, |index| index.0);
+                    let last_log_index = status.last_log.map_or(0, |index| index.0);
                     let has_caught_up = member
                         .matched
-                        .is_some_and(|matched| matched.0 + PROMOTION_LAG_MAX >= newest);
+                        .is_some_and(|matched| matched.0 + PROMOTION_LAG_MAX >= last_log_index);
                     if !has_caught_up || !self.is_connected(*id, status).await {
                         continue;
                     }
@@ -102,8 +102,8 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             return;
         }
 
-        let gone = status.members.keys().find(|id| !wanted.contains_key(id));
-        if let Some(id) = gone {
+        let surplus_member = status.members.keys().find(|id| !wanted.contains_key(id));
+        if let Some(id) = surplus_member {
             match self.raft.remove(*id).await {
                 Ok(()) => tracing::info!(node = %id, "member removed"),
                 Err(error) => tracing::debug!(node = %id, %error, "member not removed yet"),

@@ -23,6 +23,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             tracing::warn!(%generation, %statement, "forced recovery completed");
         }
 
+        // The proposal above may have changed the state, so the remaining steps are derived again.
         let pending = pending_recovery(note, self.raft.generation(), &self.raft.state());
         for ip in pending.moves {
             let request = OperatorRequest {
@@ -50,11 +51,11 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
     }
 
     /// Commits the exclusions that this node has from a backup, so that later members learn of
-    /// them.
+    /// them. An exclusion is a removed node or a withdrawn certificate.
     pub(super) async fn record_exclusions(&self) -> Result<(), ReconcileError> {
-        let known = self.raft.membership_check().exclusions();
+        let local_exclusions = self.raft.membership_check().exclusions();
         let state = self.raft.state();
-        for node in known
+        for node in local_exclusions
             .removed
             .keys()
             .copied()
@@ -68,14 +69,15 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             return Ok(());
         }
 
-        // A full list must not block the rest of the leader's duties.
-        let room = WITHDRAWN_MAX.saturating_sub(state.withdrawn_certificates.len());
-        let missing = known
+        // The state rejects withdrawals beyond its limit, and that error would block the leader's
+        // other duties.
+        let free_entries = WITHDRAWN_MAX.saturating_sub(state.withdrawn_certificates.len());
+        let missing = local_exclusions
             .withdrawn
             .iter()
             .filter(|(serial, _)| !state.withdrawn_certificates.contains_key(serial));
 
-        for (serial, withdrawal) in missing.take(room) {
+        for (serial, withdrawal) in missing.take(free_entries) {
             let command = Command::WithdrawCertificate {
                 serial: serial.clone(),
                 reason: withdrawal.reason.clone(),

@@ -94,6 +94,9 @@ impl ProbeHistory {
         self.has_connected && self.quality != PathQuality::Good
     }
 
+    /// Adds an outcome, and returns the quality to publish. Two patterns refine the verdict of
+    /// [`Self::judge`]. A path that passes only handshakes is an MTU black hole, and one with
+    /// repeated brief failures is unsteady.
     fn record(&mut self, outcome: ProbeOutcome) -> PathQuality {
         let is_first_contact = !self.has_connected;
         self.has_connected |= outcome != ProbeOutcome::Unconnected;

@@ -17,8 +17,10 @@ pub(super) struct Targets {
 }
 
 impl Targets {
-    /// Only voters send large probes, so that many edge nodes do not multiply them. `hosts` has the
-    /// public addresses of the other running nodes.
+    /// Returns what this node probes for an address. A candidate probes the configured
+    /// `probe_target`, to test its own path. A node without the address probes the address, and the
+    /// candidates' own addresses for comparison. Only voters send large probes, so that many edge
+    /// nodes do not multiply them. `hosts` has the public addresses of the other running nodes.
     pub(super) fn choose(
         spec: &ClusterSpec,
         ip: &FloatingIpSpec,
@@ -27,10 +29,15 @@ impl Targets {
         hosts: &BTreeMap<NodeId, Vec<IpAddr>>,
     ) -> Self {
         let may_own = spec.is_candidate(ip, me);
-        let is_here =
+
+        // Every candidate has a routed address bound, so its probes of it would not leave the host.
+        let is_bound_here =
             owner.is_some_and(|owner| owner.node == me) || (ip.provider.is_routed() && may_own);
+
+        // Only packets from the floating IP use its own gateway, so only its holder can test that
+        // way.
         let probe_target = ip.probe_target.and_then(|at| match ip.gateway {
-            Some(_) => is_here.then_some(ProbeTarget::HandshakeFrom(ip.address, at)),
+            Some(_) => is_bound_here.then_some(ProbeTarget::HandshakeFrom(ip.address, at)),
             None => may_own.then_some(ProbeTarget::Handshake(at)),
         });
         let mut targets = Self {
@@ -38,7 +45,7 @@ impl Targets {
             ..Self::default()
         };
 
-        let is_observer = !is_here && spec.node(me).is_some_and(|node| node.kind.votes());
+        let is_observer = !is_bound_here && spec.node(me).is_some_and(|node| node.kind.votes());
         if !is_observer {
             return targets;
         }
@@ -61,15 +68,15 @@ impl Targets {
             };
 
             // Without a listener, the host's refusal answers the probe.
-            let first = node
+            let main_port = node
                 .http
                 .iter()
                 .find(|at| at.ip() == address)
                 .map_or(port, SocketAddr::port);
             targets
                 .candidates
-                .insert(node.id, ProbeTarget::Host((address, first).into()));
-            for port in ip.ports.iter().filter(|port| **port != first) {
+                .insert(node.id, ProbeTarget::Host((address, main_port).into()));
+            for port in ip.ports.iter().filter(|port| **port != main_port) {
                 targets.candidate_ports.insert(
                     (node.id, *port),
                     ProbeTarget::HostPort((address, *port).into()),

@@ -27,11 +27,15 @@ impl Keeper {
         }
     }
 
+    /// Probes the clients of one address, and acts on the verdict about their packets. It tells the
+    /// hosts on the way whether packets pass them, and aborts the connections if none do.
     fn watch_address(&mut self, address: IpAddr, now: BootTime) {
         let Some(path) = self.paths.get_mut(&address) else {
             return;
         };
 
+        // A missing, silent or congested link explains the clients' silence, so the evidence is
+        // discarded.
         let link = path.link().and_then(|id| self.links.get(&id));
         if link.is_none_or(|link| link.is_silent || link.outbox.is_late(now, SILENCE_MAX)) {
             return path.delivery.record_break(now);

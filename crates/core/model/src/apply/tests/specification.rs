@@ -216,7 +216,7 @@ fn the_longest_lease_outlives_the_specification_that_had_it() {
     assert_eq!(restored.lease_bound(), long);
 
     // A state that predates this record falls back to its own specification.
-    cluster.state.longest = LeaseBound::default();
+    cluster.state.longest_lease = LeaseBound::default();
     let own = LeaseBound::of(&cluster.state.spec.as_ref().unwrap().timing());
     assert_eq!(cluster.state.lease_bound(), own);
     cluster.done(changed(&cluster, lease(350)));

@@ -61,7 +61,7 @@ fn add_keys(
         .filter_map(Value::as_str);
     names.extend(values.map(|value| format!("{key}={value}")));
 
-    let named = schema["properties"]
+    let fixed_keys = schema["properties"]
         .as_object()
         .into_iter()
         .flatten()
@@ -70,13 +70,13 @@ fn add_keys(
         .as_object()
         .into_iter()
         .flat_map(|all| all.values());
-    let free = patterns.chain(
+    let map_values = patterns.chain(
         schema
             .get("additionalProperties")
             .filter(|it| it.is_object()),
     );
 
-    for (name, part) in named.chain(free.map(|it| ("*", it))) {
+    for (name, part) in fixed_keys.chain(map_values.map(|it| ("*", it))) {
         let key = format!("{key}.{name}");
         add_keys(root, part, &key, within, names);
         names.insert(key);

@@ -165,6 +165,8 @@ impl Template {
             .any(|part| matches!(part, Part::Text(text) if text.contains(['\r', '\n'])))
     }
 
+    /// Splits a text into literal parts and `{variables}`. Rejects control characters other than
+    /// the allowed ones, because they could end a header.
     fn parse(written: &str, allowed_controls: &[char]) -> Result<Self, TemplateError> {
         if written.len() > BYTES_MAX {
             return Err(TemplateError::TooLong);
@@ -183,6 +185,8 @@ impl Template {
             text += &rest[..at];
             let brace = &rest[at..=at];
             rest = &rest[at + 1..];
+
+            // A doubled brace is a literal one.
             if let Some(after) = rest.strip_prefix(brace) {
                 text += brace;
                 rest = after;

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+/// Reports the errors in `[acme]` that would keep the cluster from ordering certificates.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     let Some(acme) = &spec.acme else { return };
     if !acme.accept_terms {
@@ -85,6 +86,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     check_certificates(spec, acme, findings);
 }
 
+/// Checks the host names of the listed certificates, and the number of all certificates, including
+/// those that the routes imply.
 fn check_certificates(spec: &ClusterSpec, acme: &AcmeSpec, findings: &mut Findings) {
     for (index, certificate) in acme.certificates.iter().enumerate() {
         let key = format!("acme.certificate[{}].hosts", index + 1);
@@ -102,7 +105,7 @@ fn check_certificates(spec: &ClusterSpec, acme: &AcmeSpec, findings: &mut Findin
                     "write a DNS name without scheme or port, and an international name in its \
                      `xn--` form",
                 );
-            } else if name != host && acme.dns.is_none() {
+            } else if host.starts_with("*.") && acme.dns.is_none() {
                 let problem = format!("the wildcard `{host}` needs the challenge `dns-01`");
                 findings.add(&key, problem, "set `acme.dns`, or list the names");
             }
@@ -142,6 +145,8 @@ pub fn is_email_address(text: &str) -> bool {
     })
 }
 
+/// Warns of certificates that no port uses, hosts that get none, and challenges that an authority
+/// cannot reach.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     let Some(acme) = &spec.acme else { return };
     let certificates = spec.acme_certificates();

@@ -8,6 +8,8 @@ const USERS_MAX: usize = 1_000;
 /// The allowed costs of a hash. Each step doubles the time of a check, and 16 takes seconds.
 const COSTS: RangeInclusive<u8> = 4..=16;
 
+/// Checks that the realm and the user names fit into HTTP Basic authentication, and that each
+/// password is a bcrypt hash.
 pub(super) fn check(key: &str, auth: &BasicAuthSpec, findings: &mut Findings) {
     let is_plain = |byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
     if auth

@@ -7,6 +7,8 @@ use crate::spec::ClusterSpec;
 /// all.
 const CERTIFICATES_MAX: usize = 1_000;
 
+/// Checks the names and paths of the certificate files, and that TLS ports have a source of
+/// certificates.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("certificate", spec.certificates.len(), 0..=CERTIFICATES_MAX);
     let certificates = || spec.certificates.iter().enumerate();

@@ -18,6 +18,9 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 /// A key, its problem, and the remedy.
 type Problem = (&'static str, String, &'static str);
 
+/// Returns the first error in how the floating IP at `index` joins another, as field, problem and
+/// remedy. With `joins`, an address is a second entrance: a further way to the service of the named
+/// first entrance.
 fn join_problem(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec) -> Option<Problem> {
     let Some(name) = &ip.joins else {
         let problem = "missing, and a `fixed` address alone cannot fail over".to_owned();

@@ -5,6 +5,7 @@ use super::rewrites;
 use super::syntax::EDITS_MAX;
 use crate::spec::ErrorPageSpec;
 
+/// Checks that each page replaces only errors, and forms a valid response with a body.
 pub(super) fn check(key: &str, pages: &[ErrorPageSpec], findings: &mut Findings) {
     findings.count(key, pages.len(), 0..=EDITS_MAX);
     for (page, number) in pages.iter().zip(1..) {

@@ -23,6 +23,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
 }
 
+/// Reports the errors of one `[[floating_ip]]`: settings that do not suit its provider, and invalid
+/// ports or sites.
 fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mut Findings) {
     let key = |field| key("floating_ip", index, &ip.name, field);
     if let Some(why) = unusable(ip.address) {
@@ -115,6 +117,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
         );
     }
 
+    // The cluster probes an address at its first port without TLS.
     if !ip.ports.is_empty() && ip.probe_port().is_none() {
         findings.add(
             key("tls_ports"),
@@ -130,7 +133,8 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
     }
 }
 
-/// A provider moves a block as a whole, so all its addresses have one owner.
+/// Checks that `block` contains this floating IP and no other. A provider moves a block as a whole,
+/// so all its addresses have one owner.
 fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(block) = ip.block else { return };
     if !ip.provider.needs_calls() {
@@ -166,6 +170,7 @@ fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
     }
 }
 
+/// Checks that `gateway` can be the router for the replies from this floating IP.
 fn check_gateway(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(gateway) = ip.gateway else { return };
     let remedy = "write the address of the router in the floating IP's network";
@@ -250,6 +255,8 @@ fn check_prefix(ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     }
 }
 
+/// Checks that `sites` names each serving site at most once, and that some node may own the
+/// address.
 fn check_sites(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let mut seen = BTreeSet::new();
     for name in &ip.sites {
@@ -304,10 +311,12 @@ fn on_one_machine(nodes: &[&NodeSpec]) -> bool {
     hosts.len() <= 1
 }
 
+/// Warns of valid settings that weaken the fencing, probing or failover of an address, or that its
+/// media ignores.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     for (index, ip) in spec.floating_ips.iter().enumerate() {
-        let owners: Vec<_> = spec.candidates(ip).collect();
-        if ip.provider == ProviderKind::Loopback && !on_one_machine(&owners) {
+        let candidates: Vec<_> = spec.candidates(ip).collect();
+        if ip.provider == ProviderKind::Loopback && !on_one_machine(&candidates) {
             findings.add(
                 key("floating_ip", index, &ip.name, "provider"),
                 "`loopback` prevents two owners on one machine only, but the possible owners of \
@@ -316,7 +325,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
 
-        if ip.provider.is_routed() && spec.nodes.iter().all(|node| owners.contains(&node)) {
+        if ip.provider.is_routed() && spec.nodes.iter().all(|node| candidates.contains(&node)) {
             findings.add(
                 key("floating_ip", index, &ip.name, "provider"),
                 "every node carries this address itself, so none can probe it from outside",
@@ -333,7 +342,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
 
-        if owners.len() == 1 && !ip.is_fixed() {
+        if candidates.len() == 1 && !ip.is_fixed() {
             findings.add(
                 key("floating_ip", index, &ip.name, "sites"),
                 "only one node may own this address: no failover is possible",

@@ -9,6 +9,8 @@ use std::net::SocketAddr;
 /// Lower ports are reserved for system services.
 const PORT_MIN: u16 = 1_024;
 
+/// Checks that each instance can get media ports of its own, and that no floating IP serves one of
+/// those ports.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     check_range("media.ports", spec.media.ports, findings);
     if let Some(each) = spec.media.ports_each {
@@ -105,6 +107,8 @@ fn check_given(spec: &ClusterSpec, findings: &mut Findings) {
     }
 }
 
+/// Checks that the kernel can forward media from each floating IP to each instance. That needs
+/// numeric addresses of one IP version.
 fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
     if let Some(ip) = spec
         .floating_ips

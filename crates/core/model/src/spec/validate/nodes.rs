@@ -4,6 +4,8 @@ use super::findings::{Findings, NODES, key, unique, unusable};
 use crate::spec::{ClusterSpec, NodeKind, NodeSpec};
 use std::net::SocketAddr;
 
+/// Checks each node, and the rules across nodes: unique identities, at least one voter, and at
+/// least one possible owner.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("node", spec.nodes.len(), NODES);
     let nodes = || spec.nodes.iter().enumerate();
@@ -80,6 +82,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
 }
 
+/// Checks one node's id and addresses, that its kind suits its site, and that a provider can route
+/// to it where needed.
 fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut Findings) {
     let key = |field| key("node", index, &node.name, field);
     if node.id.0 == 0 {

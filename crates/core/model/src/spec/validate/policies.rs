@@ -134,13 +134,14 @@ fn redis_url(url: &str) -> Result<(), &'static str> {
     }
 }
 
+/// Checks the ranges of `[policy]`, and that some site has enough upstreams to take over.
 fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings) {
-    let mut healthy_at_most: BTreeMap<_, u64> = BTreeMap::new();
+    let mut upstreams_per_site: BTreeMap<_, u64> = BTreeMap::new();
     for upstream in spec.http_upstreams() {
-        *healthy_at_most.entry(&upstream.site).or_default() += 1;
+        *upstreams_per_site.entry(&upstream.site).or_default() += 1;
     }
 
-    let most = healthy_at_most.values().max().copied().unwrap_or(0);
+    let most = upstreams_per_site.values().max().copied().unwrap_or(0);
     if most > 0 && u64::from(policy.healthy_upstreams_min) > most {
         findings.add(
             "policy.healthy_upstreams_min",
@@ -175,6 +176,7 @@ fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings
     );
 }
 
+/// Checks that the limits and timeouts of `[proxy]` are within their ranges.
 fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
     findings.number(
         "proxy.head_bytes_max",
@@ -218,6 +220,8 @@ fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
     );
 }
 
+/// Warns of valid settings that disable a protection: automatic failover, its limit, or the check
+/// of client addresses.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     if spec.policy.observe_only {
         findings.add(

@@ -10,6 +10,8 @@ const SERVERS_MAX: usize = 5;
 /// Maximum number of Sentinels.
 const SENTINELS_MAX: usize = 9;
 
+/// Checks `[redis]`. It may have one source: an external URL, Sentinel, or servers that the cluster
+/// manages on its nodes' hosts.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     let redis = &spec.redis;
     if let Some(url) = &redis.url {

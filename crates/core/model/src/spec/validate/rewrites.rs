@@ -9,6 +9,7 @@ const STEPS_MAX: usize = 16;
 /// Maximum number of patterns in `hide`.
 const HIDDEN_MAX: usize = 100;
 
+/// Checks that each rewrite describes exactly one change, with valid arguments.
 pub(super) fn check_rewrites(key: &str, rewrites: &[RewriteSpec], findings: &mut Findings) {
     findings.count(key, rewrites.len(), 0..=STEPS_MAX);
     for (index, rewrite) in rewrites.iter().enumerate() {
@@ -103,6 +104,8 @@ pub(super) fn check_try_files(key: &str, paths: &[Template], min: usize, finding
     }
 }
 
+/// Checks a route's settings for static files. Index files and hidden paths must not lead out of
+/// their directory.
 pub(super) fn check_files(key: &str, files: &FilesSpec, findings: &mut Findings) {
     check_root(&format!("{key}.root"), &files.root, findings);
     check_try_files(&format!("{key}.try_files"), &files.try_files, 0, findings);

@@ -28,10 +28,12 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
 }
 
+/// Reports the errors of one `[[route]]`: its conditions, its destination, its header changes and
+/// its timeouts.
 fn check_route(
     index: usize,
     route: &RouteSpec,
-    known: &BTreeSet<&UpstreamName>,
+    upstream_names: &BTreeSet<&UpstreamName>,
     findings: &mut Findings,
 ) {
     let key = |field: &str| key("route", index, &route.name, field);
@@ -46,7 +48,7 @@ fn check_route(
 
     let mut seen = BTreeSet::new();
     for upstream in &route.upstreams {
-        if !known.contains(upstream) {
+        if !upstream_names.contains(upstream) {
             findings.add(
                 key("upstreams"),
                 format!("there is no upstream `{upstream}`"),
@@ -89,6 +91,7 @@ fn check_route(
         }
     }
 
+    // There are only two encodings, so a third entry repeats one.
     if route.compress.len() > 2
         || route
             .compress
@@ -330,8 +333,10 @@ fn check_direct_response(
         );
     }
 
-    let is_own = redirect.is_some() || respond.is_some();
-    if is_own && (!route.upstreams.is_empty() || route.has_rooms() || route.sticky.is_some()) {
+    let responds_directly = redirect.is_some() || respond.is_some();
+    if responds_directly
+        && (!route.upstreams.is_empty() || route.has_rooms() || route.sticky.is_some())
+    {
         findings.add(
             key("upstreams"),
             "the route responds directly and uses no upstream",
@@ -341,6 +346,8 @@ fn check_direct_response(
     }
 }
 
+/// Warns of routes that are valid but probably do not work as intended, such as one that an earlier
+/// route hides.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     if spec.routes.is_empty() && spec.tcp_routes.is_empty() {
         findings.add(
@@ -376,6 +383,8 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             findings,
         );
 
+        // A sticky route finds a room's upstream by a cookie, which the room's route sets only if
+        // it is sticky too.
         let follows = |other: &&RouteSpec| {
             other.sticky == Some(Sticky::Websocket) && other.upstreams == route.upstreams
         };

@@ -5,6 +5,8 @@ use super::is_host_name;
 use crate::spec::{AnnounceMode, ClusterSpec};
 use std::net::IpAddr;
 
+/// Checks the sites' names, and the address that each site's meeting instances announce to clients
+/// for audio and video.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("site", spec.sites.len(), SITES);
     let sites = || spec.sites.iter().enumerate();
@@ -42,7 +44,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
 
     for (index, site) in sites() {
-        let announced = key("site", index, &site.name, "announced_ip");
+        let announced_key = key("site", index, &site.name, "announced_ip");
         let has_upstreams = spec
             .http_upstreams()
             .any(|upstream| upstream.site == site.name);
@@ -50,27 +52,27 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         match site.announced_ip {
             Some(_) if site.witness => {
                 findings.add(
-                    announced,
+                    announced_key,
                     "a witness site serves no traffic",
                     "remove it, or remove `witness`",
                 );
             }
             Some(_) if !spec.media.enabled => {
                 findings.add(
-                    announced,
+                    announced_key,
                     "`media.enabled` is false",
                     "remove one of the two keys",
                 );
             }
             None if has_upstreams && !site.witness && spec.media.enabled => findings.add(
-                announced,
+                announced_key,
                 "it is missing, and the site has upstreams",
                 "write the public address that they announce for media",
             ),
             Some(address) => {
                 if let Some(why) = unusable(address) {
                     findings.add(
-                        announced,
+                        announced_key,
                         format!("{address} {why}"),
                         "write the site's own address",
                     );
@@ -78,7 +80,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                     let problem = format!("{address} is the floating IP `{}`", ip.name);
                     let remedy = "write the site's own address; `announce = \"floating\"` \
                                   announces the floating one";
-                    findings.add(announced, problem, remedy);
+                    findings.add(announced_key, problem, remedy);
                 }
             }
             None => {}
@@ -153,6 +155,8 @@ pub fn unreachable_announcements(spec: &ClusterSpec) -> Vec<Finding> {
     findings.0
 }
 
+/// Warns of a single serving site, of sites without upstreams, and of media addresses that clients
+/// cannot reach.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     let serving = || {
         spec.sites

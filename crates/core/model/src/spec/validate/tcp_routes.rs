@@ -14,6 +14,7 @@ const ALPN_BYTES_MAX: usize = 255;
 /// A key, its problem, and the remedy.
 type Problem = (&'static str, String, &'static str);
 
+/// Checks each `[[tcp_route]]`, and that no HTTP route uses a TCP upstream.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("tcp_route", spec.tcp_routes.len(), 0..=TCP_ROUTES_MAX);
     let routes = || spec.tcp_routes.iter().enumerate().take(TCP_ROUTES_MAX);
@@ -37,7 +38,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         }
     }
 
-    let of_tcp: BTreeSet<_> = spec
+    let tcp_upstreams: BTreeSet<_> = spec
         .upstreams
         .iter()
         .filter(|it| it.is_tcp())
@@ -45,7 +46,11 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         .collect();
 
     for (index, route) in spec.routes.iter().enumerate() {
-        if let Some(name) = route.upstreams.iter().find(|name| of_tcp.contains(name)) {
+        if let Some(name) = route
+            .upstreams
+            .iter()
+            .find(|name| tcp_upstreams.contains(name))
+        {
             let remedy = "use it in a [[tcp_route]], or remove its `protocol`";
             findings.add(
                 key("route", index, &route.name, "upstreams"),
@@ -75,9 +80,12 @@ fn listeners(spec: &ClusterSpec, port: u16) -> BTreeSet<bool> {
         .collect()
 }
 
+/// Returns why a route does not suit the listeners at its port, as field, problem and remedy.
 fn port_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
     let port = route.port;
-    let listeners = listeners(spec, route.port);
+    let uses_tls = listeners(spec, port);
+    let has_plain_listener = uses_tls.contains(&false);
+    let has_tls_listener = uses_tls.contains(&true);
     let is_probed = spec
         .floating_ips
         .iter()
@@ -91,43 +99,44 @@ fn port_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
     let has_tls_keys =
         route.tls.is_some() || !route.server_names.is_empty() || !route.alpn.is_empty();
 
-    Some(
-        match (listeners.contains(&false), listeners.contains(&true)) {
-            (false, false) => (
-                "port",
-                format!("no node listens at port {port}"),
-                "add it to `ports` of the [[floating_ip]]",
+    Some(match (has_plain_listener, has_tls_listener) {
+        (false, false) => (
+            "port",
+            format!("no node listens at port {port}"),
+            "add it to `ports` of the [[floating_ip]]",
+        ),
+        (true, true) => (
+            "port",
+            format!("port {port} uses TLS at some addresses only"),
+            "use it in one way, or choose another port",
+        ),
+        (true, false) if is_probed => (
+            "port",
+            format!(
+                "{port} is the first port without TLS, at which the cluster verifies an \
+                 address by HTTP"
             ),
-            (true, true) => (
-                "port",
-                format!("port {port} uses TLS at some addresses only"),
-                "use it in one way, or choose another port",
-            ),
-            (true, false) if is_probed => (
-                "port",
-                format!(
-                    "{port} is the first port without TLS, at which the cluster verifies an \
-                     address by HTTP"
-                ),
-                "write an HTTP port before it, as in `ports = [80, 5432]`",
-            ),
-            (true, false) if has_tls_keys => (
-                "port",
-                format!("port {port} does not use TLS, so the nodes read no server name there"),
-                "add it to `tls_ports`, or remove `tls`, `server_names` and `alpn`",
-            ),
-            (false, true) if route.tls.is_none() => (
-                "tls",
-                format!("missing, and port {port} uses TLS"),
-                "write `terminate` if the upstreams expect cleartext, or `pass` if they have \
-                 the certificate",
-            ),
-            _ => return None,
-        },
-    )
+            "write an HTTP port before it, as in `ports = [80, 5432]`",
+        ),
+        (true, false) if has_tls_keys => (
+            "port",
+            format!("port {port} does not use TLS, so the nodes read no server name there"),
+            "add it to `tls_ports`, or remove `tls`, `server_names` and `alpn`",
+        ),
+        (false, true) if route.tls.is_none() => (
+            "tls",
+            format!("missing, and port {port} uses TLS"),
+            "write `terminate` if the upstreams expect cleartext, or `pass` if they have \
+             the certificate",
+        ),
+        _ => return None,
+    })
 }
 
+/// Returns the first of these errors: a name that an HTTP route has, an invalid ALPN name, or an
+/// earlier route that takes all connections.
 fn condition_problem(spec: &ClusterSpec, index: usize, route: &TcpRouteSpec) -> Option<Problem> {
+    // An empty list matches every name.
     let includes = |wide: &[String], narrow: &[String]| {
         wide.is_empty() || (!narrow.is_empty() && narrow.iter().all(|name| wide.contains(name)))
     };
@@ -196,6 +205,8 @@ fn upstream_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem>
     })
 }
 
+/// Warns of TCP routes that may reach a replica or take the browsers' HTTPS connections, and of
+/// unused TCP upstreams.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     for (index, route) in spec.tcp_routes.iter().enumerate() {
         let key = |field| key("tcp_route", index, &route.name, field);

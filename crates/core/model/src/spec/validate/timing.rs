@@ -3,8 +3,10 @@
 use super::findings::{Findings, MINUTE, MS};
 use crate::spec::{ClusterSpec, HumanDuration};
 
+/// Checks the range of each value in `[timing]`, and then the inequalities between the effective
+/// timings.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
-    let before = findings.0.len();
+    let earlier_findings = findings.0.len();
     let overrides = &spec.timing;
     let durations = [
         ("timing.heartbeat", overrides.heartbeat),
@@ -25,7 +27,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     if let Some(drift) = overrides.drift_ppm {
         findings.number("timing.drift_ppm", drift.into(), 1..=100_000);
     }
-    if findings.0.len() > before {
+    if findings.0.len() > earlier_findings {
         return; // the inequalities below are meaningless for invalid values
     }
 

@@ -14,6 +14,8 @@ const DYNAMIC_MAX: usize = 100;
 /// Maximum length of the path of a socket (`unix(7)`).
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
+/// Checks the number of upstreams, that their names and addresses are unique, and then each
+/// upstream.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("upstream", spec.upstreams.len(), 0..=UPSTREAMS_MAX);
     let dynamic = spec
@@ -43,10 +45,10 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     );
 
     // Numeric addresses are checked elsewhere, against all other socket addresses.
-    let named = address_holders(&spec.upstreams)
+    let with_host_name = address_holders(&spec.upstreams)
         .filter(|(_, upstream)| upstream.address.parse::<std::net::SocketAddr>().is_err());
     unique(
-        named.map(|(index, upstream)| {
+        with_host_name.map(|(index, upstream)| {
             (
                 &upstream.address,
                 key("upstream", index, &upstream.name, "address"),
@@ -60,6 +62,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
 }
 
+/// Reports the errors of one `[[upstream]]`: its site, address, limits, probe and TLS settings.
 fn check_upstream(
     spec: &ClusterSpec,
     index: usize,
@@ -222,6 +225,8 @@ fn check_dynamic(
     }
 }
 
+/// Warns of a probe interval that cannot be met, addresses that differ only in case, and missing or
+/// unverified TLS.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     let interval = HumanDuration(spec.health.interval_for(spec.upstreams.len()));
     if interval != spec.health.interval {

@@ -54,9 +54,14 @@ impl Firewall {
         }
     }
 
+    /// Writes this address's rules in one transaction, in the blocked state. The address joins an
+    /// intact shared table; any other table is recreated. `has_egress` adds the rules for raw
+    /// frames.
     fn create_rules(&mut self, has_egress: bool) -> io::Result<()> {
         self.select_tables(has_egress);
         let mut rule_set = self.rule_set.lock();
+
+        // The tables of earlier processes must be listed before this process creates its own.
         rule_set.read_leftovers()?;
 
         let mut batch = Vec::new();
@@ -66,7 +71,8 @@ impl Firewall {
                 None => {
                     batch.extend(self.replace_table(table));
                     if self.placement.is_shared() {
-                        // The other addresses of this table lose their rules.
+                        // The other addresses of this table lose their rules. A new period makes
+                        // each address verify its rules before it is unblocked again.
                         rule_set.begin_period();
                     }
                 }
@@ -76,6 +82,8 @@ impl Firewall {
 
         rule_set.commit(batch)?;
         note_installation(&self.name, self.address);
+
+        // The new rules contain no deadline, so the cached one is obsolete.
         rule_set.deadlines.remove(&self.key);
         let interface = self.interface.clone();
         let is_shared = self.placement.is_shared();
@@ -116,7 +124,7 @@ impl Firewall {
         Ok(table
             .chains
             .iter()
-            .filter(|chain| chain.seen.is_some())
+            .filter(|chain| chain.hook_point.is_some())
             .all(is_intact)
             .then_some(rules))
     }
@@ -146,7 +154,11 @@ impl Firewall {
     fn join_table(&self, table: &Table, rules: &[RuleLabel]) -> Vec<Change> {
         let mut changes = leave_base_chains(table.family, rules, self.address);
         changes.extend([self.set(table), self.no_elements(table)]);
-        for chain in table.chains.iter().filter(|chain| chain.seen.is_none()) {
+        for chain in table
+            .chains
+            .iter()
+            .filter(|chain| chain.hook_point.is_none())
+        {
             changes.extend([self.chain(table, chain), self.no_rules(table, chain.name)]);
         }
         changes
@@ -260,8 +272,8 @@ impl Firewall {
             ChainAttribute::Name(self.placement.object(chain.name)),
         ];
 
-        if let Some(seen) = &chain.seen {
-            let mut hook = match seen {
+        if let Some(hook_point) = &chain.hook_point {
+            let mut hook = match hook_point {
                 HookPoint::Input => vec![Hook::Number(InetHookNumber::LocalIn.into())],
                 HookPoint::Output => vec![Hook::Number(InetHookNumber::LocalOut.into())],
                 HookPoint::ArpOutput => vec![Hook::Number(HookNumber::Other(NF_ARP_OUT))],

@@ -68,20 +68,23 @@ pub fn remove_rules(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> 
     }
 }
 
+/// Does the work of [`remove_rules`], but also fails where nftables is not accessible.
 fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
     let rule_set = RuleSet::of_this_namespace()?;
     let _installing = INSTALLING.lock();
+
+    // `is_leased` searches all interfaces, so `lo` is only a placeholder.
     if AddressHandle::open(address, "lo")?.is_leased()? {
         return Ok(false);
     }
 
-    let own = format!("{OWN_PREFIX}{name}");
+    let own_table = format!("{OWN_PREFIX}{name}");
     let mut changes = Vec::new();
     for family in FAMILIES {
         changes.extend(removals(
             &mut rule_set.lock().socket,
             family,
-            &own,
+            &own_table,
             address,
         )?);
     }
@@ -98,11 +101,11 @@ fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
 
     let mut rule_set = rule_set.lock();
     if has_rules {
-        // The sets vanish in the same transaction. So a later window fails, and its holder restores
-        // the rules.
+        // The sets vanish in the same transaction. So a later attempt to unblock the address fails,
+        // and its holder restores the rules.
         rule_set.commit(changes)?;
     }
-    rule_set.forget_address(&own, address);
+    rule_set.forget_address(&own_table, address);
     INSTALLED
         .lock()
         .remove(&(network_namespace(), name.clone(), address));
@@ -113,31 +116,35 @@ fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Returns the changes that remove an address from the tables of one family.
+/// Returns the changes that remove an address from the tables of one family. A table that serves
+/// only this address is deleted. A shared table keeps the rules of the other addresses.
 fn removals(
     socket: &mut NetlinkSocket,
     family: NetfilterProtoFamily,
-    own: &str,
+    own_table: &str,
     address: IpAddr,
 ) -> io::Result<Vec<Change>> {
+    // The interface is left empty, because the shared tables of all interfaces are searched.
     let shared = Placement::shared(address, "");
     let mut changes = Vec::new();
 
-    let is_candidate = |table: &&String| *table == own || shared.is_table_on_any_interface(table);
+    let is_candidate =
+        |table: &&String| *table == own_table || shared.is_table_on_any_interface(table);
     for table in nftables::table_names(socket, family)?
         .iter()
         .filter(is_candidate)
     {
         let rules = nftables::labels(socket, family, table)?;
-        let is_entry = |rule: &RuleLabel| rule.gated_address() == Some(address);
-        let is_of_address = |rule: &RuleLabel| is_entry(rule) || shared.owns_chain(&rule.chain);
+        let is_entry_rule = |rule: &RuleLabel| rule.gated_address() == Some(address);
+        let is_of_address =
+            |rule: &RuleLabel| is_entry_rule(rule) || shared.owns_chain(&rule.chain);
 
         // An own table with this name may block another address by now.
         if !rules.iter().any(is_of_address) {
             continue;
         }
 
-        if table == own || rules.iter().all(is_of_address) {
+        if table == own_table || rules.iter().all(is_of_address) {
             changes.push((
                 family,
                 NfTablesMessage::DeleteTable(nftables::named(table)),
@@ -163,7 +170,8 @@ fn delete_objects(table: &str, shared: &Placement, rules: &[RuleLabel]) -> Vec<N
         return Vec::new();
     }
 
-    chains.insert(shared.object(DEADLINE)); // empty while the address is blocked
+    // The deadline chain is empty while the address is blocked, so `rules` may not show it.
+    chains.insert(shared.object(DEADLINE));
     let flush = |chain: &String| {
         let attributes = vec![
             RuleAttribute::Table(table.to_owned()),
@@ -184,6 +192,8 @@ fn delete_objects(table: &str, shared: &Placement, rules: &[RuleLabel]) -> Vec<N
         SetAttribute::Name(shared.object(UNBLOCKED_SET)),
     ];
     let set = NfTablesMessage::DeleteSet(SetMessage { attributes });
+
+    // All rules go first, because the kernel deletes no chain or set that a rule refers to.
     chains
         .iter()
         .map(flush)

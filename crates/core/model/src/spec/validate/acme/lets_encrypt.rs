@@ -14,6 +14,7 @@ const DOMAIN_CERTIFICATES_MAX: usize = 50;
 /// Labels under which many countries register domains, as in `example.co.uk`.
 const SECOND_LEVELS: [&str; 9] = ["ac", "co", "com", "edu", "gov", "ne", "net", "or", "org"];
 
+/// Warns of orders that Let's Encrypt would reject, if it is one of the authorities.
 pub(super) fn warn(acme: &AcmeSpec, certificates: &BTreeSet<HostNames>, findings: &mut Findings) {
     let mut authorities = acme.authorities();
     authorities.retain(|authority| authority.directory.contains(".api.letsencrypt.org/"));
