@@ -41,6 +41,8 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         path: data.clone(),
         source,
     })?;
+
+    // In a test cluster, this process must not outlive its parent.
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
 
     // This thread does all the work, and must detect a silent or exited node in time.
@@ -55,6 +57,9 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
 
     runtime.block_on(async {
         let stop = cancel_on_signal()?;
+
+        // The guardian takes no part in the consensus. It calls the nodes with its node's
+        // certificate.
         let peers = connect_without_state(&loaded, credentials, &stop)?;
         tokio::spawn(service_manager::send_watchdog_pings().boxed());
         tokio::spawn(keep_warm(peers.clone(), stop.clone()).boxed());

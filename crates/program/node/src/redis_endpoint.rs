@@ -41,6 +41,8 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     };
 
     telemetry::start(log);
+
+    // In a test cluster, this process must not outlive its parent.
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
     let _instance_lock = acquire_instance_lock(&loaded.node.data)?;
     let system = |what| move |source| NodeError::System { what, source };
@@ -106,6 +108,8 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
         .map_err(|error| invalid(format!("redis.url: {error}")))?;
     let endpoint = RedisEndpoint::start(router.route(), options);
 
+    // All sources of the route run, because new settings can switch between them. Permits come from
+    // this host's node, or else from its peers.
     let handle = endpoint.clone();
     tokio::task::spawn_local(async move {
         tokio::join!(

@@ -59,8 +59,8 @@ pub(crate) struct UpstreamRequest {
     /// `None` if there is no body, or if it is being sent.
     pub(crate) body: Option<RequestBody>,
     pub(crate) has_body: bool,
-    /// Set for an upgrade, until the tunnel takes it.
-    pub(crate) client: Option<OnUpgrade>,
+    /// Yields the client's connection after an upgrade. It is set until the tunnel takes it.
+    pub(crate) client_upgrade: Option<OnUpgrade>,
     pub(crate) upgrade: Option<UpgradeKind>,
     pub(crate) room: Option<RoomKey>,
     pub(crate) affinity: Option<Box<Affinity>>,
@@ -167,6 +167,8 @@ impl Exchange {
                 response
             }
             Err(problem) => {
+                // The key is taken, so that `finish` does not count the request again by its
+                // status.
                 if let Some(key) = finish.outcome_key.take()
                     && let Some(outcome) = Outcome::of_error(&problem)
                 {
@@ -225,6 +227,8 @@ impl Exchange {
             (None, Some(affinity)) => Box::pin(affinity.upstream(&core, table, route)).await,
             (None, None) => None,
         };
+
+        // Each request earns a part of a retry, so that retries cannot multiply the load.
         core.retries.deposit(table.limits.retry_percent, self.began);
 
         let mut tried: Vec<UpstreamName> = Vec::new();
@@ -236,7 +240,7 @@ impl Exchange {
         };
 
         while tried.len() < ATTEMPTS_MAX {
-            let next = if let Some(pinned) = pinned.take() {
+            let upstream = if let Some(pinned) = pinned.take() {
                 pinned
             } else if self.request.room.is_some() {
                 // A room lives on one upstream. Trying another would split it.
@@ -244,31 +248,33 @@ impl Exchange {
             } else {
                 self.choose_upstream(table, route, &tried)?
             };
-            self.begin_attempt(route, next);
+            self.begin_attempt(route, upstream);
 
-            if next.slots.is_some() {
-                Box::pin(self.wait_for_slot(route, next)).await?;
+            if upstream.slots.is_some() {
+                Box::pin(self.wait_for_slot(route, upstream)).await?;
                 asked_at = Instant::now();
             }
 
             let attempt = if self.request.room.is_some() {
-                Box::pin(self.attempt_in_room(route, next, asked_at)).await
+                Box::pin(self.attempt_in_room(route, upstream, asked_at)).await
             } else {
-                self.attempt(route, next, asked_at).await
+                self.attempt(route, upstream, asked_at).await
             };
 
             match attempt {
-                Ok(answered) => match self.handle_response(route, next, answered, asked_at)? {
+                Ok(answered) => match self.handle_response(route, upstream, answered, asked_at)? {
                     UpstreamResult::Answered(mut answered) => {
+                        // The client's next request must find this upstream: by a cookie, or by the
+                        // Socket.IO session id in this response's body.
                         if let Some(affinity) = &self.request.affinity {
                             self.finish.sets_affinity = affinity.set_cookie(
                                 &core,
                                 (table, route),
                                 self.request.room,
-                                next,
+                                upstream,
                                 &mut answered.response,
                             );
-                            self.guards.sid = affinity.recorder(&core, next);
+                            self.guards.sid = affinity.recorder(&core, upstream);
                         }
                         return Ok(answered);
                     }
@@ -283,7 +289,7 @@ impl Exchange {
                             core.monitor.count_port_shortage();
                         }
                         AttemptError::Shortage(LocalShortage::Descriptors) => {}
-                        _ => self.record_failure(next),
+                        _ => self.record_failure(upstream),
                     }
 
                     if !core.retries.withdraw(Instant::now()) {
@@ -293,14 +299,14 @@ impl Exchange {
                     metrics::counter!("twinsite_proxy_retries_total").increment(1);
                 }
                 Err(AttemptError::Lost(problem)) => {
-                    self.record_failure(next);
+                    self.record_failure(upstream);
                     return Err(problem);
                 }
                 Err(AttemptError::GivenUp) => return Err(RequestError::RoomUnavailable),
                 Err(AttemptError::Client(problem)) => return Err(problem),
             }
 
-            tried.push(next.name.clone());
+            tried.push(upstream.name.clone());
             asked_at = Instant::now();
         }
 
@@ -454,10 +460,10 @@ impl Exchange {
 
         // A tunnel keeps its connection, and a PROXY header ties a connection to one client.
         let mut needs_new_connection =
-            self.request.client.is_some() || upstream.target.proxy_protocol.is_some();
+            self.request.client_upgrade.is_some() || upstream.target.proxy_protocol.is_some();
         loop {
             let connection = if needs_new_connection {
-                let purpose = if self.request.client.is_some() {
+                let purpose = if self.request.client_upgrade.is_some() {
                     Purpose::Upgrade
                 } else {
                     Purpose::Requests
@@ -519,12 +525,12 @@ impl Exchange {
                 UpstreamError::Body(problem) => return Err(AttemptError::Client(problem)),
                 UpstreamError::Late(_) => return Err(AttemptError::Lost(RequestError::Late)),
                 UpstreamError::Malformed(violation) => {
-                    pool.failed(&upstream.target);
+                    pool.forget_protocol(&upstream.target);
                     return Err(AttemptError::Lost(reject_response(upstream, violation)));
                 }
                 UpstreamError::Lost(error) => {
                     tracing::debug!(upstream = %upstream.name, %error, "no answer from upstream");
-                    pool.failed(&upstream.target);
+                    pool.forget_protocol(&upstream.target);
 
                     // The kernel accepts connections for a dying process, and then resets them. An
                     // orderly close is not retried, because a request that crashes its upstream
@@ -569,6 +575,8 @@ impl Exchange {
         let now = Instant::now();
         let duration = now.saturating_duration_since(asked_at);
 
+        // Failures in a row eject the upstream. An attempt that has counted as overdue must not end
+        // that row.
         if let Some(rule) = &route.failure_rule
             && rule.matches(status, self.waited(asked_at, now))
         {
@@ -596,8 +604,10 @@ impl Exchange {
             .request
             .upgrade
             .filter(|kind| agreed.is_some_and(|to| self.has_requested(*kind, to)));
+
+        // A tunnel needs both connections for itself, which only HTTP/1.1 allows.
         let (UpstreamBody::Http1(Some((connection, _))), Some(kind), Some(client)) =
-            (from, kind, self.request.client.take())
+            (from, kind, self.request.client_upgrade.take())
         else {
             return Err(reject_response(upstream, ProtocolViolation::Upgrade));
         };
@@ -617,11 +627,11 @@ impl Exchange {
                 .remembered(room)
                 .is_some_and(|place| place != upstream.name)
         {
-            self.request.client = Some(client);
+            self.request.client_upgrade = Some(client);
             return Ok(UpstreamResult::RoomMoved(room));
         }
 
-        tunnel.inherit(self.guards.upstream.as_mut());
+        tunnel.inherit_slot(self.guards.upstream.as_mut());
         tokio::task::spawn_local(tunnel.run(client, connection));
         headers::prepare_response(response.headers_mut(), true);
         Ok(UpstreamResult::Answered(UpstreamResponse {

@@ -92,12 +92,13 @@ impl Proxy {
         mut options: ProxyOptions,
         rooms: Arc<dyn RoomDirectory>,
     ) -> Result<Self, ProxyError> {
-        let count = options.cores.max(1);
+        let core_count = options.cores.max(1);
         let http = options.own.iter().map(|at| (Scheme::Http, *at));
         let https = options.own_tls.iter().map(|at| (Scheme::Https, *at));
         let addresses: Vec<_> = http.chain(https).collect();
 
-        let mut listeners = listeners(&addresses, count)?;
+        // Each core gets its own listener at each address.
+        let mut listeners = listeners(&addresses, core_count)?;
         let address_listeners = listeners
             .iter()
             .flatten()
@@ -112,6 +113,8 @@ impl Proxy {
             })
         };
         let access_log = options.access_log.as_ref().map(start_log).transpose()?;
+
+        // Static files are compared with these paths after their links are resolved.
         options.private_paths = crate::respond::files::real_paths(&options.private_paths);
 
         let options = Arc::new(options);
@@ -127,9 +130,9 @@ impl Proxy {
         let open = TaskTracker::new();
         let stop = CancellationToken::new();
 
-        let (cores, receivers) = Cores::new(count);
+        let (cores, receivers) = Cores::new(core_count);
         for (number, handed_over) in receivers.into_iter().enumerate() {
-            let start = WorkerConfig {
+            let config = WorkerConfig {
                 options: Arc::clone(&options),
                 rooms: Arc::clone(&rooms),
                 table: Arc::clone(&table),
@@ -154,7 +157,7 @@ impl Proxy {
             std::thread::Builder::new()
                 .name(format!("proxy-{number}"))
                 .spawn(move || {
-                    if let Err(error) = worker::run(start) {
+                    if let Err(error) = worker::run(config) {
                         tracing::error!(%error, "proxy worker thread failed");
                     }
                 })?;
@@ -174,7 +177,7 @@ impl Proxy {
             tls,
             reviews: Mutex::default(),
             stats: TableStats {
-                cores: count,
+                cores: core_count,
                 ..TableStats::default()
             },
             connections: Arc::default(),

@@ -161,7 +161,7 @@ impl Tunnel {
     }
 
     /// Takes over the request's place within the upstream's limit.
-    pub(crate) fn inherit(&mut self, request: Option<&mut UpstreamGuard>) {
+    pub(crate) fn inherit_slot(&mut self, request: Option<&mut UpstreamGuard>) {
         self.opened.slot = request.and_then(|request| request.slot.take());
     }
 
@@ -229,13 +229,15 @@ impl Tunnel {
 
     /// Copies bytes until both sides close, or an event ends the tunnel.
     async fn carry(&mut self, copy: &mut Relay) -> EndReason {
+        // The time at which a drain closes this tunnel, if there is one.
         let mut leave_at = None;
         if let Some(ended) = self.apply_phase(&mut leave_at) {
             return ended;
         }
 
         if self.opened_in_drain {
-            // this client has just been disconnected; it stays until the group closes
+            // The drain may have disconnected this client already, so it stays until the group
+            // closes.
             leave_at = None;
         }
         if *self.given_up.borrow_and_update() {
@@ -247,6 +249,8 @@ impl Tunnel {
             let idle_at = Instant::now() + self.idle_timeout.saturating_sub(silence);
             let wake_at = leave_at.map_or(idle_at, |leave_at: Instant| leave_at.min(idle_at));
 
+            // Traffic wakes this task often. `poll_on_wake` polls the rare events only when one of
+            // them has caused the wake-up.
             let event = {
                 let event = pin!(async {
                     tokio::select! {
@@ -280,8 +284,11 @@ impl Tunnel {
                 Event::Upstream if *self.given_up.borrow_and_update() => {
                     return EndReason::UpstreamLost;
                 }
+                // While probes doubt the upstream, keep-alives on this socket show whether it
+                // lives.
                 Event::Upstream => copy.load.loss.follow_doubt(&copy.upstream),
                 Event::Ended(ended) => return ended,
+                // Traffic does not reset the timer, so both deadlines are checked again.
                 Event::Timer => {
                     if leave_at.is_some_and(|leave_at| Instant::now() >= leave_at) {
                         return EndReason::Moved;

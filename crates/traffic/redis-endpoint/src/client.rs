@@ -85,12 +85,14 @@ impl Client {
                 }
             }
 
-            self.outbox
-                .register_waker(cx.waker(), self.ended || !self.has_room());
+            // While no command is read, only progress of the replies can wake this task.
+            let awaits_replies = self.ended || !self.has_room();
+            self.outbox.register_waker(cx.waker(), awaits_replies);
 
             // A client that has closed its side still gets its replies.
             if self.ended {
-                let is_done = self.outbox.open() == 0 && self.outbox.waiting() == 0;
+                let is_done =
+                    self.outbox.unanswered_commands() == 0 && self.outbox.unwritten_bytes() == 0;
                 return if is_done {
                     Poll::Ready(())
                 } else {
@@ -108,7 +110,8 @@ impl Client {
 
             match poll_read_buf(Pin::new(&mut self.from), cx, &mut self.input) {
                 Poll::Pending => return Poll::Pending,
-                // A blocked command would otherwise take an element for a client that has left.
+                // Close at once, or a waiting `BLPOP` would take an element for a client that has
+                // left.
                 Poll::Ready(Ok(0)) if self.dispatcher.has_blocked => return Poll::Ready(()),
                 Poll::Ready(Ok(0)) => self.ended = true,
                 Poll::Ready(Err(_)) => return Poll::Ready(()),
@@ -118,8 +121,8 @@ impl Client {
     }
 
     fn has_room(&self) -> bool {
-        self.outbox.open() < UNANSWERED_MAX
-            && self.outbox.waiting() < UNREAD_BYTES_MAX
+        self.outbox.unanswered_commands() < UNANSWERED_MAX
+            && self.outbox.unwritten_bytes() < UNREAD_BYTES_MAX
             && self.held.is_none()
     }
 
@@ -150,6 +153,8 @@ impl Client {
     /// Processes the next command. Returns false if it is incomplete.
     fn take_next(&mut self, batch: &mut CommandBatch) -> Result<bool, RespError> {
         let rest = &self.input[batch.bytes..];
+
+        // Libraries send arrays, which begin with `*`. Any other command is a line of words.
         let is_inline = !self.too_large
             && self.scanner.is_new()
             && rest.first().is_some_and(|first| *first != b'*');
@@ -168,7 +173,7 @@ impl Client {
             if self.too_large || rest.len() > COMMAND_BYTES_MAX {
                 self.submit_batch(batch);
                 self.too_large = true;
-                self.input.advance(self.scanner.forget());
+                self.input.advance(self.scanner.take_scanned_length());
             }
             return Ok(false);
         };
@@ -184,9 +189,11 @@ impl Client {
         // A batch may be resent, so it has only repeatable commands. Any other command ends it,
         // which keeps the order.
         let class = classify(CommandArguments::of(&rest[..length]));
-        if class == CommandClass::Repeatable && self.dispatcher.forwards() {
+        if class == CommandClass::Repeatable && self.dispatcher.forwards_directly() {
             batch.bytes += length;
             batch.commands += 1;
+
+            // The cache of stale replies inspects single commands, which rules out batches.
             if self.dispatcher.server.has_stale_cache() || batch.bytes >= BATCH_BYTES {
                 self.submit_batch(batch);
             }
@@ -218,6 +225,8 @@ impl Client {
     }
 
     /// Parses an inline command, as written by users and simple health checks.
+    ///
+    /// Returns it encoded as an array; `None` if its line is incomplete.
     fn next_line(&mut self) -> Result<Option<Bytes>, RespError> {
         let Some(end) = self.input.iter().position(|byte| *byte == b'\n') else {
             // Fails if the line is too long.

@@ -72,6 +72,8 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
     let Some(name) = arguments.next() else {
         return CommandClass::Nothing;
     };
+
+    // An unknown command may have any effect, so it is never repeated.
     if name.len() > NAME_LENGTH_MAX {
         return CommandClass::Once;
     }
@@ -81,6 +83,7 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
     upper.make_ascii_uppercase();
 
     match &*upper {
+        // These commands only read.
         b"GET" | b"MGET" | b"EXISTS" | b"TTL" | b"PTTL" | b"EXPIRETIME" | b"PEXPIRETIME"
         | b"TYPE" | b"STRLEN" | b"GETRANGE" | b"SCAN" | b"KEYS" | b"DBSIZE" | b"RANDOMKEY"
         | b"HGET" | b"HMGET" | b"HGETALL" | b"HEXISTS" | b"HLEN" | b"HKEYS" | b"HVALS"
@@ -96,10 +99,11 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" if arguments.clone().count() > 2 => {
             CommandClass::Once
         }
+        // These writes have the same effect when they are repeated.
         b"SETEX" | b"PSETEX" | b"MSET" | b"DEL" | b"UNLINK" | b"TOUCH" | b"PERSIST" | b"EXPIRE"
         | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"HSET" | b"HMSET" | b"HDEL"
         | b"ZREMRANGEBYSCORE" | b"SETRANGE" => CommandClass::Repeatable,
-        // Programs claim work by the replies of these.
+        // Programs claim work by the replies of these, and a repetition would change the reply.
         b"SADD" | b"SREM" | b"ZREM" | b"SETBIT" => CommandClass::Once,
         b"EVAL" | b"EVAL_RO" => CommandClass::DefinesScript { at: 1, once: true },
         b"EVALSHA" | b"EVALSHA_RO" => CommandClass::CallsScript,

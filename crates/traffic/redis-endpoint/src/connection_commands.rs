@@ -35,7 +35,7 @@ impl ClientSession {
         command: LocalCommand,
         mut arguments: CommandArguments<'_>,
     ) -> Vec<u8> {
-        arguments.next();
+        let _command_name = arguments.next();
         let words: Vec<_> = arguments.collect();
 
         match (command, &words[..]) {
@@ -49,6 +49,7 @@ impl ClientSession {
             (LocalCommand::Client, [subcommand, rest @ ..]) => {
                 self.client(&subcommand.to_ascii_uppercase(), rest)
             }
+            // The endpoint describes no commands. Each form gets an empty reply of the right type.
             (LocalCommand::Command, [subcommand, ..])
                 if subcommand.eq_ignore_ascii_case(b"COUNT") =>
             {
@@ -89,7 +90,8 @@ impl ClientSession {
         }
     }
 
-    /// `HELLO [version [AUTH user password] [SETNAME name]]`.
+    /// Handles `HELLO [version [AUTH user password] [SETNAME name]]`: switches the protocol, and
+    /// describes the endpoint as a standalone primary.
     fn hello(&mut self, options: &[&[u8]]) -> Vec<u8> {
         if let [version, options @ ..] = options {
             if !version.iter().all(u8::is_ascii_digit) || version.is_empty() {
@@ -105,6 +107,7 @@ impl ClientSession {
             let mut options = options.iter();
             while let Some(option) = options.next() {
                 match &*option.to_ascii_uppercase() {
+                    // Local clients are trusted, so the user and the password are skipped.
                     b"AUTH" if options.len() >= 2 => drop(options.nth(1)),
                     b"SETNAME" if options.len() >= 1 => {
                         self.name = options.next().copied().unwrap_or_default().to_vec();
@@ -122,6 +125,7 @@ impl ClientSession {
             3
         };
 
+        // The seven keys are server, version, proto, id, mode, role and modules.
         let mut answer = self.protocol.map(7).into_bytes();
         for word in ["server", "redis", "version", VERSION, "proto"] {
             answer.extend(bulk(word.as_bytes()));

@@ -29,8 +29,8 @@ pub(crate) struct Dispatcher {
     subscriber: Option<Subscriber>,
     /// Whether the client has sent a blocking command. The end of its input then ends its commands.
     pub(crate) has_blocked: bool,
-    /// The number of lost servers when it sent a script for which there was no room.
-    forgot_script_at: Option<u64>,
+    /// The number of server losses when this client first sent a script that could not be kept.
+    losses_at_unkept_script: Option<u64>,
 }
 
 /// Whether keys are watched.
@@ -57,12 +57,12 @@ impl Dispatcher {
             transaction: None,
             subscriber: None,
             has_blocked: false,
-            forgot_script_at: None,
+            losses_at_unkept_script: None,
         }
     }
 
     /// Whether ordinary commands go straight to the server.
-    pub(crate) fn forwards(&self) -> bool {
+    pub(crate) fn forwards_directly(&self) -> bool {
         self.transaction.is_none() && !self.is_in_subscriber_mode()
     }
 
@@ -89,11 +89,12 @@ impl Dispatcher {
                 .is_some_and(Subscriber::has_pending),
             _ => false,
         };
-        changes_connection && self.outbox.open() > 0
+        changes_connection && self.outbox.unanswered_commands() > 0
     }
 
     pub(crate) fn answer(&self, answer: &[u8]) {
-        self.outbox.answer(self.outbox.number(1), answer, 1, false);
+        self.outbox
+            .answer(self.outbox.reserve_places(1), answer, 1, false);
     }
 
     /// Answers a command with an error, which also fails an open transaction.
@@ -105,6 +106,9 @@ impl Dispatcher {
     }
 
     /// Handles one command that is not part of a batch.
+    ///
+    /// The command is answered here, queued in the open transaction, or sent to the server. The
+    /// order of the arms matters: those before `_ if is_subscribed` also apply in subscriber mode.
     pub(crate) fn take(&mut self, message: Bytes, class: CommandClass, received_at: Instant) {
         use CommandClass::{
             Blocking, CallsScript, DefinesScript, Local, Nothing, Once, Publish, Refused,
@@ -116,19 +120,21 @@ impl Dispatcher {
 
         match (class, &mut self.transaction) {
             (Nothing, _) => {}
+            // The endpoint keeps each script, so that it can load it into the next server.
             (DefinesScript { at, once }, _) => {
                 if let Some(text) = CommandArguments::of(&message).nth(at)
                     && !self.servers.scripts.remember(text)
                 {
-                    self.forgot_script_at
+                    self.losses_at_unkept_script
                         .get_or_insert(self.servers.scripts.losses());
                 }
                 self.take(message, if once { Once } else { Repeatable }, received_at);
             }
-            // On a new connection, the client sends its scripts again.
+            // A script of this client was not kept, and the server was lost since. The close makes
+            // the client reconnect, and send its scripts again.
             (CallsScript, _)
                 if self
-                    .forgot_script_at
+                    .losses_at_unkept_script
                     .is_some_and(|at| at != self.servers.scripts.losses()) =>
             {
                 tracing::warn!(
@@ -176,6 +182,7 @@ impl Dispatcher {
             }
             (Local(command), None) => self.take_local(command, &message),
             (Blocking { time, once }, None) => {
+                // On the shared connection, this command would block all other clients.
                 self.dedicate();
                 self.has_blocked = true;
                 self.server.submit(Request::blocking(

@@ -67,9 +67,9 @@ pub(crate) struct Scanner {
     /// Offset up to which the message is parsed.
     at: usize,
     /// Remaining bytes of the current value, including its line end.
-    value: u64,
+    value_bytes_left: u64,
     /// Remaining elements.
-    left: u64,
+    elements_left: u64,
     /// The sender, which determines the allowed message types.
     of: Sender,
 }
@@ -88,8 +88,8 @@ impl Scanner {
     pub(crate) fn of_commands() -> Self {
         Self {
             at: 0,
-            value: 0,
-            left: 1,
+            value_bytes_left: 0,
+            elements_left: 1,
             of: Sender::Client,
         }
     }
@@ -98,20 +98,23 @@ impl Scanner {
     pub(crate) fn of_answers() -> Self {
         Self {
             at: 0,
-            value: 0,
-            left: 1,
+            value_bytes_left: 0,
+            elements_left: 1,
             of: Sender::Server,
         }
     }
 
     /// Continues scanning. Once the message is complete, returns its length and resets for the next
     /// one.
+    ///
+    /// Each call gets the buffer from the same start. Nesting needs no stack, because an aggregate
+    /// only adds its entries to the remaining elements.
     pub(crate) fn scan(&mut self, bytes: &[u8]) -> Result<Option<usize>, RespError> {
         loop {
-            let skipped = self.value.min((bytes.len() - self.at) as u64);
+            let skipped = self.value_bytes_left.min((bytes.len() - self.at) as u64);
             self.at += skipped as usize;
-            self.value -= skipped;
-            if self.value > 0 {
+            self.value_bytes_left -= skipped;
+            if self.value_bytes_left > 0 {
                 return Ok(None);
             }
 
@@ -120,10 +123,10 @@ impl Scanner {
             if skipped > 0 && self.at >= 2 && !bytes[..self.at].ends_with(b"\r\n") {
                 return Err(RespError("a value does not end where it should"));
             }
-            if self.left == 0 {
+            if self.elements_left == 0 {
                 let end = self.at;
                 self.at = 0;
-                self.left = 1;
+                self.elements_left = 1;
                 return Ok(Some(end));
             }
 
@@ -132,37 +135,44 @@ impl Scanner {
                 return Ok(None);
             };
 
+            // A client may send only one array (`*`) of values (`$`).
             let length = match kind {
-                b'$' if self.of == Sender::Server || !self.is_new() => self.value(rest)?,
-                b'*' if self.of == Sender::Server || self.is_new() => self.aggregate(rest, 1, 0)?,
+                b'$' if self.of == Sender::Server || !self.is_new() => self.value_header(rest)?,
+                b'*' if self.of == Sender::Server || self.is_new() => {
+                    self.aggregate_header(rest, 1, 0)?
+                }
                 _ if self.of == Sender::Client => {
                     return Err(RespError("expected an array of values"));
                 }
+                // These types take one line: status, error, integer, null, double, boolean, big
+                // number.
                 b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(' => {
                     line(rest)?.map(|line| line.len() + 2)
                 }
-                b'=' | b'!' => self.value(rest)?,
-                b'~' | b'>' => self.aggregate(rest, 1, 0)?,
-                b'%' => self.aggregate(rest, 2, 0)?,
+                // A verbatim string and a bulk error state their length.
+                b'=' | b'!' => self.value_header(rest)?,
+                // A set or a push has one element for each entry, and a map (`%`) has two.
+                b'~' | b'>' => self.aggregate_header(rest, 1, 0)?,
+                b'%' => self.aggregate_header(rest, 2, 0)?,
                 // Attributes belong to the value that follows them.
-                b'|' => self.aggregate(rest, 2, 1)?,
+                b'|' => self.aggregate_header(rest, 2, 1)?,
                 _ => return Err(RespError("expected a value")),
             };
             let Some(length) = length else {
                 return Ok(None);
             };
             self.at += length;
-            self.left -= 1;
+            self.elements_left -= 1;
         }
     }
 
     /// Parses the header line of a value and returns that line's length.
-    fn value(&mut self, rest: &[u8]) -> Result<Option<usize>, RespError> {
+    fn value_header(&mut self, rest: &[u8]) -> Result<Option<usize>, RespError> {
         let Some((number, length)) = number(rest, VALUE_BYTES_MAX, "invalid bulk length")? else {
             return Ok(None);
         };
         match number {
-            Some(bytes) => self.value = bytes + 2,
+            Some(bytes) => self.value_bytes_left = bytes + 2,
             None if self.of == Sender::Client => return Err(RespError("invalid bulk length")),
             None => {}
         }
@@ -171,7 +181,7 @@ impl Scanner {
 
     /// Parses the header line of an array, set or map, and returns that line's length. Each entry
     /// has `per_entry` elements, and `trailing` more follow them.
-    fn aggregate(
+    fn aggregate_header(
         &mut self,
         rest: &[u8],
         per_entry: u64,
@@ -180,19 +190,19 @@ impl Scanner {
         let Some((number, length)) = number(rest, ELEMENTS_MAX, "invalid multibulk length")? else {
             return Ok(None);
         };
-        self.left = self
-            .left
+        self.elements_left = self
+            .elements_left
             .saturating_add(per_entry * number.unwrap_or(0) + trailing);
         Ok(Some(length))
     }
 
     /// Whether the scanner is at the start of a message.
     pub(crate) fn is_new(&self) -> bool {
-        (self.at, self.value, self.left) == (0, 0, 1)
+        (self.at, self.value_bytes_left, self.elements_left) == (0, 0, 1)
     }
 
     /// Returns the number of parsed bytes, which the caller must then drop from its buffer.
-    pub(crate) fn forget(&mut self) -> usize {
+    pub(crate) fn take_scanned_length(&mut self) -> usize {
         std::mem::take(&mut self.at)
     }
 }

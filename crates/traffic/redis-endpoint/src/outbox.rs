@@ -77,15 +77,16 @@ impl Outbox {
     }
 
     /// Assigns sequence numbers to new commands and returns the first.
-    pub(crate) fn number(&self, commands: usize) -> u64 {
+    pub(crate) fn reserve_places(&self, commands: usize) -> u64 {
         let mut inner = self.0.borrow_mut();
         let first = inner.next;
         inner.next += commands as u64;
         first
     }
 
-    /// Adds the replies to some commands. `more` means that further replies of the same batch
-    /// follow and can be written with them.
+    /// Adds the replies to `commands` commands, the first of which has the sequence number
+    /// `number`. `more` means that further replies of the same batch follow and can be written with
+    /// them.
     pub(crate) fn answer(&self, number: u64, answers: &[u8], commands: usize, more: bool) {
         let mut inner = self.0.borrow_mut();
         let inner = &mut *inner;
@@ -101,6 +102,7 @@ impl Outbox {
                 UNREAD_BYTES_MAX >> 20
             );
 
+            // The reset drops the writer. The woken task finds it gone, and closes the connection.
             let task = inner.task.take();
             *inner = Inner {
                 has_left: true,
@@ -124,17 +126,22 @@ impl Outbox {
 
         inner.oldest += commands as u64;
         // Usually these are the only replies, so they can be written without a copy.
-        let is_all = inner.out.is_empty() && inner.early.is_empty() && !more;
-        let written = if is_all { inner.write(answers) } else { 0 };
+        let writes_directly = inner.out.is_empty() && inner.early.is_empty() && !more;
+        let written = if writes_directly {
+            inner.write(answers)
+        } else {
+            0
+        };
         inner.out.extend_from_slice(&answers[written..]);
 
+        // Replies that came too early may be next in order now.
         while let Some((early, commands)) = inner.early.remove(&inner.oldest) {
             inner.early_bytes -= early.len();
             inner.out.extend_from_slice(&early);
             inner.oldest += commands as u64;
         }
 
-        if is_all {
+        if writes_directly {
             inner.wake();
         } else if !more || inner.out.len() >= FLUSH_BYTES {
             inner.flush();
@@ -147,13 +154,13 @@ impl Outbox {
     }
 
     /// Returns the number of unanswered commands.
-    pub(crate) fn open(&self) -> u64 {
+    pub(crate) fn unanswered_commands(&self) -> u64 {
         let inner = self.0.borrow();
         inner.next - inner.oldest
     }
 
     /// Returns the number of bytes that the client has not accepted.
-    pub(crate) fn waiting(&self) -> usize {
+    pub(crate) fn unwritten_bytes(&self) -> usize {
         self.0.borrow().out.len()
     }
 
@@ -212,17 +219,21 @@ mod tests {
     #[test]
     fn answers_go_out_in_the_order_of_the_commands() {
         let outbox = Outbox::default();
-        let numbers: Vec<_> = (0..4).map(|_| outbox.number(1)).collect();
+        let numbers: Vec<_> = (0..4).map(|_| outbox.reserve_places(1)).collect();
         let taken = || String::from_utf8(outbox.0.borrow_mut().out.split().to_vec()).unwrap();
         outbox.answer(numbers[2], b"c", 1, false);
         outbox.answer(numbers[1], b"b", 1, false);
-        assert_eq!((taken().as_str(), outbox.open()), ("", 4));
+        assert_eq!((taken().as_str(), outbox.unanswered_commands()), ("", 4));
 
         outbox.answer(numbers[0], b"a", 1, false);
-        assert_eq!((taken().as_str(), outbox.open()), ("abc", 1));
+        assert_eq!((taken().as_str(), outbox.unanswered_commands()), ("abc", 1));
         outbox.answer(numbers[3], b"d", 1, false);
         assert_eq!(
-            (taken().as_str(), outbox.open(), outbox.waiting()),
+            (
+                taken().as_str(),
+                outbox.unanswered_commands(),
+                outbox.unwritten_bytes()
+            ),
             ("d", 0, 0)
         );
     }
@@ -230,7 +241,7 @@ mod tests {
     #[test]
     fn replies_to_a_disconnected_client_are_discarded() {
         let outbox = Outbox::default();
-        let numbers: Vec<_> = (0..3).map(|_| outbox.number(1)).collect();
+        let numbers: Vec<_> = (0..3).map(|_| outbox.reserve_places(1)).collect();
         outbox.answer(numbers[1], b"b", 1, false);
         outbox.close();
         outbox.answer(numbers[2], b"c", 1, false);
@@ -244,13 +255,13 @@ mod tests {
         let reply = vec![0; UNREAD_BYTES_MAX / 2];
         for unanswered in [0, 1] {
             let outbox = Outbox::default();
-            outbox.number(unanswered);
+            outbox.reserve_places(unanswered);
             for (reply, has_left) in [
                 (&reply[..], false),
                 (&reply[..], false),
                 (&reply[..1], true),
             ] {
-                outbox.answer(outbox.number(1), reply, 1, false);
+                outbox.answer(outbox.reserve_places(1), reply, 1, false);
                 assert_eq!(outbox.0.borrow().has_left, has_left);
             }
         }

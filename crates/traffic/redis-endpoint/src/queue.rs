@@ -57,7 +57,7 @@ impl Request {
         received_at: Instant,
         outbox: &Rc<Outbox>,
     ) -> Self {
-        let reply_to = Some((Rc::clone(outbox), outbox.number(commands)));
+        let reply_to = Some((Rc::clone(outbox), outbox.reserve_places(commands)));
         Self {
             message,
             commands,
@@ -268,7 +268,8 @@ impl Queue {
             return;
         }
 
-        // No reply may wait for that of a blocking command.
+        // The replies to one read of a client are written together, but none may wait for that of a
+        // blocking command.
         let follows = |next: &Request| {
             next.is_same_read(&self.requests[0]) && !matches!(next.kind, RequestKind::Blocking(_))
         };
@@ -309,18 +310,21 @@ impl Queue {
 
         let in_flight = std::mem::take(&mut self.sent);
         let sent_requests: Vec<_> = self.requests.drain(..in_flight).collect();
-        let mut lost = Vec::new();
+        let mut unrepeatable = Vec::new();
+
+        // The newest comes first, so that `push_front` restores the order.
         for (index, request) in sent_requests.into_iter().enumerate().rev() {
             if request.reply_to.is_none() {
                 continue; // already timed out
             }
 
-            // After a refused `MULTI`, the server may have executed the commands one by one.
+            // A refused command was not executed, so it may be resent. The exception is a refused
+            // `MULTI` (no reply skipped yet): the server may have executed its commands one by one.
             let was_refused = refused
                 && index == 0
                 && !matches!(request.kind, RequestKind::Transaction { skipped: 0, .. });
             if request.once && !was_refused {
-                lost.push(request);
+                unrepeatable.push(request);
             } else {
                 self.requests.push_front(request.rest());
             }
@@ -340,8 +344,8 @@ impl Queue {
         }
 
         self.recount();
-        lost.reverse();
-        lost
+        unrepeatable.reverse();
+        unrepeatable
     }
 
     fn recount(&mut self) {
@@ -519,7 +523,10 @@ mod tests {
         assert_eq!(gathered(&mut queue), message);
 
         queue.answered(b"+1+2", 2);
-        assert_eq!((queue.len(), queue.in_flight(), outbox.open()), (1, 1, 1));
+        assert_eq!(
+            (queue.len(), queue.in_flight(), outbox.unanswered_commands()),
+            (1, 1, 1)
+        );
         assert!(queue.requeue_after_disconnect(false).is_empty());
         assert_eq!(gathered(&mut queue), "*1\r\n$1\r\nc\r\n");
         assert_eq!(queue.bytes, 11);
@@ -527,7 +534,12 @@ mod tests {
 
         queue.answered(b"+3", 1);
         assert_eq!(
-            (queue.len(), queue.bytes, outbox.open(), outbox.waiting()),
+            (
+                queue.len(),
+                queue.bytes,
+                outbox.unanswered_commands(),
+                outbox.unwritten_bytes()
+            ),
             (0, 0, 0, "+1+2-late".len())
         );
     }

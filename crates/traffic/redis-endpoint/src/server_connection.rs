@@ -93,7 +93,7 @@ pub(crate) struct ServerConnection {
     options: Cell<RedisEndpointOptions>,
     queue: RefCell<Queue>,
     /// Notified when a timeout begins, and no other runs.
-    begun: Notify,
+    timeout_started: Notify,
     /// Start and cause of the current outage.
     outage: RefCell<Option<(Instant, String)>>,
     /// Time until which refusals are passed to clients.
@@ -120,7 +120,7 @@ impl ServerConnection {
             protocol,
             options: Cell::new(options),
             queue: RefCell::default(),
-            begun: Notify::new(),
+            timeout_started: Notify::new(),
             outage: RefCell::new(Some((
                 Instant::now(),
                 StoreDownReason::Starting.to_string(),
@@ -168,7 +168,7 @@ impl ServerConnection {
             .max(u64::try_from(outage.as_millis()).unwrap_or(u64::MAX));
     }
 
-    fn no_answer(&self, request: Request, why: &str) {
+    fn fail_unanswered(&self, request: Request, why: &str) {
         add(&self.counters.unanswered, request.commands);
         request.fail(&no_answer(why));
     }
@@ -208,6 +208,8 @@ impl ServerConnection {
 
     /// Queues a request, or answers it immediately during a long outage.
     pub(crate) fn submit(&self, request: Request) {
+        // The cache forgets the keys that this request may change, so that a logout takes effect
+        // even if it never reaches the server. A single `SET` counts only once it is confirmed.
         if let Some(cache) = &mut *self.cache.borrow_mut() {
             if request.is_single() {
                 cache.sent(&request.message);
@@ -228,18 +230,20 @@ impl ServerConnection {
             && since.elapsed() >= self.options.get().timeout
         {
             // Fail fast, because earlier commands have already timed out in this outage.
-            return self.no_answer(request, why);
+            return self.fail_unanswered(request, why);
         }
 
         let mut queue = self.queue.borrow_mut();
-        // The queue may still hold expired commands, and the expiry task does not watch those.
+
+        // The expiry task sleeps while no timeout runs, and must then be woken. The queue need not
+        // be empty for that, because expired commands may stay in it.
         let is_first = queue.oldest().is_none();
         match queue.push(request, self.options.get().waiting_bytes_max) {
-            Ok(()) if is_first => self.begun.notify_one(),
+            Ok(()) if is_first => self.timeout_started.notify_one(),
             Ok(()) => {}
             Err(request) => {
                 drop(queue);
-                self.no_answer(request, "too many commands are waiting");
+                self.fail_unanswered(request, "too many commands are waiting");
             }
         }
     }
@@ -248,7 +252,7 @@ impl ServerConnection {
     async fn expire(self: Rc<Self>) {
         loop {
             let Some(received_at) = self.queue.borrow().oldest() else {
-                self.begun.notified().await;
+                self.timeout_started.notified().await;
                 continue;
             };
 
@@ -280,6 +284,8 @@ impl ServerConnection {
         let mut pause = PAUSE_MIN;
         loop {
             let to = route.borrow_and_update().clone();
+
+            // A route permits itself if it names a server, and its permit has not expired.
             let is_usable = to.permits(&to, self.options.get().clock);
             if !is_usable {
                 self.handle_disconnect(&ServerDisconnect::Nowhere(to.unavailable_reason()));
@@ -309,6 +315,8 @@ impl ServerConnection {
             };
 
             self.handle_disconnect(&lost);
+
+            // An ended permit is no failure of a server, so it needs no back-off.
             if matches!(lost, ServerDisconnect::Permit) {
                 pause = PAUSE_MIN;
             }
@@ -330,7 +338,9 @@ impl ServerConnection {
         };
 
         let mut stream = server.connect().await.map_err(ServerDisconnect::Failed)?;
-        // A further connection to a server that has the scripts needs none.
+
+        // The handshake loads the clients' scripts, because a new server lacks them. Only a first
+        // attempt skips that, if another connection has loaded them.
         let has_scripts = self.scripts.are_loaded.get() && self.disconnects.get() == 0;
         let scripts = if has_scripts {
             Vec::new()
@@ -338,12 +348,14 @@ impl ServerConnection {
             self.scripts.all()
         };
 
+        // A permit (`under`) is for a primary, so the handshake must check the server's role.
+        let must_be_primary = under.is_some() || server.must_be_primary;
         let handshake = handshake(
             &mut stream,
             server,
             self.database,
             self.protocol,
-            under.is_some() || server.must_be_primary,
+            must_be_primary,
             &scripts,
         );
 
@@ -409,10 +421,13 @@ impl ServerConnection {
     fn handle_disconnect(&self, lost: &ServerDisconnect) {
         let text = lost.text();
         add(&self.disconnects, 1);
+
+        // The next server may lack the clients' scripts, so they must be loaded again.
         self.scripts.record_loss();
         self.end_blocking();
 
         {
+            // An outage keeps its start, and is logged again only if its cause changes.
             let mut outage = self.outage.borrow_mut();
             if outage.as_ref().is_none_or(|(_, why)| *why != text) {
                 tracing::warn!(
@@ -428,13 +443,13 @@ impl ServerConnection {
         }
 
         let in_flight = self.queue.borrow().in_flight();
-        let unknown = self
+        let maybe_executed = self
             .queue
             .borrow_mut()
             .requeue_after_disconnect(matches!(lost, ServerDisconnect::Refused(_)));
-        add(&self.counters.unknown, unknown.len());
-        add(&self.counters.repeated, in_flight - unknown.len());
-        for request in unknown {
+        add(&self.counters.unknown, maybe_executed.len());
+        add(&self.counters.repeated, in_flight - maybe_executed.len());
+        for request in maybe_executed {
             request.fail(
                 b"-ERR twinsite: the connection to Redis was lost; it is unknown whether this \
                  was done\r\n",
@@ -445,12 +460,14 @@ impl ServerConnection {
     /// Starts the timeouts again if a blocking command has kept the queue waiting.
     fn end_blocking(&self) {
         if self.queue.borrow_mut().restart_timeouts_if_blocked() {
-            self.begun.notify_one();
+            self.timeout_started.notify_one();
         }
     }
 
     /// Fails if the reply is a temporary refusal that should be retried instead of passed to the
     /// client.
+    ///
+    /// The failure drops the connection, and the command is resent on the next one.
     fn check_refusal(&self, answer: &[u8]) -> Result<(), ServerDisconnect> {
         if answer[0] != b'-' || !is_temporary_refusal(answer) {
             return Ok(());
@@ -575,7 +592,8 @@ impl ActiveConnection<'_> {
     /// Writes as much as the server accepts.
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), ServerDisconnect> {
         loop {
-            // The permit is checked between writes, never in the middle of a command.
+            // Without a valid permit, another server may be primary. The check waits for an empty
+            // buffer, so that it never cuts a command in two.
             if self.out.is_empty()
                 && self.connection.queue.borrow().has_more()
                 && !self.is_permitted()
@@ -628,11 +646,11 @@ impl ActiveConnection<'_> {
             return Poll::Ready(Err(ServerDisconnect::Permit)); // see `Permit`
         }
         self.last_read.set(Instant::now());
-        Poll::Ready(self.answers())
+        Poll::Ready(self.deliver_replies())
     }
 
     /// Delivers all buffered replies.
-    fn answers(&mut self) -> Result<(), ServerDisconnect> {
+    fn deliver_replies(&mut self) -> Result<(), ServerDisconnect> {
         let mut end = 0;
         let mut commands = 0;
 

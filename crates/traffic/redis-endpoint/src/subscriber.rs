@@ -104,7 +104,7 @@ impl Subscriber {
     pub(crate) fn subscribe(&self, kind: ChannelKind, message: &[u8]) {
         let state = &self.state;
         let names = CommandArguments::of(message).skip(1).collect::<Vec<_>>();
-        let number = state.outbox.number(1);
+        let number = state.outbox.reserve_places(1);
         let mut subscriptions = state.subscriptions.borrow_mut();
         if names.is_empty() {
             return state
@@ -112,6 +112,7 @@ impl Subscriber {
                 .answer(number, b"-ERR wrong number of arguments\r\n", 1, false);
         }
 
+        // If the server rejects the command, only these new names are removed again.
         let added = names
             .iter()
             .filter(|name| !subscriptions.contains(kind, name))
@@ -149,7 +150,7 @@ impl Subscriber {
             .remove(kind, &names, state.protocol.get());
         state
             .outbox
-            .answer(state.outbox.number(1), &reply, 1, false);
+            .answer(state.outbox.reserve_places(1), &reply, 1, false);
         state.send(message);
     }
 }
@@ -245,19 +246,21 @@ impl SubscriberState {
     /// Restores the subscriptions, and relays messages until the connection fails.
     async fn relay(&self, mut stream: RedisStream) -> StoreDownReason {
         // The reply to this ping confirms all subscriptions that are pending now.
-        let restored = self
+        let pending_end = self
             .pending
             .borrow()
             .back()
             .map_or(0, |pending| pending.number + 1);
         self.outgoing.replace(Some(
-            [self.subscriptions.borrow().restore(), ping(restored)].concat(),
+            [self.subscriptions.borrow().restore(), ping(pending_end)].concat(),
         ));
 
         let mut input = BytesMut::new();
         let mut scanner = Scanner::of_answers();
         let mut ticks = interval(POLL_INTERVAL);
         let mut last_read = Instant::now();
+
+        // The first pong sets this, and shows that the server has processed the restoring commands.
         let mut is_restored = false;
 
         loop {
@@ -272,8 +275,8 @@ impl SubscriberState {
                 return StoreDownReason::Closed;
             }
 
-            let has_room = self.outbox.waiting() < BACKLOG_BYTES_MAX
-                && self.outbox.open() < BACKLOG_MESSAGES_MAX;
+            let has_room = self.outbox.unwritten_bytes() < BACKLOG_BYTES_MAX
+                && self.outbox.unanswered_commands() < BACKLOG_MESSAGES_MAX;
             input.reserve(READ_BYTES);
             tokio::select! {
                 read = stream.read_buf(&mut input), if has_room => {
@@ -291,9 +294,11 @@ impl SubscriberState {
                 _ = ticks.tick() => match last_read.elapsed() {
                     // The server is not read meanwhile, so its silence means nothing.
                     _ if !has_room => last_read = Instant::now(),
+                    // The ping may have left one tick late, and still gets the whole timeout.
                     silence if silence > PING_AFTER + POLL_INTERVAL + response_timeout => {
                         return StoreDownReason::ResponseTimeout;
                     }
+                    // This ping only tests the connection. Its number confirms no subscription.
                     silence if silence > PING_AFTER => self.send(&ping(0)),
                     _ => {}
                 },
@@ -315,7 +320,8 @@ impl SubscriberState {
                     if self.subscriptions.borrow().contains(kind, name) =>
                 {
                     reply[0] = self.protocol.get().push();
-                    self.outbox.answer(self.outbox.number(1), reply, 1, true);
+                    self.outbox
+                        .answer(self.outbox.reserve_places(1), reply, 1, true);
                 }
                 ServerReply::Pong(number) => {
                     *is_restored = true;

@@ -299,7 +299,8 @@ impl IncidentRecorder {
         }
     }
 
-    /// Adds a notice to the timeline, and schedules the report of a near or a blocked failover.
+    /// Handles a notice of the controller. Alarms and near failovers enter the timeline. Near and
+    /// blocked failovers get a report.
     fn notice(&mut self, at: WallTime, notice: &Notice) {
         let subject = match notice {
             Notice::NearlyMoved {
@@ -365,6 +366,7 @@ impl IncidentRecorder {
                 );
                 return;
             }
+            // A decided move is recorded through its committed events. The others are no incidents.
             Notice::Decided(_) | Notice::WouldHave(_) | Notice::LeadershipMoves { .. } => return,
         };
         self.schedule_report(at, subject);

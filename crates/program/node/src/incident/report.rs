@@ -13,6 +13,8 @@ use twinsite_model::{FloatingIpName, Operation, Outcome, Profile, State, Step, W
 
 /// Builds a report from this node's observations. `zero` is the start of the incident by this
 /// node's clock.
+///
+/// A real incident has the format of a drill's report, with one run.
 pub(super) fn build(
     subject: &IncidentSubject,
     lines: &[&TimelineLine],
@@ -101,6 +103,7 @@ pub(super) fn build(
 struct IncidentText {
     title: &'static str,
     description: String,
+    /// The reasons for which the report fails.
     broken: Vec<String>,
     phases: PhasesMs,
     owner_before: Option<String>,
@@ -208,6 +211,8 @@ fn spans(
 ) -> Spans {
     let since = |at: WallTime| since(at, zero);
     let mut nodes: BTreeMap<&str, Vec<(i64, i64)>> = BTreeMap::new();
+
+    // Each probe result lasts until the next one, and the last until the end of the timeline.
     let ends = answers.iter().skip(1).map(|(at, _)| *at).chain([end]);
     for ((from, node), to) in answers.iter().zip(ends) {
         if let Some(node) = node {

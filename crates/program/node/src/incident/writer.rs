@@ -63,7 +63,8 @@ pub(crate) struct IncidentWriter {
 }
 
 impl IncidentWriter {
-    /// Runs until `stop` is cancelled.
+    /// Gives state changes, probe results and notices to the recorder, and writes each report when
+    /// it is due. Runs until `stop` is cancelled.
     pub(crate) async fn run(
         mut self,
         mut outside: watch::Receiver<ExternalProbeResults>,
@@ -71,7 +72,7 @@ impl IncidentWriter {
         stop: CancellationToken,
     ) {
         loop {
-            record_success();
+            record_success(); // a completed pass, for the node's table of tasks
             let due = self
                 .recorder
                 .next_due()
@@ -103,6 +104,7 @@ impl IncidentWriter {
                 }
             };
 
+            // The recorder returns a report early if too many are pending.
             if let Some(report) = self.recorder.observe(TokioRuntime::wall_now(), seen) {
                 self.write(report).await;
             }

@@ -66,6 +66,8 @@ impl CertificateDeps {
             .as_ref()
             .map(Proxy::certificates)
             .unwrap_or_default();
+
+        // A file that is not loaded has no expiry, and is omitted. The proxy counts in seconds.
         let files = loaded.certificates.iter().filter_map(|file| {
             let expires = WallTime(
                 u64::try_from(file.expires?)

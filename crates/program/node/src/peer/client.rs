@@ -415,7 +415,8 @@ impl PeerClient {
         self.0.connections.lock()
     }
 
-    /// Returns the channel for a call, and its index.
+    /// Returns the channel for a call, and its index in `Connection::channels`. Replaces a missing
+    /// or stale channel. The call counts as unanswered from now on.
     fn channel(&self, to: NodeId, priority: CallPriority) -> Result<(Channel, usize), PeerError> {
         let address = self
             .0

@@ -15,6 +15,7 @@ const fn token() -> pb::Token {
     }
 }
 
+/// Returns a valid report with many fields set, as the seed that the fuzzer mutates.
 fn report() -> Vec<u8> {
     let upstream = || "gra-meet-1".to_owned();
     let address = pb::ReportedAddress {
@@ -76,6 +77,7 @@ fn report() -> Vec<u8> {
     report.encode_to_vec()
 }
 
+/// Returns a seed for each kind of update of a connection list: changes, and a part of a snapshot.
 fn sync_messages() -> Vec<Vec<u8>> {
     use pb::call_roll_request::Piece;
 

@@ -31,6 +31,8 @@ pub(super) fn faults(message: impl IntoIterator<Item = (String, String)>) -> Nod
         .collect()
 }
 
+/// Converts a node's findings about the paths to one floating IP: its own path to clients, and its
+/// probes of the address and of the nodes that could own it.
 pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
     let (own, why) = match &view.path {
         PathView::Unknown => ("", ""),
@@ -53,6 +55,7 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
         quality: quality.as_str().to_owned(),
     };
 
+    // One list carries all probed ports. An entry without a candidate is about the address itself.
     let of_candidates = candidate_ports
         .iter()
         .map(|((node, port), it)| probed(Some(node.0), *port, *it));
@@ -77,8 +80,10 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
     }
 }
 
-/// Adds the paths to a view. An older node does not classify its clients, so all of them count as
-/// routed.
+/// Adds the reported paths to a view. Unknown names become the default, and are no error.
+///
+/// An older node sends no paths, and does not tell which clients came through a router. All its
+/// clients count as such.
 pub(super) fn with_paths(
     view: FloatingIpView,
     message: Option<pb::ReportedPaths>,

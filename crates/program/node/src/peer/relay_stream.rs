@@ -1,5 +1,8 @@
 //! Carries a relay's channel over TLS. It uses the peer port, but not gRPC, whose threads renew the
 //! leases.
+//!
+//! After a planned move, the former owner of an address (the keeper) still serves its open
+//! connections. The relay passes their packets between the keeper and the new owner.
 
 use super::pb;
 use super::wire::{self, MalformedMessage};
@@ -71,7 +74,8 @@ async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<RelayMe
     decode(&frame).map_err(io::Error::other)
 }
 
-/// Returns the message after its length.
+/// Encodes a message as a frame: its length in four bytes, and then its protobuf. `is_reset` is not
+/// sent, because only the receiving transport sets it.
 fn encode(message: RelayMessage) -> Vec<u8> {
     let RelayMessage {
         changes,
@@ -122,6 +126,7 @@ fn encode(message: RelayMessage) -> Vec<u8> {
     bytes
 }
 
+/// Decodes a frame whose length prefix has been removed.
 fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
     let pb::RelayFrame {
         changes,

@@ -1,5 +1,9 @@
 //! Converts reports and their answers to and from protobuf. Incoming values are checked and
 //! bounded.
+//!
+//! Some fields have other names on the wire. An `errand` is a call to a provider, and a `life` is
+//! the incarnation of a Redis server. A `stranger` is a foreign host that responds at a floating
+//! IP.
 
 use super::path_wire::{
     clients, clients_to_pb, faults, faults_to_pb, paths_to_pb, port_number, with_paths,
@@ -26,6 +30,7 @@ use twinsite_model::{
     ProviderCallOutcome, RedisIncarnation, Revision, WallTime,
 };
 
+/// Converts a node's periodic report to the leader.
 pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
     let (store, store_detail) = match report.store {
         StoreView::Embedded => (pb::StoreState::Embedded, String::new()),
@@ -65,6 +70,7 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         store: store.into(),
         store_detail,
         peers_heard: report.peers_heard.into_iter().map(|node| node.0).collect(),
+        // Protobuf cannot tell an omitted list of votes from an empty one.
         has_upstreams: report.upstreams.is_some(),
         upstreams: report.upstreams.into_iter().flatten().map(vote).collect(),
         changed_upstreams: votes.into_iter().map(vote).collect(),
@@ -111,6 +117,8 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
     }
 }
 
+/// Converts a node's observations of one floating IP. `outside` is the result of its probe of the
+/// address.
 fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddress {
     let paths = Some(paths_to_pb(&view));
     let (outside_node, outside_token, outside_silent, silent_port) = match view.outside {
@@ -140,6 +148,7 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
             .into(),
         stranger: view.foreign_host.map(|hardware| hardware.0.to_vec()),
         provider: view.provider.map(|provider| match provider {
+            // An empty text means that the node can use the provider.
             ProviderView::Able => String::new(),
             ProviderView::Unable { why } => why,
         }),
@@ -161,6 +170,8 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
     }
 }
 
+/// Converts a node's view of the managed Redis: its host's endpoint and server, and its access to
+/// each server. Only a primary has a number of `replicas`.
 fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
     let stopped = match view.endpoint {
         EndpointView::Stopped(token) => Some(token_to_pb(token)),
@@ -230,6 +241,7 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
     }
 }
 
+/// Reverses [`redis_to_pb`], and shortens overlong texts.
 fn redis(message: pb::ReportedRedis) -> RedisView {
     let endpoint = match message.stopped {
         Some(stopped) => EndpointView::Stopped(token(stopped)),
@@ -310,6 +322,7 @@ const fn call_outcome(end: pb::ReportedErrandEnd) -> Option<ProviderCallOutcome>
     }
 }
 
+/// Converts the response to a report. It carries the leader's findings that all nodes act on.
 pub(super) fn report_ack_to_pb(ack: ReportAck) -> pb::ReportResponse {
     let ProviderDigest {
         routes,
@@ -353,6 +366,7 @@ pub(super) fn report_ack_to_pb(ack: ReportAck) -> pb::ReportResponse {
     message
 }
 
+/// Parses the response to this node's report.
 pub(super) fn report_ack(message: pb::ReportResponse) -> Result<ReportAck, MalformedMessage> {
     if message
         .routes
@@ -372,6 +386,7 @@ pub(super) fn report_ack(message: pb::ReportResponse) -> Result<ReportAck, Malfo
         providers.routes.insert(ip_name(ip)?, NodeId(node));
     }
 
+    // Each view names the node that queried the provider. Zero stands in if it does not.
     for (ip, view) in message.routings {
         providers
             .views
@@ -401,6 +416,7 @@ pub(super) fn report_ack(message: pb::ReportResponse) -> Result<ReportAck, Malfo
     })
 }
 
+/// Parses a node's report to the leader. An invalid name or an overlong list rejects all of it.
 pub(super) fn report(message: pb::ReportRequest) -> Result<NodeReport, MalformedMessage> {
     let lengths = [
         message.upstreams.len(),
@@ -531,6 +547,8 @@ fn certificate(message: pb::ReportedCertificate) -> Result<CertificateView, Malf
     })
 }
 
+/// Reverses [`address_to_pb`]. A provider's routing that names no reader counts as read by
+/// `reporter`.
 fn address(
     message: pb::ReportedAddress,
     reporter: NodeId,

@@ -256,6 +256,8 @@ impl NodeService for NodePeerService {
         }
     }
 
+    /// Commits a serving node's command about certificates or dynamic upstreams, because only the
+    /// leader can propose. A refusal by the state is a part of the response, and no error.
     async fn propose_command(
         &self,
         request: Request<pb::ProposeCommandRequest>,

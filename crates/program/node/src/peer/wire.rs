@@ -301,6 +301,8 @@ pub(super) fn gossip(
     })
 }
 
+/// Converts an update of the list of client connections at a floating IP, which the wire calls a
+/// roll. The update has either changes with a checksum (`sum`), or one part of a snapshot.
 pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
     use pb::call_roll_request::Piece as Pb;
 
@@ -343,6 +345,7 @@ pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
     }
 }
 
+/// Reverses [`sync_message_to_pb`].
 pub(super) fn sync_message(message: pb::CallRollRequest) -> Result<SyncMessage, MalformedMessage> {
     use pb::call_roll_request::Piece as Pb;
 
@@ -453,6 +456,9 @@ pub(super) fn applied_to_pb(applied: ApplyResult) -> pb::ProposeSessionResponse 
 }
 
 /// Parses the result of a session command that another node proposed for this one.
+///
+/// The response omits what the caller knows, so the room and the rejected token come from
+/// `command`.
 pub(super) fn applied(
     command: &Command,
     message: pb::ProposeSessionResponse,
@@ -483,6 +489,7 @@ pub(super) fn applied(
             Ok(Effect::Placed(twinsite_model::Pin {
                 upstream,
                 token,
+                // The response does not carry this time.
                 touched: WallTime(0),
                 placed,
             }))
@@ -493,6 +500,7 @@ pub(super) fn applied(
             given,
         }),
         Pb::Full(_) => Err(Refusal::SessionsFull),
+        // Any other refusal arrives only as text, so `NoSpec` stands for all of them.
         Pb::Refused(_) => Err(Refusal::NoSpec),
     };
 

@@ -98,15 +98,15 @@ impl Router {
     /// in use.
     pub(super) async fn follow_sentinels(&self) {
         // The clients are kept, because their TLS settings are expensive.
-        let mut known = Vec::new();
+        let mut client_addresses = Vec::new();
         let mut sentinels = Ok(Vec::new());
-        let mut problem = None;
+        let mut last_problem = None;
 
         loop {
             let source = self.settings.borrow().source.clone();
             if let PrimarySource::Sentinels { name, addresses } = &source {
-                if known != *addresses || sentinels.is_err() {
-                    known.clone_from(addresses);
+                if client_addresses != *addresses || sentinels.is_err() {
+                    client_addresses.clone_from(addresses);
                     sentinels = addresses
                         .iter()
                         .map(|address| self.sentinel(*address))
@@ -122,7 +122,7 @@ impl Router {
                     // The settings have changed during the query, so its result is outdated.
                     _ if self.settings.borrow().source != source => {}
                     Ok((host, port)) => self.use_sentinel_primary(host, *port),
-                    Err(why) if problem.as_ref() == Some(why) => {}
+                    Err(why) if last_problem.as_ref() == Some(why) => {}
                     Err(why) => {
                         tracing::warn!(%why, "no Sentinel reports the primary");
                         if self.named_by_sentinels.borrow().is_none() {
@@ -132,7 +132,7 @@ impl Router {
                         }
                     }
                 }
-                problem = primary.err();
+                last_problem = primary.err();
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

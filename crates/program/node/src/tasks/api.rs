@@ -138,7 +138,10 @@ impl NodeBackend {
 
     /// Passes an operator's action to the controller, and waits for its commit. A dry run only
     /// checks it.
-    async fn operate(
+    ///
+    /// `mutation` has the caller's conditions, and the id by which the controller recognises a
+    /// retry.
+    async fn submit_action(
         &self,
         caller: &str,
         mutation: Mutation,
@@ -146,15 +149,23 @@ impl NodeBackend {
     ) -> Result<OperatorAnswer, ApiError> {
         // Without a quorum, the caller gets a certain refusal instead of an unknown outcome.
         let state = self.confirm_leadership().await?;
+        let Mutation {
+            request: request_id,
+            expected_revision,
+            preconditions,
+            dry_run,
+        } = mutation;
         let request = OperatorRequest {
             by: caller.to_owned(),
-            request: mutation.request,
-            expected_revision: mutation.expected_revision,
-            preconditions: mutation.preconditions,
+            request: request_id,
+            expected_revision,
+            preconditions,
             action,
         };
 
-        if mutation.dry_run {
+        // A dry run fails with the refusal that the action would get. Otherwise it reports no
+        // change.
+        if dry_run {
             let check = move |controller: &Controller, state: &State| {
                 controller.dry_run(
                     TokioRuntime::boot_now(),
@@ -169,19 +180,20 @@ impl NodeBackend {
             });
         }
 
-        // An isolated leader cannot commit, so limit the caller's wait.
+        // A leader that is cut off from now on cannot commit, so the caller's wait is limited.
         let timeout = 2 * timing(&self.shared.node.raft).lease + Duration::from_secs(1);
-        match tokio::time::timeout(timeout, self.shared.node.controller_task.operator(request))
-            .await
-        {
-            Err(_) => Err(ApiError::new(
+        let submission = self.shared.node.controller_task.operator(request);
+        let Ok(delivery) = tokio::time::timeout(timeout, submission).await else {
+            // The proposal may be in the log, and may still commit.
+            return Err(ApiError::new(
                 ErrorReason::OutcomeUnknown,
                 OperatorRefusal::OutcomeUnknown.to_string(),
-            )),
-            Ok(Err(busy)) => Err(ApiError::new(ErrorReason::Busy, busy.to_string())),
-            Ok(Ok(Ok(answer))) => Ok(answer),
-            Ok(Ok(Err(refusal))) => Err(self.refused(&refusal)),
-        }
+            ));
+        };
+
+        let verdict =
+            delivery.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
+        verdict.map_err(|refusal| self.refusal_error(&refusal))
     }
 
     /// Asks the controller a question that may have to wait for first reports. The question gets
@@ -199,10 +211,10 @@ impl NodeBackend {
             .query(move |controller| query(controller, &raft.state()))
             .await;
         let answer = answer.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
-        answer.map_err(|refusal| self.refused(&refusal))
+        answer.map_err(|refusal| self.refusal_error(&refusal))
     }
 
-    fn refused(&self, refusal: &OperatorRefusal) -> ApiError {
+    fn refusal_error(&self, refusal: &OperatorRefusal) -> ApiError {
         if *refusal == OperatorRefusal::NotLeader {
             return self.not_leader(
                 self.leader()
@@ -346,6 +358,8 @@ impl ApiBackend for NodeBackend {
         (known && (is_fresh || self.voters().are_quorum()), age)
     }
 
+    /// Explains who owns an address, why it does not move, and what a failover would do. Only the
+    /// leader responds, unless the caller asks for this node's local view.
     async fn explain(
         &self,
         ip: FloatingIpName,
@@ -383,12 +397,15 @@ impl ApiBackend for NodeBackend {
             return Ok(explanation);
         }
 
+        // Without a quorum no move is possible, and the reports behind the forecast are stale.
         Ok(convert::without_quorum(
             explanation,
             self.no_quorum().message,
         ))
     }
 
+    /// Begins a move, and does not wait for its end. A dry run or `plan_only` returns its plan
+    /// instead.
     async fn move_ip(
         &self,
         caller: &str,
@@ -398,7 +415,7 @@ impl ApiBackend for NodeBackend {
     ) -> Result<MoveResponse, ApiError> {
         // A dry run fails as the real move would, whereas a plan only names the refusal.
         if mutation.dry_run && !plan_only {
-            self.operate(
+            self.submit_action(
                 caller,
                 mutation.clone(),
                 OperatorAction::Move(request.clone()),
@@ -427,7 +444,7 @@ impl ApiBackend for NodeBackend {
         }
 
         let answer = self
-            .operate(caller, mutation, OperatorAction::Move(request))
+            .submit_action(caller, mutation, OperatorAction::Move(request))
             .await?;
 
         let (operation, revision) = match answer {
@@ -456,7 +473,7 @@ impl ApiBackend for NodeBackend {
         mutation: Mutation,
         action: OperatorAction,
     ) -> Result<Revision, ApiError> {
-        Ok(match self.operate(caller, mutation, action).await? {
+        Ok(match self.submit_action(caller, mutation, action).await? {
             OperatorAnswer::Done { revision }
             | OperatorAnswer::Unchanged { revision }
             | OperatorAnswer::Repeated { revision }
@@ -501,7 +518,7 @@ impl ApiBackend for NodeBackend {
         caller: &str,
         files: v1::InstallCertificateRequest,
     ) -> Result<v1::InstallCertificateResponse, ApiError> {
-        self.take_certificate(caller, files).await
+        self.switch_certificate(caller, files).await
     }
 
     async fn server_certificates(&self) -> Result<v1::ListServerCertificatesResponse, ApiError> {
@@ -528,6 +545,7 @@ impl ApiBackend for NodeBackend {
         self.import(caller, mutation, &chain, key).await
     }
 
+    /// Makes another voter the leader. Only the present leader can do that.
     async fn transfer_leadership(
         &self,
         caller: &str,
@@ -598,6 +616,8 @@ impl ApiBackend for NodeBackend {
         live_scenarios()
     }
 
+    /// Moves a placed room from `from` to the healthy upstream `to`. Returns the upstream that has
+    /// the room afterwards, or `from` in a dry run.
     async fn move_room(
         &self,
         caller: &str,

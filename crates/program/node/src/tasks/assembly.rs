@@ -1,4 +1,7 @@
 //! Starts the tasks of a node, and waits for the first reason to shut down.
+//!
+//! The node exits if a `vital` task ends, or if a `transient` one panics. It continues without an
+//! `optional` one.
 
 use super::address::connections;
 use super::address::guardian_handle::GuardianTimeouts;
@@ -91,6 +94,8 @@ pub(super) async fn run_until_stopped(
 
     // The node votes only from now on, because it has all that a leader needs.
     node.raft.set_ready();
+
+    // `bootstrap` lets this node found the cluster, together with the other voters.
     if loaded.node.bootstrap {
         founding::wait_for_founding(loaded, &node.raft).await?;
     }
@@ -104,6 +109,8 @@ pub(super) async fn run_until_stopped(
         what: "listen on the control socket in the data directory",
         source,
     };
+
+    // Through this socket, `twinsite reload` orders a reload.
     let mut reloads = reload::serve(&data, Arc::clone(shared)).map_err(failed)?;
     tasks.optional(
         "the reload at SIGHUP",
@@ -168,9 +175,9 @@ impl Assembly {
             incarnation: node.incarnation,
         };
 
-        let (incidents, reports) =
+        let (incidents, incident_writer) =
             IncidentSender::new(&loaded.node.data, incarnation, node.raft.state());
-        let writing = reports.run(
+        let writing = incident_writer.run(
             outside.answers(),
             node.controller_task.notices(),
             node.stop.clone(),
@@ -274,6 +281,9 @@ impl Assembly {
     }
 
     /// Starts the tasks for the local Redis server and this host's Redis endpoint.
+    ///
+    /// Returns the issuer of the permits that let the endpoint use a primary; `None` without an
+    /// endpoint.
     fn start_redis(&mut self) -> Option<PermitIssuer> {
         let Self {
             loaded,
@@ -283,9 +293,11 @@ impl Assembly {
         } = self;
         if loaded.me.kind.serves() {
             let control = LocalRedisDriver::new(loaded.node.clone(), shared.redis.clone());
-            tasks
-                .running
-                .spawn(shared.node.redis_task(control, shared.redis.beside.clone()));
+            tasks.running.spawn(
+                shared
+                    .node
+                    .redis_task(control, shared.redis.local_server.clone()),
+            );
         }
 
         // Only a host with an endpoint needs permits.
@@ -296,7 +308,7 @@ impl Assembly {
         let issuer = permits.clone();
         let shared = Arc::clone(shared);
 
-        // Without this link the endpoint stops automatically.
+        // The link is optional, because the endpoint's permits expire unless a node renews them.
         tasks.optional("the link to the Redis endpoint", async move {
             if let Err(error) = serve_endpoint(
                 &data,
@@ -433,7 +445,7 @@ impl Assembly {
     fn keep_guardian(&mut self) -> CancellationToken {
         let node = &self.shared.node;
         let unguarded = CancellationToken::new();
-        let Some(guard) = self.shared.guard.clone() else {
+        let Some(guardian) = self.shared.guard.clone() else {
             return unguarded;
         };
 
@@ -445,17 +457,18 @@ impl Assembly {
         };
         let context = Arc::clone(node);
         let ending = self.ending.clone();
-        let missing = move |is_missing| {
+        let set_unfit = move |is_missing| {
+            // A guardian that returns during the shutdown must not end the node's drain.
             if !ending.is_cancelled() {
                 context.set_draining(is_missing);
             }
         };
 
-        let keeping = guard.maintain(
+        let keeping = guardian.maintain(
             self.loaded.node.data.clone(),
             node.incarnation,
             timeouts,
-            missing,
+            set_unfit,
             unguarded.clone(),
         );
         self.tasks.running.spawn_on(
@@ -476,10 +489,13 @@ impl Assembly {
             Ok(None) => ShutdownCause::Signal,
             Err(_) => ShutdownCause::Failure,
         };
+
+        // In a reload, the service goes on with the successor as its main process.
         if cause != ShutdownCause::Reload {
             service_manager::stopping();
         }
 
+        // The reconciler releases the addresses as it ends. `shut_down` chooses the moment.
         let release = async {
             self.releasing.cancel();
             if !reconciler.is_finished() {
@@ -505,7 +521,9 @@ impl Assembly {
         }
 
         self.shared.node.stop.cancel();
-        // The media of a routed address keeps arriving while the successor starts.
+
+        // A reload keeps the forwarding rules and the local program's role for the successor. The
+        // media of a routed address keeps arriving meanwhile.
         if cause != ShutdownCause::Reload {
             self.media.end().await;
             if let Some(program) = &self.loaded.node.program {

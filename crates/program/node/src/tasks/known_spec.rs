@@ -18,14 +18,15 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Follows the agreed specification. Never returns.
 pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWatch) {
     let config = Arc::new(config);
-    let mut stored = None;
+    let mut stored_revision = None;
 
     loop {
         tokio::time::sleep(INTERVAL).await;
         let state = raft.state();
 
         // Until it knows of a quorum, a starting node may have an older state than the files.
-        if stored == Some(state.spec_changed()) || !quorum.is_known::<TokioRuntime>(&timing(&raft))
+        if stored_revision == Some(state.spec_changed())
+            || !quorum.is_known::<TokioRuntime>(&timing(&raft))
         {
             continue;
         }
@@ -35,10 +36,12 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
 
         let config = Arc::clone(&config);
         let me = raft.node();
-        let is_first = stored.is_none();
+        let is_first = stored_revision.is_none();
         let store = tokio::task::spawn_blocking(move || {
             EndpointSettings::store(EndpointSettings::of(&spec).as_ref(), &config.data)?;
             KnownSpec::store(&config, me, &spec)?;
+
+            // Whoever has edited `cluster.toml` may expect an effect, and is warned once.
             if is_first && let Some(warning) = KnownSpec::ignored_file(&config) {
                 tracing::warn!("{warning}");
             }
@@ -49,8 +52,8 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
             tracing::warn!(%error, "the agreed specification could not be stored");
             tokio::time::sleep(RETRY_PAUSE).await;
         } else {
-            stored = Some(state.spec_changed());
-            record_success();
+            stored_revision = Some(state.spec_changed());
+            record_success(); // a completed pass, for the node's table of tasks
         }
     }
 }

@@ -111,10 +111,13 @@ async fn run_node(
     })?;
     let provider_clients = ProviderClients::new(&loaded.node.provider)?;
     let listeners = NodeListeners::bind(&loaded).await?;
+
+    // After `recover` or `restore`, the first leader must record the new generation.
     let recovery =
         read_recovery_note(&data)?.or_else(|| restore_note(loaded.node.first_generation));
 
-    // Without a database, the tokens of the instances' files may be those of an earlier cluster.
+    // Without a database, the meeting instances' files may have the tokens of an earlier cluster,
+    // which could outrank this cluster's.
     if !data.join(RedbDisk::FILE).exists() {
         let files = loaded
             .node
@@ -136,12 +139,15 @@ async fn run_node(
     );
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
 
-    // Prepare all that a leader needs before the first vote. An elected but unresponsive leader
-    // would prevent the election of another.
+    // The guardian kills this process if it hangs with an address. Like all that a leader needs, it
+    // must be there before the first vote: an elected but unresponsive leader would prevent the
+    // election of another.
     let guard = tokio::select! {
         guard = urgent::find_guardian(&loaded, incarnation, GUARDIAN_TIMEOUT) => guard?,
         () = ended.cancelled() => return Ok(None),
     };
+
+    // Addresses that an earlier incarnation has left on this host stop responding.
     floating_ip_deps::prepare_host(&loaded)?;
 
     let credentials = LiveCredentials::new(&loaded, credentials);
@@ -156,7 +162,11 @@ async fn run_node(
 
     let statuses = ProviderStatusMap::new(provider_clients.budgets.clone());
     let node = NodeContext::start(incarnation, raft.clone(), peers.clone(), statuses);
+
+    // The quorum watch learns for how long this host has been inactive.
     super::last_activity::load(&data, &node.quorum);
+
+    // Peer calls and the consensus switch to new certificate files when those appear.
     renewal::start(
         &credentials,
         &peers,
@@ -214,7 +224,7 @@ async fn run_node(
         node,
     });
 
-    let order = Box::pin(run_until_stopped(
+    let reload_order = Box::pin(run_until_stopped(
         config_file,
         loaded,
         recovery,
@@ -223,8 +233,8 @@ async fn run_node(
         &ended,
     ))
     .await?;
-    Ok(order.map(|order| {
-        Predecessor::succeed(&shared, data, order, relay_runtime, ended).boxed_local()
+    Ok(reload_order.map(|reload_order| {
+        Predecessor::succeed(&shared, data, reload_order, relay_runtime, ended).boxed_local()
     }))
 }
 

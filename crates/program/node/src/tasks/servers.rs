@@ -215,17 +215,17 @@ fn start_api_server(
         report_serving_status(Arc::clone(&backend), health),
     );
 
-    let known = callers.clone();
-    let caller = Arc::new(move |certificates: &[_]| known.caller(certificates));
+    let authoriser = callers.clone();
+    let identify_caller = Arc::new(move |certificates: &[_]| authoriser.caller(certificates));
     let routes = twinsite_api::routes(
         backend,
         hub,
-        caller,
+        identify_caller,
         with_reflection(Routes::new(health_service))?,
     );
 
-    // The routes limit the calls of each certificate. A queue in front of them would hold unchecked
-    // requests.
+    // Unlike the peer server, this one has no concurrency limit, whose queue would hold unchecked
+    // requests. The routes limit the calls of each certificate instead.
     let api = server()
         .max_concurrent_streams(API_STREAMS_MAX)
         .accept_http1(true)

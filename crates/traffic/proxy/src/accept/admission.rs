@@ -79,27 +79,33 @@ impl Admission {
     /// Acquires a permit for a new connection. At the limit, it is provisional, for a node or for a
     /// client with few connections.
     ///
-    /// For any other, the permit is only for an overload response, provided that the last argument
-    /// allows one. `None` means that the connection must be closed without a response.
+    /// For any other, the permit is only for an overload response, if `allows_overload_response` is
+    /// set. `None` means that the connection must be closed without a response.
+    ///
+    /// A provisional permit serves no request until [`Self::confirm`] has made room for it.
     pub(crate) fn acquire(
         self: &Arc<Self>,
-        core: &Arc<AtomicU32>,
+        core_connections: &Arc<AtomicU32>,
         stream: &impl AsRawFd,
         peer: IpAddr,
         limits: &ProxySpec,
         allows_overload_response: bool,
     ) -> Option<ConnectionPermit> {
-        let allowed = limits.connections_max;
+        let configured_max = limits.connections_max;
         self.max.store(
-            allowed.min(self.descriptors.connections_max()),
+            configured_max.min(self.descriptors.connections_max()),
             Ordering::Relaxed,
         );
 
         // HTTP/2 requests need descriptors too, so they lower the limit for connections.
-        let max = allowed.min(self.descriptors.connections_beside(self.streams.open()));
+        let max = configured_max.min(self.descriptors.connections_beside(self.streams.open()));
+
+        // Clients must not use up the descriptors that are reserved for the rest of the node.
         let leaves_reserve = self.descriptors.leaves_reserve(stream);
         let peer = peer.to_canonical();
-        let by_specification = leaves_reserve && max == allowed;
+
+        // The cause of a refusal decides the advice: raise `connections_max`, or add descriptors.
+        let by_specification = leaves_reserve && max == configured_max;
 
         let mut taken = None;
         if leaves_reserve {
@@ -112,7 +118,7 @@ impl Admission {
 
         let is_for_rejection = taken.is_none();
         if is_for_rejection {
-            self.record_refusal(allowed, by_specification);
+            self.record_refusal(configured_max, by_specification);
             if allows_overload_response {
                 let responses_max = self.descriptors.overload_responses_max();
                 taken = self.overload_responses.take(responses_max, || None);
@@ -120,9 +126,9 @@ impl Admission {
         }
 
         let share = taken?;
-        core.fetch_add(1, Ordering::AcqRel);
+        core_connections.fetch_add(1, Ordering::AcqRel);
         Some(ConnectionPermit {
-            core: Arc::clone(core),
+            core: Arc::clone(core_connections),
             share,
             is_for_rejection,
         })

@@ -152,6 +152,7 @@ async fn serve_admitted(
 
     let admission = Arc::clone(&core.admission);
     if matches!(protocol, Protocol::Http2) {
+        // With HTTP/2, incoming bytes need not begin a request, so they start no head timeout.
         timeouts.set_framed();
         // Boxed, so that the far more numerous connections of HTTP/1.1 do not reserve its memory.
         Box::pin(drive(
@@ -168,6 +169,8 @@ async fn serve_admitted(
         let service = service_fn(|request: Request<Incoming>| {
             answer(&core, &context, request.map(ClientBody::Http1))
         });
+
+        // The buffer bounds the request head. hyper accepts no size below 8 KiB.
         let buffer_bytes = (limits.head_bytes_max as usize).max(8 * 1024);
         let io = Http1ClientIo::new(stream, Arc::clone(&timeouts), buffer_bytes);
         let connection = http1::Builder::new()
@@ -227,6 +230,8 @@ async fn drive<C: Future>(
 ) -> Option<C::Output> {
     tokio::pin!(connection);
     loop {
+        // Traffic wakes this task often. `poll_on_wake` polls the rare events only when one of them
+        // has caused the wake-up.
         let event = {
             let event = pin!(async {
                 tokio::select! {
@@ -252,8 +257,9 @@ async fn drive<C: Future>(
                 }
             }
             Event::Phase(Phase::Kept) => {
-                // A later response asks for the close itself. hyper's shutdown would spoil an
-                // upgrade.
+                // The connection outlives its address or its node, and must get no further request.
+                // An HTTP/1.1 request that still awaits its response is left alone: that response
+                // asks for the close itself, and hyper's shutdown would spoil an upgrade.
                 if policy == ShutdownPolicy::WhenDraining
                     || timeouts.is_idle()
                     || timeouts.is_responding()

@@ -170,6 +170,8 @@ async fn accept_tls(
         scope: OutcomeScope::Handshakes,
         client: client.ip().to_canonical(),
     };
+
+    // The caller's timeout drops this future, so only a guard can count a stalled handshake.
     let mut stall = StallGuard {
         outcomes,
         key,
@@ -177,7 +179,8 @@ async fn accept_tls(
     };
     let accepted = acceptor.accept(io).await;
 
-    // A protocol error or an alert is a scanner's usual result.
+    // A client that has replied has not stalled. That includes a protocol error or an alert, which
+    // is a scanner's usual result.
     let has_replied = match &accepted {
         Ok(_) => true,
         Err(error) => error.kind() == io::ErrorKind::InvalidData,
@@ -210,7 +213,7 @@ async fn accept_tls(
 struct StallGuard<'a> {
     outcomes: &'a OutcomeCounters,
     key: OutcomeKey,
-    /// `None` once the client has replied.
+    /// `None` disarms the guard, once the client has replied.
     connection: Option<Arc<ClientTimeouts>>,
 }
 

@@ -33,11 +33,12 @@ pub(crate) struct Http1ClientIo {
     unwritten: Bytes,
     linger: Option<Pin<Box<Sleep>>>,
     /// The most bytes of the current request that were in hyper's buffer at once.
-    received: usize,
+    request_peak: usize,
     /// The same for all requests. An idle connection keeps that buffer.
-    buffer_used: usize,
+    connection_peak: usize,
     buffer_bytes: usize,
-    input: Charge,
+    /// The input buffers' part of the client's memory.
+    input_charge: Charge,
 }
 
 impl Http1ClientIo {
@@ -48,10 +49,10 @@ impl Http1ClientIo {
     ) -> Self {
         Self {
             stream,
-            received: 0,
-            buffer_used: 0,
+            request_peak: 0,
+            connection_peak: 0,
             buffer_bytes,
-            input: shared.memory.charge(0),
+            input_charge: shared.memory.charge(0),
             shared,
             encoder: TargetEncoder::default(),
             unread: Bytes::new(),
@@ -84,6 +85,8 @@ impl Http1ClientIo {
 }
 
 impl AsyncRead for Http1ClientIo {
+    /// Reads for hyper, percent-encodes request targets, and counts the buffers towards the
+    /// client's memory limit.
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -91,9 +94,11 @@ impl AsyncRead for Http1ClientIo {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buf.filled().len();
+
+        // Between requests, the copies of the input are gone, and only hyper's buffer counts.
         if this.shared.is_idle() {
-            this.received = 0;
-            this.input.set(this.buffer_used);
+            this.request_peak = 0;
+            this.input_charge.set(this.connection_peak);
         }
 
         let is_body = this.encoder.is_within_body();
@@ -112,6 +117,8 @@ impl AsyncRead for Http1ClientIo {
                 }))?,
             }
 
+            // The encoded bytes may not fit into `buf`, so they replace the read by way of
+            // `unread`.
             if let Some(encoded) = this.encoder.encode(&buf.filled()[before..]) {
                 this.unread = encoded.into();
                 buf.set_filled(before);
@@ -125,13 +132,13 @@ impl AsyncRead for Http1ClientIo {
         // A head collects in the buffer, and a body passes through it.
         let count = buf.filled().len() - before;
         let buffered = if is_body {
-            this.received.max(count)
+            this.request_peak.max(count)
         } else {
-            this.received + count
+            this.request_peak + count
         };
-        this.received = buffered.min(this.buffer_bytes);
-        this.buffer_used = this.buffer_used.max(this.received);
-        this.input.raise(INPUT_COPIES * this.received);
+        this.request_peak = buffered.min(this.buffer_bytes);
+        this.connection_peak = this.connection_peak.max(this.request_peak);
+        this.input_charge.raise(INPUT_COPIES * this.request_peak);
         Poll::Ready(Ok(()))
     }
 }

@@ -61,7 +61,7 @@ impl LastClients {
     }
 
     /// Records a connection whose handshake has completed.
-    pub(crate) fn note(&self, ip: &FloatingIpName, port: u16, client: IpAddr) {
+    pub(crate) fn record_connection(&self, ip: &FloatingIpName, port: u16, client: IpAddr) {
         let mut clients = self.clients();
         let client = client.to_canonical();
         if clients.networks.cluster.contains(&client) {
@@ -118,10 +118,10 @@ mod tests {
             segments: vec!["192.0.2.0/24".parse().unwrap()],
             inner: Vec::new(),
         });
-        clients.note(&ip, 443, "::ffff:10.1.0.1".parse().unwrap());
-        clients.note(&ip, 80, "192.0.2.7".parse().unwrap());
-        clients.note(&ip, 8080, "198.51.100.7".parse().unwrap());
-        clients.note(&ip, 8080, "192.0.2.7".parse().unwrap());
+        clients.record_connection(&ip, 443, "::ffff:10.1.0.1".parse().unwrap());
+        clients.record_connection(&ip, 80, "192.0.2.7".parse().unwrap());
+        clients.record_connection(&ip, 8080, "198.51.100.7".parse().unwrap());
+        clients.record_connection(&ip, 8080, "192.0.2.7".parse().unwrap());
 
         let ages = clients.ages(&ip);
         assert_eq!(ages.any.into_keys().collect::<Vec<_>>(), [80, 8080]);

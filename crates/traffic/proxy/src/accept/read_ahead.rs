@@ -39,23 +39,26 @@ pub(crate) fn read_and<R: AsyncRead + Unpin, T>(
     })
 }
 
-/// Reads once and appends to `read`. Returns the number of bytes, which is zero at end of stream.
-/// `expected` is the remaining length, if known. `limit` is that of a client that is slowed down.
+/// Reads once and appends to `received`. Returns the number of bytes, which is zero at end of
+/// stream. `expected` is the remaining length, if known. `limit` is that of a client that is slowed
+/// down.
 pub(crate) fn read_some<R: AsyncRead + Unpin>(
     cx: &mut Context<'_>,
     reader: &mut R,
-    read: &mut Bytes,
+    received: &mut Bytes,
     expected: Option<u64>,
     limit: Option<usize>,
 ) -> Poll<io::Result<usize>> {
+    // A client that is slowed down holds much memory already, so it gets an exact copy.
     if limit.is_some() {
         return read_and(cx, reader, limit, |_, more| {
-            *read = [read, more].concat().into();
+            *received = [received, more].concat().into();
             Poll::Ready(Ok(more.len()))
         });
     }
 
-    if read.is_empty()
+    // A large body of known length is read directly into the buffer that is passed on.
+    if received.is_empty()
         && let Some(expected) = expected
         && expected >= DIRECT_READ_BYTES_MIN
     {
@@ -64,12 +67,12 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
         } else {
             READ_BYTES.min(expected as usize)
         };
-        let mut own = BytesMut::with_capacity(capacity);
-        let count = ready!(poll_read_buf(Pin::new(reader), cx, &mut own))?;
-        *read = if is_short(count, capacity) {
-            Bytes::copy_from_slice(&own)
+        let mut final_buffer = BytesMut::with_capacity(capacity);
+        let count = ready!(poll_read_buf(Pin::new(reader), cx, &mut final_buffer))?;
+        *received = if is_short(count, capacity) {
+            Bytes::copy_from_slice(&final_buffer)
         } else {
-            own.freeze()
+            final_buffer.freeze()
         };
         return Poll::Ready(Ok(count));
     }
@@ -78,8 +81,8 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
         spare.clear();
         spare.reserve(READ_BYTES);
         let count = ready!(poll_read_buf(Pin::new(reader), cx, spare))?;
-        *read = if !read.is_empty() {
-            [read, &spare[..]].concat().into()
+        *received = if !received.is_empty() {
+            [received, &spare[..]].concat().into()
         } else if is_short(count, READ_BYTES) {
             Bytes::copy_from_slice(spare)
         } else {

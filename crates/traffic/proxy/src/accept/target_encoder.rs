@@ -41,6 +41,8 @@ impl TargetEncoder {
     /// Consumes the next bytes from the client. Returns their replacement, if they need one.
     pub(crate) fn encode(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut encoded = Vec::new();
+
+        // The input before this offset is in `encoded`. It stays zero if no byte needs encoding.
         let mut copied = 0;
 
         let mut at = 0;
@@ -56,6 +58,8 @@ impl TargetEncoder {
                     };
 
                     at += offset + 1;
+
+                    // This call also advances `position` at a space or at the path's `?`.
                     if self.needs_encoding(rest[offset]) {
                         encoded.extend_from_slice(&bytes[copied..at - 1]);
                         encoded.extend_from_slice(

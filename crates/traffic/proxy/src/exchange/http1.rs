@@ -58,8 +58,8 @@ pub(crate) struct Http1Connection {
     pub(crate) read_limit: Option<usize>,
     /// Timer for the response head. It is reused across requests, so that it is rarely reset.
     head_timer: LazyTimer,
-    /// The response timeout.
-    limit: Duration,
+    /// The current request's `HeadLimits::timeout`, kept for [`Self::finish_sending`].
+    response_timeout: Duration,
 }
 
 /// The time limits for a response head. They count only while the request waits for the upstream.
@@ -100,7 +100,7 @@ impl Http1Connection {
             idle_max: IDLE_MAX,
             read_limit: None,
             head_timer: LazyTimer::default(),
-            limit: Duration::ZERO,
+            response_timeout: Duration::ZERO,
         })
     }
 
@@ -114,11 +114,13 @@ impl Http1Connection {
             .is_pending()
     }
 
-    /// Sends a request and waits for the response head.
+    /// Sends a request and waits for the head of its final response. [`Self::poll_frame`] then
+    /// reads the body.
     ///
-    /// An upload may exceed the limits as long as it makes progress. `on_interim` receives the
-    /// interim responses. `on_overdue` is called at most once.
-    pub(crate) fn ask<'a, F: Fn(&Context<'_>, Response<()>), G: Fn()>(
+    /// An upload may exceed the time limits as long as it makes progress. `on_interim` receives the
+    /// interim (1xx) responses. `on_overdue` is called once `overdue_after` has passed, unless the
+    /// timeout is no longer than that.
+    pub(crate) fn send_request<'a, F: Fn(&Context<'_>, Response<()>), G: Fn()>(
         &'a mut self,
         request: &RequestHead<'_>,
         body: Option<RequestBody>,
@@ -132,79 +134,98 @@ impl Http1Connection {
         on_overdue: G,
     ) -> impl Future<Output = Result<Response<()>, UpstreamError>> + use<'a, F, G> {
         self.sending.begin(request, body);
-        self.limit = timeout;
+        self.response_timeout = timeout;
 
-        let mut limit = overdue_after.min(timeout);
-        let asked_for_head = *request.method == http::Method::HEAD;
+        let is_head_method = *request.method == http::Method::HEAD;
+        let mut must_report_overdue = overdue_after < timeout;
+        let mut interim_count = 0;
 
-        let mut interim = 0;
         poll_fn(move |cx| {
             loop {
-                if let Some((length, head)) = self.read_head(asked_for_head, head_bytes_max)? {
+                if let Some((length, head)) =
+                    self.parse_response_head(is_head_method, head_bytes_max)?
+                {
                     drop(self.read.split_to(length));
+
+                    // No further response follows a switch of protocols.
                     let status = head.response.status();
-                    if status.is_informational() && status != http::StatusCode::SWITCHING_PROTOCOLS
-                    {
-                        interim += 1;
-                        if interim > INTERIM_MAX {
-                            return Poll::Ready(Err(ProtocolViolation::TooManyInterim.into()));
-                        }
-                        // The proxy answers `Expect` itself.
-                        if status != http::StatusCode::CONTINUE {
-                            let mut response = head.response;
-                            response.headers_mut().remove(http::header::CONTENT_LENGTH);
-                            on_interim(cx, response);
-                        }
-                        continue;
+                    let is_interim = status.is_informational()
+                        && status != http::StatusCode::SWITCHING_PROTOCOLS;
+                    if !is_interim {
+                        return Poll::Ready(Ok(self.begin_response_body(head)));
                     }
 
-                    self.framing = head.framing;
-                    self.keeps_alive = head.keeps_alive;
-                    self.idle_max = self.idle_max.min(head.idle_max.unwrap_or(Duration::MAX));
-                    return Poll::Ready(Ok(head.response));
+                    interim_count += 1;
+                    if interim_count > INTERIM_MAX {
+                        return Poll::Ready(Err(ProtocolViolation::TooManyInterim.into()));
+                    }
+                    if let Some(response) = interim_for_client(head.response) {
+                        on_interim(cx, response);
+                    }
+                    continue;
                 }
 
-                // An upstream that does not read the whole request may still have responded.
+                // Reading goes on while sending is pending, because an upstream may respond before
+                // it has read the whole request.
                 match self.sending.poll(cx, &mut self.stream) {
                     Poll::Ready(Err(sending::SendError::Body(error))) => {
                         return Poll::Ready(Err(UpstreamError::Body((&error).into())));
                     }
                     Poll::Ready(Err(sending::SendError::Unsent)) => {
-                        return Poll::Ready(Err(UpstreamError::Unsent(self.sending.take_back())));
+                        let body_for_retry = self.sending.take_back();
+                        return Poll::Ready(Err(UpstreamError::Unsent(body_for_retry)));
                     }
                     Poll::Ready(Ok(())) | Poll::Pending => {}
                 }
 
-                if self.poll_more(cx)?.is_ready() {
+                if self.poll_receive(cx)?.is_ready() {
                     continue;
                 }
 
-                // The timer first runs until the request is overdue, and then until it fails.
-                let deadline = self.sending.upstreams_turn_since(begun) + limit;
+                // The timer first runs until the request is overdue, and then until it fails. Each
+                // part of an upload restarts the wait.
+                let wait_max = if must_report_overdue {
+                    overdue_after
+                } else {
+                    timeout
+                };
+                let deadline = self.sending.awaits_upstream_since(begun) + wait_max;
                 ready!(self.head_timer.poll_until(cx, deadline));
-                if limit == timeout {
-                    return Poll::Ready(Err(UpstreamError::Late(limit)));
+                if !must_report_overdue {
+                    return Poll::Ready(Err(UpstreamError::Late(timeout)));
                 }
+
                 on_overdue();
-                limit = timeout;
+                must_report_overdue = false;
             }
         })
     }
 
-    fn read_head(
+    /// Stores how the body of a final response ends, and whether the connection can be reused.
+    #[inline]
+    fn begin_response_body(&mut self, head: head::Head) -> Response<()> {
+        self.framing = head.framing;
+        self.keeps_alive = head.keeps_alive;
+        self.idle_max = self.idle_max.min(head.idle_max.unwrap_or(Duration::MAX));
+        head.response
+    }
+
+    /// Returns the length and the content of the buffered response head; `None` if it is
+    /// incomplete.
+    fn parse_response_head(
         &self,
-        asked_for_head: bool,
+        is_head_method: bool,
         bytes_max: u32,
     ) -> Result<Option<(usize, head::Head)>, ProtocolViolation> {
         if self.read.is_empty() {
             Ok(None)
         } else {
-            head::read(&self.read, asked_for_head, bytes_max as usize)
+            head::read(&self.read, is_head_method, bytes_max as usize)
         }
     }
 
     /// Reads more bytes. End of stream is an error.
-    fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let expected = self.framing.left();
         let count = ready!(read_some(
             cx,
@@ -238,7 +259,7 @@ impl Http1Connection {
 
             // The upstream has already responded, so a send error no longer matters.
             let _sent = self.sending.poll(cx, &mut self.stream);
-            match ready!(self.poll_more(cx)) {
+            match ready!(self.poll_receive(cx)) {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                     self.framing.cut_off().map_err(malformed)?;
@@ -283,7 +304,7 @@ impl Http1Connection {
             if self.sending.poll(cx, &mut self.stream).is_ready() {
                 return Poll::Ready(());
             }
-            let deadline = self.sending.upstreams_turn_since(begun) + self.limit;
+            let deadline = self.sending.awaits_upstream_since(begun) + self.response_timeout;
             self.head_timer.poll_until(cx, deadline)
         })
         .await;
@@ -301,6 +322,18 @@ impl Http1Connection {
         self.finish_sending().await;
         self.sending.is_done().then_some((self.stream, self.read))
     }
+}
+
+/// Returns an interim response as the client gets it; `None` if it is not forwarded.
+fn interim_for_client(mut response: Response<()>) -> Option<Response<()>> {
+    // The proxy answers `Expect` itself, so the client needs no second `100 Continue`.
+    if response.status() == http::StatusCode::CONTINUE {
+        return None;
+    }
+
+    // An interim response must state no length (RFC 9110 section 8.6).
+    response.headers_mut().remove(http::header::CONTENT_LENGTH);
+    Some(response)
 }
 
 #[cfg(test)]
@@ -347,7 +380,7 @@ mod tests {
             timeout: limit,
         };
         connection
-            .ask(&request, None, limits, 1024, |_, _| (), || ())
+            .send_request(&request, None, limits, 1024, |_, _| (), || ())
             .await
     }
 

@@ -214,7 +214,7 @@ impl Pool {
             .connector
             .connect_for(client, target, purpose, timeout)
             .await?;
-        super::streams::watch_upstream(&stream, version);
+        super::streams::enable_keep_alive(&stream, version);
 
         let sender = match version {
             HttpVersion::Http1 => Sender::Http1(Http1Connection::new(stream)),
@@ -227,8 +227,12 @@ impl Pool {
                     .max_send_buf_size(SEND_BUFFER_BYTES);
 
                 let handshake = builder.handshake(TokioIo::new(stream)).await;
+
+                // The connector caches each target's protocol, and a failure puts that in doubt.
                 let (sender, connection) =
                     handshake.inspect_err(|_| self.connector.invalidate(target))?;
+
+                // This task does the connection's I/O. Its errors reach the requests themselves.
                 tokio::task::spawn_local(async move { drop(connection.await) });
 
                 let pooled = Http2Connection {
@@ -255,7 +259,7 @@ impl Pool {
     }
 
     /// Invalidates the cached protocol of a target after a failed request.
-    pub(crate) fn failed(&self, target: &ConnectTarget) {
+    pub(crate) fn forget_protocol(&self, target: &ConnectTarget) {
         if !target.protocol.is_default() {
             self.connector.invalidate(target);
         }

@@ -16,6 +16,8 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 impl Exchange {
+    /// Sends the request over HTTP/1.1. The response's body keeps the connection, and returns it to
+    /// the pool at its end.
     pub(super) async fn send_http1(
         &mut self,
         mut connection: Box<Http1Connection>,
@@ -23,6 +25,7 @@ impl Exchange {
         upstream: &Upstream,
         asked_at: Instant,
     ) -> Result<UpstreamResponse, UpstreamError> {
+        // A pooled connection still has the limits of its previous request.
         connection.idle_max = upstream.idle_max;
         connection.read_limit = self.guards.timeouts.memory.read_limit();
         let body = self.request.body.take();
@@ -52,9 +55,10 @@ impl Exchange {
             timeout: route.response_timeout,
         };
 
+        // An overdue request continues. It is counted now, because its response may never come.
         let on_overdue = move || this.record_overdue(route, upstream);
         let response = connection
-            .ask(
+            .send_request(
                 &head,
                 body,
                 limits,
@@ -64,18 +68,20 @@ impl Exchange {
             )
             .await?;
 
-        let max = self.table.limits.idle_per_upstream_max;
-        let returning = self
+        let pooled_max = self.table.limits.idle_per_upstream_max;
+        let pool_return = self
             .finish
             .core
             .pool
-            .returning(Arc::clone(&upstream.target), max);
+            .returning(Arc::clone(&upstream.target), pooled_max);
         Ok(UpstreamResponse {
             response,
-            from: UpstreamBody::Http1(Some((connection, returning))),
+            from: UpstreamBody::Http1(Some((connection, pool_return))),
         })
     }
 
+    /// Sends the request on a shared HTTP/2 connection. The kind of error tells the caller whose
+    /// fault it is, and whether a retry is safe.
     pub(super) async fn send_http2(
         &mut self,
         shared: Http2Sender,
@@ -86,7 +92,7 @@ impl Exchange {
         let mut request = self.for_http2();
         let is_grpc = is_grpc(request.headers());
         if is_grpc {
-            request.body_mut().make_stream();
+            request.body_mut().mark_grpc_stream();
         }
 
         let upload = request.body().upload();
@@ -94,7 +100,9 @@ impl Exchange {
         // Completes when the request has waited too long for the response head.
         let unanswered = async {
             let begun = Instant::now();
+
             // A gRPC server sends its head with the first message, and a call has its own deadline.
+            // So it waits until its upstream is lost, unless the operator has changed the timeout.
             if is_grpc && route.response_timeout == DEFAULT_TIMEOUT {
                 if let Some(rule) = &route.failure_rule
                     && rule.latency.is_some()
@@ -147,6 +155,7 @@ impl Exchange {
             return Err(UpstreamError::Body(problem));
         }
 
+        // A protocol error that h2 has found itself means that the response was malformed.
         let error = error.into_error();
         let cause = error
             .source()

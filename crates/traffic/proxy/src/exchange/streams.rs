@@ -71,7 +71,7 @@ pub(crate) fn watch_closely(stream: &Stream, is_close: bool) -> Option<(SocketAd
 
 /// Makes the kernel end a connection to a host that has vanished. gRPC servers would close it after
 /// a few pings.
-pub(crate) fn watch_upstream(stream: &Stream, version: HttpVersion) {
+pub(crate) fn enable_keep_alive(stream: &Stream, version: HttpVersion) {
     let Some(socket) = tcp_socket(stream) else {
         return;
     };

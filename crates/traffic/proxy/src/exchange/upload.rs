@@ -31,7 +31,7 @@ pub(crate) struct Upload(Rc<Progress>);
 
 #[derive(Debug)]
 struct Progress {
-    turn: Cell<UploadState>,
+    state: Cell<UploadState>,
     bytes: Cell<u64>,
     fault: OnceCell<RequestError>,
 }
@@ -48,8 +48,8 @@ impl Upload {
 
     /// Returns the time since which the request has been waiting for the upstream. While it waits
     /// for the client, returns the current time.
-    pub(crate) fn upstreams_turn_since(&self, begun: Instant) -> Instant {
-        match self.0.turn.get() {
+    pub(crate) fn awaits_upstream_since(&self, begun: Instant) -> Instant {
+        match self.0.state.get() {
             // The upstream's wait cannot start before now. A failed body ends the request anyway.
             UploadState::AwaitingClient | UploadState::Fault => Instant::now(),
             UploadState::AwaitingUpstream(since) => since.max(begun),
@@ -60,7 +60,7 @@ impl Upload {
     /// long as it makes progress.
     pub(crate) async fn response_timeout(&self, begun: Instant, limit: Duration) {
         loop {
-            let since = self.upstreams_turn_since(begun);
+            let since = self.awaits_upstream_since(begun);
             if since + limit <= Instant::now() {
                 return;
             }
@@ -97,23 +97,24 @@ impl MinimumRate {
 #[derive(Debug)]
 pub(crate) struct RequestBody {
     /// `None` after the end of the body.
-    inner: Option<ClientBody>,
+    client_body: Option<ClientBody>,
     /// Data that was read but not sent.
-    returned: Bytes,
+    unsent: Bytes,
+    /// Number of bytes that the size limit `max` still allows.
     left: u64,
     max: u64,
     idle_timeout: IdleTimeout,
-    /// `None` for a stream, which has no minimum rate.
+    /// `None` for a gRPC stream, which has no minimum rate.
     rate: Option<MinimumRate>,
     upload: Upload,
 }
 
 impl RequestBody {
     /// A `max` of zero means no limit.
-    pub(crate) fn new(inner: ClientBody, max: u64, idle_timeout: Duration) -> Self {
+    pub(crate) fn new(client_body: ClientBody, max: u64, idle_timeout: Duration) -> Self {
         let left = if max == 0 { u64::MAX } else { max };
         Self {
-            inner: Some(inner),
+            client_body: Some(client_body),
             left,
             max,
             idle_timeout: IdleTimeout::new(idle_timeout),
@@ -124,14 +125,14 @@ impl RequestBody {
     /// Creates an empty body.
     pub(crate) fn none() -> Self {
         let progress = Progress {
-            turn: Cell::new(UploadState::AwaitingUpstream(Instant::now())),
+            state: Cell::new(UploadState::AwaitingUpstream(Instant::now())),
             bytes: Cell::new(0),
             fault: OnceCell::new(),
         };
         let idle_timeout = IdleTimeout::new(Duration::ZERO);
         Self {
-            inner: None,
-            returned: Bytes::new(),
+            client_body: None,
+            unsent: Bytes::new(),
             left: 0,
             max: 0,
             idle_timeout,
@@ -141,26 +142,57 @@ impl RequestBody {
     }
 
     /// Lifts the minimum rate, and the default of the idle timeout.
-    pub(crate) const fn make_stream(&mut self) {
+    pub(crate) const fn mark_grpc_stream(&mut self) {
         self.rate = None;
     }
 
     /// Puts the last data back, so that a retry can send it.
     pub(crate) fn put_back(&mut self, data: Bytes) {
-        self.returned = data;
+        self.unsent = data;
     }
 
     pub(crate) fn upload(&self) -> Upload {
         self.upload.clone()
     }
 
-    fn turn(&self, turn: UploadState) {
-        self.upload.0.turn.set(turn);
+    /// Records which side the request waits for. The response timeout runs only for the upstream.
+    fn set_state(&self, state: UploadState) {
+        self.upload.0.state.set(state);
+    }
+
+    /// Whether the client may pause for any time. A gRPC stream times out only if the operator has
+    /// changed the default of the idle timeout.
+    fn may_be_quiet(&self) -> bool {
+        let is_grpc_stream = self.rate.is_none();
+        is_grpc_stream && self.idle_timeout.limit() == DEFAULT_TIMEOUT
+    }
+
+    /// Counts a part of `size` bytes that arrived after a wait. Fails if the body is now too slow
+    /// or too large.
+    #[inline]
+    fn count_within_limits(&mut self, size: u64, waited: Duration) -> Result<(), BodyError> {
+        self.upload.0.bytes.set(self.upload.bytes() + size);
+
+        // Without a minimum rate, a trickle of bytes could hold an upstream's connection for ever.
+        // A long idle timeout lowers that rate, but a short one does not raise it.
+        let period = self.idle_timeout.limit().max(DEFAULT_TIMEOUT);
+        if !self.is_end_stream()
+            && let Some(rate) = &mut self.rate
+            && !rate.is_met(size, waited, period)
+        {
+            return Err(BodyError::Slow);
+        }
+
+        let Some(left) = self.left.checked_sub(size) else {
+            return Err(BodyError::TooLarge(self.max));
+        };
+        self.left = left;
+        Ok(())
     }
 
     /// Records an error of the body, and returns it.
     fn fail(&self, error: BodyError) -> BodyError {
-        self.turn(UploadState::Fault);
+        self.set_state(UploadState::Fault);
         self.upload.0.fault.get_or_init(|| (&error).into());
         error
     }
@@ -170,22 +202,25 @@ impl Body for RequestBody {
     type Data = Bytes;
     type Error = BodyError;
 
+    /// Passes on the client's next frame. Fails if the client is silent or slow, or its body is too
+    /// large.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = &mut *self;
-        if !this.returned.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut this.returned)))));
+
+        // A failed attempt has put this data back. It was counted when it first arrived.
+        if !this.unsent.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut this.unsent)))));
         }
-        let Some(inner) = &mut this.inner else {
+        let Some(client_body) = &mut this.client_body else {
             return Poll::Ready(None);
         };
 
-        let Poll::Ready(frame) = Pin::new(inner).poll_frame(cx) else {
-            this.turn(UploadState::AwaitingClient);
-            let may_be_quiet = this.rate.is_none() && this.idle_timeout.limit() == DEFAULT_TIMEOUT;
-            if may_be_quiet {
+        let Poll::Ready(frame) = Pin::new(client_body).poll_frame(cx) else {
+            this.set_state(UploadState::AwaitingClient);
+            if this.may_be_quiet() {
                 return Poll::Pending;
             }
             ready!(this.idle_timeout.poll_expired(cx));
@@ -194,46 +229,39 @@ impl Body for RequestBody {
             )));
         };
 
-        this.turn(UploadState::AwaitingUpstream(Instant::now()));
+        this.set_state(UploadState::AwaitingUpstream(Instant::now()));
+
+        // The client's silence has ended, and its length counts against the minimum rate.
         let waited = this.idle_timeout.elapsed();
         this.idle_timeout.reset();
         let frame = frame.transpose().map_err(|error| this.fail(error))?;
         let Some(frame) = frame else {
-            this.inner = None;
+            this.client_body = None;
             return Poll::Ready(None);
         };
 
         let size = frame.data_ref().map_or(0, |data| data.len() as u64);
-        this.upload.0.bytes.set(this.upload.bytes() + size);
-
-        // Without a minimum rate, a trickle of bytes could hold an upstream's connection for ever.
-        let period = this.idle_timeout.limit().max(DEFAULT_TIMEOUT);
-        if !this.is_end_stream()
-            && let Some(rate) = &mut this.rate
-            && !rate.is_met(size, waited, period)
-        {
-            return Poll::Ready(Some(Err(this.fail(BodyError::Slow))));
-        }
-
-        match this.left.checked_sub(size) {
-            Some(left) => this.left = left,
-            None => return Poll::Ready(Some(Err(this.fail(BodyError::TooLarge(this.max))))),
-        }
+        this.count_within_limits(size, waited)
+            .map_err(|error| this.fail(error))?;
         Poll::Ready(Some(Ok(frame)))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.returned.is_empty() && self.inner.as_ref().is_none_or(ClientBody::is_end_stream)
+        self.unsent.is_empty()
+            && self
+                .client_body
+                .as_ref()
+                .is_none_or(ClientBody::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
         let hint = self
-            .inner
+            .client_body
             .as_ref()
             .map_or_else(|| SizeHint::with_exact(0), ClientBody::size_hint);
         let exact = hint
             .exact()
-            .map(|left| SizeHint::with_exact(left + self.returned.len() as u64));
+            .map(|left| SizeHint::with_exact(left + self.unsent.len() as u64));
         exact.unwrap_or(hint)
     }
 }

@@ -41,7 +41,7 @@ pub(crate) struct ForwardedInfo {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum HeaderSource {
     /// An end-to-end header from the client, forwarded unchanged.
-    Clients,
+    EndToEnd,
     /// A hop-by-hop header, or one that only this node may set.
     Ours,
     Host,
@@ -63,7 +63,7 @@ fn source_of(name: &HeaderName) -> HeaderSource {
         name if headers::is_hop_by_hop(name) || imitates_forwarding_header(name) => {
             HeaderSource::Ours
         }
-        _ => HeaderSource::Clients,
+        _ => HeaderSource::EndToEnd,
     }
 }
 
@@ -136,14 +136,15 @@ impl ForwardedInfo {
         let mut takes_trailers = false;
         let mut cookies = 0;
         for (name, value) in headers {
-            // A correct client lists `TE` in `Connection`.
+            // The headers that `Connection` lists end at this hop. A correct client lists `TE`
+            // there, but its wish for trailers is passed on below.
             if !hop_by_hop.is_empty() && hop_by_hop.contains(name) && name != header::TE {
                 continue;
             }
 
             match source_of(name) {
                 HeaderSource::Cookie if self.version == Version::HTTP_2 => cookies += 1,
-                HeaderSource::Clients | HeaderSource::Cookie => emit(name, value),
+                HeaderSource::EndToEnd | HeaderSource::Cookie => emit(name, value),
                 HeaderSource::Te => {
                     takes_trailers |= headers::lists(headers, &header::TE, "trailers");
                 }

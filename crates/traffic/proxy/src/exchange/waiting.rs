@@ -33,7 +33,7 @@ impl Exchange {
             .as_ref()
             .and_then(|accounting| accounting.upload.as_ref());
         now.saturating_duration_since(
-            upload.map_or(since, |upload| upload.upstreams_turn_since(since)),
+            upload.map_or(since, |upload| upload.awaits_upstream_since(since)),
         )
     }
 

@@ -64,7 +64,7 @@ impl Proxy {
         let role = table.port_role(table.scheme_at(lease.ip(), server.port()), server.port());
         self.inner
             .clients
-            .note(lease.ip(), server.port(), client.ip());
+            .record_connection(lease.ip(), server.port(), client.ip());
 
         // The overload response is plain HTTP, so other ports close without one.
         let is_plain_http = role == PortRole::Http;
@@ -81,11 +81,13 @@ impl Proxy {
         // Another host cannot reach a client on this one, so a handover cannot keep its connection.
         let is_remote = server.ip() != client.ip() && !self.inner.clients.is_inner(client.ip());
         let (group, counted) = self.join_group(lease, is_remote && !permit.is_for_rejection());
+
+        // The next owner of the address may have to tell this client that its connection is gone.
         let open = self
             .inner
             .connections
             .track((client, server.port()), &group);
-        core.give(AcceptedConnection {
+        core.hand_over(AcceptedConnection {
             stream,
             ends,
             role,
@@ -96,7 +98,11 @@ impl Proxy {
         });
     }
 
-    /// Counts the connection under the lock, so that it cannot join a group that is being detached.
+    /// Adds a new connection to a group of its address, through which it is drained and closed. A
+    /// new token gets new groups.
+    ///
+    /// It counts the connection under the lock, so that it cannot join a group that a handover is
+    /// detaching from its lease.
     fn join_group(
         &self,
         lease: &Arc<dyn LeaseCheck>,

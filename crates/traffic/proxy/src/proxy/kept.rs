@@ -52,7 +52,10 @@ impl Proxy {
     }
 
     /// Lets the connections of a floating IP outlive its lease, if all their sockets are bound.
-    /// Returns whether it did.
+    /// Returns false if the connections cannot be kept.
+    ///
+    /// A bound socket sends through the relay to the address's owner, whose lease covers its
+    /// packets.
     pub fn keep_floating(&self, ip: &FloatingIpName) -> bool {
         let floating = &mut *self.floating();
         let Some(current) = floating
@@ -62,6 +65,8 @@ impl Proxy {
         else {
             return true;
         };
+
+        // `detach` ends the group's lease check, and refuses if a socket is not bound.
         if matches!(current.phase(), Phase::Closed(_)) || !current.detach() {
             return false;
         }
@@ -77,6 +82,7 @@ impl Proxy {
         // requests on its way.
         group.set_phase(Phase::Draining(None));
 
+        // Connections from earlier moves of this address also count their time from this move.
         for kept in &mut floating.kept {
             if kept.ip == ip {
                 kept.since = since;

@@ -42,8 +42,8 @@ impl Proxy {
             self.inner.tls.follow(&table);
         }
 
-        let upstreams = || affected.iter().map(|index| &table.upstreams[*index]);
-        for upstream in upstreams() {
+        let affected_upstreams = || affected.iter().map(|index| &table.upstreams[*index]);
+        for upstream in affected_upstreams() {
             upstream
                 .load
                 .apply_verdict(state.verdict(&upstream.name), table.health.slow_start.0);
@@ -51,10 +51,11 @@ impl Proxy {
 
         // The table comes first, so that the clients of closed tunnels reconnect by the new one.
         self.inner.table.store(Arc::new(table.clone()));
-        for upstream in upstreams() {
+        for upstream in affected_upstreams() {
             upstream.load.set_given_up(table.gives_up(upstream));
         }
 
+        // A new specification may have removed upstreams, whose tunnels must close too.
         if is_rebuilt {
             for upstream in former.upstreams.iter() {
                 if table.upstream(&upstream.name).is_none() {

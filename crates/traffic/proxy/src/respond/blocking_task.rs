@@ -84,9 +84,12 @@ impl BlockingTask {
                 let (request, mut memo, client, login) = *pending;
                 if let Some(is_right) = finish.core.passwords.check(client, login).await {
                     memo.has_wrong_password = !is_right;
+
+                    // Routing starts again, and must not see the `path_regex` groups of this round.
                     memo.captures.take();
                     return forward::dispatch(request, memo, table, began, guards, finish);
                 }
+                // The check has waited too long behind other checks.
                 error_response(&RequestError::TooManyPasswords, guards)
             }
             BlockingWork::ErrorPage(route, error) => {

@@ -359,14 +359,16 @@ impl ResponseBody {
                 quiet,
                 backlog,
             } => {
-                let limit = ready!(self.guards.poll_read_limit(cx));
-                let frame = if let Poll::Ready(frame) = from.poll_frame(cx, limit) {
+                let read_limit = ready!(self.guards.poll_read_limit(cx));
+                let frame = if let Poll::Ready(frame) = from.poll_frame(cx, read_limit) {
                     frame
                 } else {
                     // A pending upstream has no backlog, but a file keeps its buffers.
                     if !matches!(from, UpstreamBody::File(_)) {
                         *backlog = None;
                     }
+                    // While probes doubt the upstream, the watcher has keep-alives sent on this
+                    // socket.
                     if let (Some(quiet), UpstreamBody::Http1(Some((connection, _)))) =
                         (&mut *quiet, &*from)
                     {
@@ -445,6 +447,8 @@ impl ResponseBody {
             }
 
             let polled = self.poll_source(cx);
+
+            // Both exist, as checked above. They are borrowed only now, after `poll_source`.
             let Some(encoding) = self.encoding.as_mut() else {
                 return polled;
             };
@@ -487,6 +491,8 @@ impl Body for ResponseBody {
     type Data = Bytes;
     type Error = ResponseBodyError;
 
+    /// Polls the next frame for the client, counts its bytes, and watches for a client that stops
+    /// reading.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -496,7 +502,7 @@ impl Body for ResponseBody {
         // HTTP/2 polls only after the client has made room, so its stall timeout runs between
         // polls.
         if let Some(stream) = &this.guards.stream {
-            stream.stop();
+            stream.stop_stall_timeout();
         }
 
         let frame = if this.encoding.is_some() {
@@ -511,8 +517,9 @@ impl Body for ResponseBody {
                 accounting.bytes_out += data.len() as u64;
             }
             if let Some(stream) = &this.guards.stream {
-                stream.start();
+                stream.start_stall_timeout();
             } else {
+                // With HTTP/1.1, these bytes wait in hyper's buffer until its next flush.
                 this.guards
                     .timeouts
                     .unflushed

@@ -111,7 +111,10 @@ impl FileServer {
             })
     }
 
-    /// Selects the file for a path. It blocks.
+    /// Selects the file for a path: the file itself or a directory's index, or the best compressed
+    /// copy of it that the client accepts. It blocks.
+    ///
+    /// `private` has the node's own paths, which are never served.
     fn select(
         &self,
         path: &str,
@@ -217,6 +220,7 @@ const fn names_of(encoding: FileEncoding) -> (&'static str, &'static str) {
 impl FileRequest {
     /// Returns the response. [`error_status`] gives the status for an error.
     pub(crate) async fn answer(self) -> io::Result<Response<Option<FileBody>>> {
+        // The blocking thread must own the request, and returns it as `this`.
         let select = move || {
             self.server
                 .select(&self.path, &self.headers, &self.options.private_paths)
@@ -241,6 +245,8 @@ impl FileRequest {
         }
 
         let (mut head, body) = this.open(&selection.file).await?.into_parts();
+
+        // The media type is that of the original, also if a compressed copy is sent.
         if head.status.is_success() {
             head.headers
                 .insert(header::CONTENT_TYPE, content_type(&selection.name));
@@ -253,7 +259,7 @@ impl FileRequest {
         }
 
         if head.status == StatusCode::NOT_MODIFIED && head.headers.contains_key(header::ETAG) {
-            // RFC 9110 section 15.4.5.
+            // A 304 with an entity tag needs no other validator (RFC 9110 section 15.4.5).
             head.headers.remove(header::LAST_MODIFIED);
         }
         if !this.server.spec.precompressed.is_empty() {
@@ -331,7 +337,8 @@ impl FileRequest {
         *request.method_mut() = self.method.clone();
         *request.headers_mut() = self.headers.clone();
 
-        // An unknown unit must be ignored (RFC 9110 section 14.2).
+        // A range in an unknown unit is ignored (RFC 9110 section 14.2), as is any of an empty
+        // file.
         let range = self
             .headers
             .get(header::RANGE)

@@ -84,12 +84,14 @@ impl ResponseFinalizer {
         response.body_mut().set_status(status);
         let kind = response.headers().get(header::CONTENT_TYPE);
         if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream")) {
+            // An event stream may never end, so a drain does not wait for it.
             response.body_mut().mark_event_stream();
         }
         self.record(Outcome::of_status(status));
 
         let is_upgrade = status == StatusCode::SWITCHING_PROTOCOLS;
         if !is_upgrade {
+            // After this head, the response can no longer ask the client to reconnect.
             self.context.timeouts.begin_response();
             if let Some((route_index, values)) = self.edits
                 && let Some(edits) = &table.routes[route_index].response_edits
@@ -97,6 +99,8 @@ impl ResponseFinalizer {
                 edits.apply(values, response.headers_mut());
             }
 
+            // A shared cache would give the affinity cookie to all its clients. The edits come
+            // first, because they may make the response public.
             if self.sets_affinity {
                 crate::balance::sticky::withhold_if_public(response.headers_mut());
             }

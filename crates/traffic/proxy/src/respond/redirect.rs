@@ -51,6 +51,7 @@ fn encode(variable: &Variable, value: String, before: &str) -> String {
         return in_query(variable, &value);
     }
 
+    // These values are arbitrary text from the client, and could redirect to another host.
     let is_chosen_freely = matches!(
         variable,
         Variable::Parameter(_)
@@ -63,7 +64,8 @@ fn encode(variable: &Variable, value: String, before: &str) -> String {
         return value;
     }
 
-    // The value may fill a label or the port, but must not extend a complete host name.
+    // `before` may end within the host, as `https://a.` does. The value may then fill a label or
+    // the port, but must not extend a complete host name.
     let open_host = before
         .split_once("//")
         .filter(|(scheme, host)| !scheme.contains('/') && !host.contains('/'));

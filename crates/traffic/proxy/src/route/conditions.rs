@@ -87,10 +87,11 @@ impl MatchInput<'_> {
                 .any(|line| pattern.matches_in_any_case(line)),
         };
 
-        let fits = |(name, regex): (&String, &RegexPattern)| {
+        let matches_regex = |(name, regex): (&String, &RegexPattern)| {
             let folded = self.folded_header(name);
             let mut surcharge = 0;
             for (line, folded) in self.header_lines(name).zip(folded.iter()) {
+                // A cheap scan of the lower-case line comes first, and can save the costly search.
                 let may_match = self.memo.may_scan(folded.len()) && regex.may_match(folded);
                 if !may_match {
                     continue;
@@ -102,13 +103,14 @@ impl MatchInput<'_> {
                     return true;
                 }
 
-                // Only the first search has free bytes, or many short lines would cost nothing.
+                // The budget ignores the first `FREE_BYTES` of a search. Later lines pay for them
+                // too, or many short lines would cost nothing.
                 surcharge = FREE_BYTES;
             }
             false
         };
 
-        wanted.headers.iter().all(has_text) && wanted.header_regex.iter().all(fits)
+        wanted.headers.iter().all(has_text) && wanted.header_regex.iter().all(matches_regex)
     }
 
     fn has_parameters(&self, wanted: &MatchSpec) -> bool {

@@ -83,6 +83,7 @@ impl Edits {
             headers.remove(name);
         }
 
+        // The texts are in the order of `Self::values`, so the loops below must keep that order.
         let mut texts = values.0.into_iter().map(Text::into_string);
         // A request can contain any bytes, so a value may be invalid.
         let mut value = |of: &Value| match of {

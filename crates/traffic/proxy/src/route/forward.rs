@@ -1,5 +1,6 @@
 //! Routes one request and produces its response. The exchange with upstreams is in `exchange.rs`.
 
+use super::basic_auth::{BasicAuth, Login};
 use super::client_address::Origin;
 use super::edits::{Edits, Values};
 use super::host::Host;
@@ -91,7 +92,7 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -
         sid: None,
         timeouts: Arc::clone(&context.timeouts),
         stream: current_stream()
-            .inspect(|stream| stream.set_limit(table.limits.keep_alive_timeout.0)),
+            .inspect(|stream| stream.set_stall_timeout(table.limits.keep_alive_timeout.0)),
     };
 
     let finish = ResponseFinalizer::new(core, context, &table, &request);
@@ -105,7 +106,8 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -
     )
 }
 
-/// Routes a request, with the files that are known so far.
+/// Runs one round of routing, and returns the request's next step. `memo` has the results of the
+/// blocking work that earlier rounds asked for.
 #[inline]
 pub(crate) fn dispatch(
     request: Request<ClientBody>,
@@ -115,6 +117,7 @@ pub(crate) fn dispatch(
     mut guards: ResponseGuards,
     mut finish: ResponseFinalizer,
 ) -> Dispatch {
+    // The router fills in the parts of the finalizer that depend on the route.
     let ResponseFinalizer {
         core,
         context,
@@ -126,14 +129,14 @@ pub(crate) fn dispatch(
 
     // The identity page and ACME challenges come first, so that no route can hide them.
     let routed = if request.uri().path() == IDENTITY_PATH {
-        let held = context
+        let ip_and_token = context
             .group
             .lease
             .as_ref()
             .map(|lease| (lease.ip(), lease.token()));
         Ok(RoutingResult::Response(direct_response::identity_page(
             &core.options,
-            held,
+            ip_and_token,
             request.headers(),
         )))
     } else if let Some(response) = table.challenges.http_response(request.uri().path()) {
@@ -195,10 +198,40 @@ enum RoutingResult {
 }
 
 impl RoutingResult {
-    /// An error that a page of the route at this index may replace.
-    fn error(route_index: usize, response: Response<Bytes>) -> Self {
+    /// Returns an error response that an error page of the route at this index may replace.
+    fn replaceable_error(route_index: usize, response: Response<Bytes>) -> Self {
         Self::Blocking(BlockingWork::ErrorPage(route_index, Box::new(response)))
     }
+
+    /// Returns a route's own response. An error page may replace an error without a body.
+    #[inline]
+    fn direct(route_index: usize, route: &Route, response: Response<Bytes>) -> Self {
+        let needs_page = !route.error_pages.is_empty()
+            && response.status().as_u16() >= 400
+            && response.body().is_empty();
+        if needs_page {
+            Self::replaceable_error(route_index, response)
+        } else {
+            Self::Response(response)
+        }
+    }
+}
+
+/// The result of one search for a request's route.
+enum RouteMatch {
+    /// The index of the route, and the new target if the route has rewrites.
+    Found(usize, Option<http::Uri>),
+    /// The route or its rewrites depend on files that have not been looked up yet.
+    NeedsFiles,
+}
+
+/// The standing of a request at a route that asks for a password.
+enum Access {
+    Granted,
+    /// The credentials are missing or wrong.
+    Denied,
+    /// The credentials need a slow check, which must run on another thread.
+    Unchecked(Login),
 }
 
 /// The context for routing a request.
@@ -227,125 +260,84 @@ struct Prepared<'a> {
 impl Router<'_> {
     /// Checks a request, finds its route, and decides who responds to it.
     ///
-    /// It never waits. If it needs a file lookup or a password check, it returns that work, and
-    /// runs again with the result in `memo`.
+    /// It never waits. If it needs a file lookup or a password check, it returns that work together
+    /// with `memo`. The work stores its result there, and the request is routed again from the
+    /// start.
+    ///
+    /// The caller sends an `Err` as plain text. An error that the route's error pages may replace
+    /// is an `Ok`, because reading a page is blocking work.
     fn route(
         mut self,
         mut request: Request<ClientBody>,
         memo: RequestMemo,
     ) -> Result<RoutingResult, RequestError> {
         // A failed check is reported further down, because its log entry needs the origin.
-        let checked = request_checks::check(&mut request, self.table.limits.head_bytes_max);
-        let connection = self.context.client.ip();
+        let checked_host = request_checks::check(&mut request, self.table.limits.head_bytes_max);
+        let peer_ip = self.context.client.ip();
         let trusted = &self.table.limits.trusted_proxies;
         let Context { port, scheme, .. } = *self.context;
-        let origin = Origin::of(connection, port, scheme, request.headers(), trusted);
+        let origin = Origin::of(peer_ip, port, scheme, request.headers(), trusted);
 
-        // A trusted proxy's connection counts for the client of its current request. With HTTP/2 it
-        // carries several clients at once.
-        if origin.is_trusted && request.version() != Version::HTTP_2 {
-            let client = ClientKey::of(origin.client);
-            self.context.guard.permit.share.assign(client);
-            self.context
-                .timeouts
-                .memory
-                .assign(&self.core.admission, client, &self.table.limits);
-        }
-
-        // At a full node, a newcomer's first request needs another connection to give way.
-        let permit = &self.context.guard.permit.share;
-        if !self.core.admission.confirm(permit) {
+        if !self.admit(origin, request.version()) {
             return Err(self.log_unrouted(&request, origin, RequestError::NodeFull));
         }
+        let host = checked_host.map_err(|problem| self.log_unrouted(&request, origin, problem))?;
 
-        // Each round of routing gets the whole search budget.
-        memo.searched_bytes.set(0);
-        let host = checked.map_err(|problem| self.log_unrouted(&request, origin, problem))?;
-        let method = request.method();
-        let uri = request.uri();
-        let headers = request.headers();
-        let spellings = PathSpellings::default();
         let mut input = MatchInput {
             host: &host,
-            method,
-            uri,
-            original: uri,
-            headers,
+            method: request.method(),
+            uri: request.uri(),
+            original: request.uri(),
+            headers: request.headers(),
             origin,
-            connection,
+            connection: peer_ip,
             memo: &memo,
-            spellings,
+            spellings: PathSpellings::default(),
         };
-        let route_index = self.table.route(&input);
-
-        // An upstream that resolves `.` or `..` could serve a path of another route. The cheap test
-        // comes first, because most paths have no dot, however it is written.
-        let may_have_dot = uri.path().bytes().any(|byte| matches!(byte, b'.' | b'%'));
-        let has_dot_segment = may_have_dot && has_segment(uri.path(), &[".", ".."]);
-        if has_dot_segment
-            && !route_index.is_some_and(|route_index| self.table.passes_dots(route_index, &input))
-        {
-            return Err(self.log_unrouted(&request, origin, RequestError::DotSegment));
-        }
-
-        let rewritten =
-            match route_index.map(|route_index| &self.table.routes[route_index].rewrites) {
-                Some(rewrites) if !rewrites.is_empty() => rewrite::apply(rewrites, &input),
-                _ => None,
-            };
-
-        // The match is unreliable if it skipped a search, guessed at a file, or a rewrite failed.
-        if memo.is_too_costly() {
-            return Err(self.log_unrouted(&request, origin, RequestError::TooCostly));
-        }
-        if memo.files.has_guessed() {
-            memo.is_unanswerable.set(false);
-            let work = BlockingWork::Lookup(Box::new((request, memo)));
-            return Ok(RoutingResult::Blocking(work));
-        }
-        if memo.is_unanswerable.get() {
-            return Err(self.log_unrouted(&request, origin, RequestError::Unanswerable));
-        }
-
-        let Some(route_index) = route_index else {
-            return Err(self.log_unrouted(&request, origin, RequestError::NoRoute));
+        let (route_index, rewritten) = match self.match_route(&input) {
+            Ok(RouteMatch::Found(route_index, rewritten)) => (route_index, rewritten),
+            Ok(RouteMatch::NeedsFiles) => {
+                let work = BlockingWork::Lookup(Box::new((request, memo)));
+                return Ok(RoutingResult::Blocking(work));
+            }
+            Err(problem) => return Err(self.log_unrouted(&request, origin, problem)),
         };
+
+        // All later steps see the rewritten target. The cached spellings are those of the old one.
         if let Some(uri) = &rewritten {
             input.uri = uri;
             input.spellings = PathSpellings::default();
         }
 
+        // From here on, the guards write the access log entry, so no error needs `log_unrouted`.
         let route = &self.table.routes[route_index];
         self.prepare_response(route_index, &input, request.version());
 
         if let Some(auth) = &route.basic_auth {
-            if memo.has_wrong_password {
-                return Ok(RoutingResult::error(route_index, auth.challenge()));
-            }
-            let Some(login) = auth.login(headers) else {
-                return Ok(RoutingResult::error(route_index, auth.challenge()));
-            };
-            if !self.core.passwords.is_accepted(&login) {
-                let client = ClientKey::of(origin.client);
-                let work = BlockingWork::Password(Box::new((request, memo, client, login)));
-                return Ok(RoutingResult::Blocking(work));
+            match self.access(auth, &input) {
+                Access::Granted => {}
+                Access::Denied => {
+                    return Ok(RoutingResult::replaceable_error(
+                        route_index,
+                        auth.challenge(),
+                    ));
+                }
+                Access::Unchecked(login) => {
+                    let client = ClientKey::of(origin.client);
+                    let work = BlockingWork::Password(Box::new((request, memo, client, login)));
+                    return Ok(RoutingResult::Blocking(work));
+                }
             }
         }
 
-        if let Some(answer) = &route.direct_response {
-            let response =
-                direct_response::from_route(answer, &input).ok_or(RequestError::Unanswerable)?;
-            let needs_page = !route.error_pages.is_empty()
-                && response.status().as_u16() >= 400
-                && response.body().is_empty();
-            return Ok(if needs_page {
-                RoutingResult::error(route_index, response)
-            } else {
-                RoutingResult::Response(response)
-            });
+        if let Some(configured) = &route.direct_response {
+            // Values from the request can make the configured response invalid.
+            let response = direct_response::from_route(configured, &input)
+                .ok_or(RequestError::Unanswerable)?;
+            return Ok(RoutingResult::direct(route_index, route, response));
         }
 
-        self.set_timeouts(route);
+        self.set_stall_timeouts(route);
         if let Some(files) = &route.files {
             let file = files.request(&input, &self.core.options, &self.context.timeouts.memory);
             let work = BlockingWork::Serve(route_index, Box::new(file));
@@ -358,13 +350,12 @@ impl Router<'_> {
             .unwrap_or(self.table.limits.body_bytes_max);
         if body_bytes_max > 0 && request.body().size_hint().lower() > body_bytes_max {
             self.guards.log_error(&RequestError::TooLarge);
-            return Ok(RoutingResult::error(
-                route_index,
-                RequestError::TooLarge.answer(),
-            ));
+            let response = RequestError::TooLarge.answer();
+            return Ok(RoutingResult::replaceable_error(route_index, response));
         }
 
-        // Edits with `{upstream}` must wait until an upstream is chosen.
+        // Header edits with `{upstream}` must wait until an upstream is chosen. `choice` carries
+        // them, and the key for balancing by hash.
         let edits = route
             .request_edits
             .as_ref()
@@ -384,6 +375,87 @@ impl Router<'_> {
             route_index,
             self.upstream_request(request, route, prepared),
         ))
+    }
+
+    /// Attributes the connection to the request's client. Returns whether the node has room for it.
+    #[inline]
+    fn admit(&self, origin: Origin, version: Version) -> bool {
+        let permit = &self.context.guard.permit.share;
+
+        // A trusted proxy's connection counts for the client of its current request. With HTTP/2 it
+        // carries several clients at once, so it counts for none of them.
+        if origin.is_trusted && version != Version::HTTP_2 {
+            let client = ClientKey::of(origin.client);
+            permit.assign(client);
+            self.context
+                .timeouts
+                .memory
+                .assign(&self.core.admission, client, &self.table.limits);
+        }
+
+        // At a full node, a newcomer's first request needs another connection to give way.
+        self.core.admission.confirm(permit)
+    }
+
+    /// Finds the first route that matches a request, and applies its rewrites.
+    ///
+    /// Conditions and rewrites return no errors. They record in the cells of `input.memo` why their
+    /// result cannot be trusted, and this function reads those cells afterwards.
+    #[inline]
+    fn match_route(&self, input: &MatchInput<'_>) -> Result<RouteMatch, RequestError> {
+        // Conditions may search a limited number of bytes. Each round of routing starts at zero.
+        let memo = input.memo;
+        memo.searched_bytes.set(0);
+        let route_index = self.table.route(input);
+
+        // An upstream that resolves `.` or `..` could serve a path of another route. The cheap test
+        // comes first, because most paths have no dot, however it is written.
+        let path = input.uri.path();
+        let may_have_dot = path.bytes().any(|byte| matches!(byte, b'.' | b'%'));
+        let has_dot_segment = may_have_dot && has_segment(path, &[".", ".."]);
+        if has_dot_segment && !route_index.is_some_and(|index| self.table.passes_dots(index, input))
+        {
+            return Err(RequestError::DotSegment);
+        }
+
+        let rewritten = match route_index.map(|index| &self.table.routes[index].rewrites) {
+            Some(rewrites) if !rewrites.is_empty() => rewrite::apply(rewrites, input),
+            _ => None,
+        };
+
+        // A search beyond the limit was skipped, so the request may have missed its route.
+        if memo.is_too_costly() {
+            return Err(RequestError::TooCostly);
+        }
+
+        // An unknown file was taken for absent. An invalid target may follow from that guess, so
+        // the next round must not inherit the flag.
+        if memo.files.has_guessed() {
+            memo.has_invalid_target.set(false);
+            return Ok(RouteMatch::NeedsFiles);
+        }
+
+        // A rewrite, or another reading of the path, gave no valid target.
+        if memo.has_invalid_target.get() {
+            return Err(RequestError::Unanswerable);
+        }
+
+        let route_index = route_index.ok_or(RequestError::NoRoute)?;
+        Ok(RouteMatch::Found(route_index, rewritten))
+    }
+
+    /// Judges a request's credentials by the results of earlier checks.
+    fn access(&self, auth: &BasicAuth, input: &MatchInput<'_>) -> Access {
+        // The check after the previous round of routing sets this flag.
+        if input.memo.has_wrong_password {
+            return Access::Denied;
+        }
+
+        match auth.login(input.headers) {
+            None => Access::Denied,
+            Some(login) if self.core.passwords.is_accepted(&login) => Access::Granted,
+            Some(login) => Access::Unchecked(login),
+        }
     }
 
     /// Converts a routed request into the form that each attempt sends.
@@ -407,13 +479,15 @@ impl Router<'_> {
         let headers = request.headers();
         let address = self.client_address(origin);
         let cluster = &self.core.options.cluster;
+
+        // A room or an affinity ties the request to one upstream.
         let room = route.rooms.room(cluster, uri);
         let affinity = route
             .sticky
             .map(|mode| Box::new(Affinity::of(mode, cluster, origin.scheme, uri, headers)));
 
         let upgrade = UpgradeKind::of(&request, &route.upgrades);
-        let client = upgrade.map(|_| hyper::upgrade::on(&mut request));
+        let client_upgrade = upgrade.map(|_| hyper::upgrade::on(&mut request));
         let (head, body) = request.into_parts();
         let forwarded = ForwardedInfo {
             origin,
@@ -425,6 +499,8 @@ impl Router<'_> {
 
         let body = (!body.is_end_stream())
             .then(|| RequestBody::new(body, body_bytes_max, route.body_idle_timeout));
+
+        // The statistics read the upload's size when the request ends.
         if let Some(accounting) = &mut self.guards.accounting {
             accounting.upload = body.as_ref().map(RequestBody::upload);
         }
@@ -443,7 +519,7 @@ impl Router<'_> {
             headers,
             body,
             has_body,
-            client,
+            client_upgrade,
             upgrade,
             room,
             affinity,
@@ -521,7 +597,8 @@ impl Router<'_> {
             }),
         });
 
-        // An error that the operator has configured must raise no alarm.
+        // Counted outcomes raise an alarm when clients fail. An error that the operator has
+        // configured must raise none, so it gets no key.
         let is_meant_to_fail = match &route.direct_response {
             Some(DirectResponse::Respond(respond)) => respond.status >= 500,
             _ => false,
@@ -544,10 +621,10 @@ impl Router<'_> {
     }
 
     /// Sets the timeouts for a client that stops reading.
-    fn set_timeouts(&self, route: &Route) {
+    fn set_stall_timeouts(&self, route: &Route) {
         self.context.timeouts.set_stall(route.body_idle_timeout);
         if let Some(stream) = &self.guards.stream {
-            stream.set_limit(route.body_idle_timeout);
+            stream.set_stall_timeout(route.body_idle_timeout);
         }
     }
 

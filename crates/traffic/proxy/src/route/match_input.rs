@@ -45,8 +45,9 @@ pub(crate) struct RequestMemo {
     /// The groups of the last `path_regex` that matched, percent-encoded.
     pub(crate) captures: RefCell<Vec<String>>,
     pub(crate) files: FileLookups,
-    /// Whether a rewrite has failed, so that no condition on its result can be trusted.
-    pub(crate) is_unanswerable: Cell<bool>,
+    /// Whether a rewrite or another reading of the path gave no valid target, so that no condition
+    /// on it can be trusted.
+    pub(crate) has_invalid_target: Cell<bool>,
     pub(crate) searched_bytes: Cell<usize>,
     /// The lines of some headers in lower case.
     folded_headers: RefCell<BTreeMap<String, Arc<[String]>>>,
@@ -204,6 +205,7 @@ impl MatchInput<'_> {
         }
     }
 
+    /// Appends the value of a template's variable to `text`. A missing value appends nothing.
     fn write(&self, variable: &Variable, text: &mut String) {
         match variable {
             Variable::Host => *text += self.host.name(),

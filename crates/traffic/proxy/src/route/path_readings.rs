@@ -23,6 +23,8 @@ pub(crate) fn has_segment(path: &str, segments: &[&str]) -> bool {
 
 /// Returns the other targets that a request may stand for on a route with these rewrites. Most
 /// requests have none. Returns `None` if one of them is too long for a target.
+///
+/// Routing tests them too, so that no spelling bypasses a route that denies access.
 pub(crate) fn other_targets(input: &MatchInput<'_>, rewrites: &[RewriteSpec]) -> Option<Vec<Uri>> {
     let prefix = rewrites
         .first()

@@ -77,7 +77,7 @@ pub(crate) fn apply(rewrites: &[RewriteSpec], input: &MatchInput<'_>) -> Option<
         step(rewrite, &input.with_uri(&uri))
     });
     if rewritten.is_none() {
-        input.memo.is_unanswerable.set(true);
+        input.memo.has_invalid_target.set(true);
     }
     rewritten
 }
@@ -87,7 +87,7 @@ fn step(rewrite: &RewriteSpec, input: &MatchInput<'_>) -> Option<Uri> {
     let path = input.uri.path();
     let mut query = input.uri.query().map(str::to_owned);
 
-    let limit = rewrite.limit.map_or(usize::MAX, usize::from);
+    let replacements_max = rewrite.limit.map_or(usize::MAX, usize::from);
     let path = match rewrite.action()? {
         RewriteAction::To(to) => return Target::render(to, input).into_uri(),
         RewriteAction::TryFiles(root, paths) => {
@@ -98,20 +98,24 @@ fn step(rewrite: &RewriteSpec, input: &MatchInput<'_>) -> Option<Uri> {
         RewriteAction::StripSuffix(suffix) => strip_suffix(&clean_path(path), suffix).to_owned(),
         RewriteAction::Replace(find, with) => {
             if let Some(query) = &mut query {
-                *query = replace_text(query, find, with, limit)?;
+                *query = replace_text(query, find, with, replacements_max)?;
             }
+            // Cleaning merges repeated slashes, so a search for them needs the path as it is.
             let merged = if find.contains("//") {
                 Cow::Borrowed(path)
             } else {
                 clean_path(path)
             };
-            replace_text(&merged, find, with, limit)?
+            replace_text(&merged, find, with, replacements_max)?
         }
+        // A cheap test rules out a match first, so that an unaffected path is never too costly.
         RewriteAction::ReplaceRegex(regex, _) if !regex.may_match(&path.to_ascii_lowercase()) => {
             path.to_owned()
         }
         RewriteAction::ReplaceRegex(..) if !input.memo.may_replace(path) => return None,
-        RewriteAction::ReplaceRegex(regex, with) => replace_matches(path, regex, with, limit)?,
+        RewriteAction::ReplaceRegex(regex, with) => {
+            replace_matches(path, regex, with, replacements_max)?
+        }
     };
     Target { path, query }.into_uri()
 }
@@ -146,14 +150,14 @@ impl Target {
     /// request's query.
     fn render(template: &Template, input: &MatchInput<'_>) -> Self {
         let mut path = String::new();
-        let mut own_query = None::<String>;
+        let mut template_query = None::<String>;
         for part in template.parts() {
-            match (part, &mut own_query) {
+            match (part, &mut template_query) {
                 (Part::Text(text), Some(query)) => *query += text,
                 (Part::Text(text), None) => {
                     let (before, after) = split_query(text);
                     path += before;
-                    own_query = after.map(str::to_owned);
+                    template_query = after.map(str::to_owned);
                 }
                 (Part::Variable(variable), Some(query)) => {
                     *query += &in_query(variable, &input.value(variable));
@@ -164,18 +168,19 @@ impl Target {
             }
         }
 
-        // `{uri}` brings a query with it.
-        let (path, brought) = split_query(&path);
-        let query = match own_query {
+        // `{uri}` brings a query with it. The template's own query wins, unless it is empty.
+        let (path, variable_query) = split_query(&path);
+        let query = match template_query {
             Some(own) => {
+                // An empty variable leaves an empty pair, as in `a=1&{query}`.
                 let pairs: Vec<_> = own.split('&').filter(|pair| !pair.is_empty()).collect();
                 if pairs.is_empty() {
-                    brought.map(str::to_owned)
+                    variable_query.map(str::to_owned)
                 } else {
                     Some(pairs.join("&"))
                 }
             }
-            None => brought.or(input.uri.query()).map(str::to_owned),
+            None => variable_query.or(input.uri.query()).map(str::to_owned),
         };
 
         let keeps_path =

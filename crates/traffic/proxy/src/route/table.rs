@@ -388,6 +388,7 @@ impl RoutingTable {
 }
 
 impl Route {
+    /// Prepares a route's patterns, edits and limits once, so that no request has to.
     fn new(spec: &RouteSpec, selection: Selection, stats: Arc<RequestStats>) -> Self {
         let path = PathPattern::new(&spec.path, spec.normalize_path);
         let is_closed = spec.basic_auth.is_some()
@@ -397,6 +398,7 @@ impl Route {
                 .is_some_and(|respond| respond.status >= 400);
 
         let names_paths = |table: &MatchSpec| !table.paths.is_empty() || table.path_regex.is_some();
+        let restricts_path = spec.path != "/*";
         Self {
             name: spec.name.clone(),
             id: rendezvous::score(spec.name.as_str(), &[]),
@@ -410,9 +412,8 @@ impl Route {
             path,
             is_closed,
             closes_paths: is_closed
-                && (spec.path != "/*"
-                    || spec.matches.required_tables().into_iter().any(names_paths)),
-            reads_path: spec.path != "/*" || reads_path(&spec.matches),
+                && (restricts_path || spec.matches.required_tables().into_iter().any(names_paths)),
+            reads_path: restricts_path || reads_path(&spec.matches),
             matches: (!spec.matches.is_any()).then(|| spec.matches.clone()),
             rewrites: super::rewrite::of_route(spec),
             files: spec

@@ -31,7 +31,7 @@ impl CoreHandle {
     }
 
     /// Passes a connection to the core.
-    pub(crate) fn give(&self, handed_over: AcceptedConnection) {
+    pub(crate) fn hand_over(&self, handed_over: AcceptedConnection) {
         // A core ends only with the process.
         let _ended = self.handed_over.send(handed_over);
     }

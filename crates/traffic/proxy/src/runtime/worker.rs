@@ -171,10 +171,13 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
         });
     }
 
+    // Each listener has its own token, so a wait for them ends when the last one has closed.
     drop(open);
+
+    // From now on, listeners of floating IPs can accept on this core.
     cores.set_runtime(number);
 
-    // In a task of its own, because waking this future would cost a system call.
+    // This is a task of its own, because waking the future of `block_on` costs a system call.
     tokio::task::spawn_local(serve_handed_over(Rc::clone(&core), handed_over));
 
     let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
@@ -204,6 +207,7 @@ async fn serve_handed_over(
         open,
     }) = handed_over.recv().await
     {
+        // The connection counts in its group and against the limits until this guard is dropped.
         let guard = ConnectionGuard {
             _counted: counted,
             permit,
@@ -258,6 +262,8 @@ impl CoreListener {
 
         let table = self.core.table();
         let role = table.port_role(self.scheme, ends.server.port());
+
+        // The overload response is plain HTTP, so other ports close without one.
         let is_plain_http = role == PortRole::Http;
         let Some(core) = self.cores.for_new_connection(self.core.number) else {
             return;
@@ -291,9 +297,10 @@ impl CoreListener {
             return;
         }
 
+        // The socket must leave this core's runtime before another can register it.
         match stream.into_std() {
             Ok(stream) => {
-                core.give(AcceptedConnection {
+                core.hand_over(AcceptedConnection {
                     stream,
                     ends,
                     role,

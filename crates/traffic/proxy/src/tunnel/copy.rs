@@ -82,6 +82,8 @@ impl Relay {
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut sent = false;
         let mut received = false;
+
+        // A client that holds much memory gets small reads, so that little data waits here.
         let limit = self.unsent.account().read_limit();
         self.to_upstream.read_limit = limit;
         self.to_client.read_limit = limit;
@@ -101,9 +103,12 @@ impl Relay {
         if sent || received {
             self.active = coarse_now();
         }
+        // Data from the upstream shows that it does not hang, even if its probes fail.
         if received {
             self.load.loss.received(self.active);
         }
+        // The room learns now that its client has left, because a hung upstream never ends the
+        // tunnel.
         if self.to_upstream.read_ended
             && let Some(in_room) = self.in_room.take()
         {
@@ -224,6 +229,9 @@ impl Direction {
 
     /// Copies bytes as far as both sides allow. `wrote` receives the written bytes and returns
     /// whether to continue.
+    ///
+    /// Sets `moved` if any byte passed. Ready once the reader has ended and the writer is shut
+    /// down.
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -249,7 +257,7 @@ impl Direction {
                     self.rest.split_to(count)
                 };
                 if !wrote(&taken) && self.is_empty() {
-                    // the caller requested the pause and checks the state itself
+                    // `wrote` has requested this pause, so the caller needs no wake-up.
                     return Poll::Pending;
                 }
                 continue;

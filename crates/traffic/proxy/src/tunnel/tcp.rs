@@ -5,7 +5,7 @@ use super::{EndReason, Tunnel};
 use crate::accept::client_stream::{ClientStream, reset};
 use crate::accept::group::is_closed;
 use crate::balance::choose;
-use crate::exchange::streams::{reset_on_close, watch_upstream};
+use crate::exchange::streams::{enable_keep_alive, reset_on_close};
 use crate::observe::access_log::Record;
 use crate::observe::outcomes::{Outcome, OutcomeKey, OutcomeScope};
 use crate::observe::request_stats::{RequestSample, RequestStats};
@@ -52,6 +52,8 @@ pub(crate) async fn serve(
     route: &RouteName,
 ) {
     let table = core.table();
+
+    // A new specification may have removed the route since the handshake.
     let Some(route) = table
         .tcp_routes
         .iter()
@@ -128,6 +130,7 @@ async fn connect(
     table: &RoutingTable,
     route: &TcpRoute,
 ) -> Result<(UpstreamName, Tunnel, Stream), TcpError> {
+    // At a full node, a newcomer needs another connection to give way.
     if !core.admission.confirm(&context.guard.permit.share) {
         return Err(TcpError::NodeFull);
     }
@@ -168,11 +171,13 @@ async fn attempt(
     route: &TcpRoute,
     upstream: &Upstream,
 ) -> Result<(Tunnel, Stream), TcpError> {
-    let limit = route.spec.connect_timeout.0;
-    // It counts from now on, so that `least_conn` spreads a rush.
+    let connect_timeout = route.spec.connect_timeout.0;
+
+    // The tunnel counts in the upstream's load before it connects, so that `least_conn` spreads a
+    // rush.
     let mut tunnel = Tunnel::new(context, upstream, route.spec.idle_timeout.0);
     if let Some((_, slots)) = &upstream.slots {
-        let Ok(Ok(slot)) = timeout(limit, Arc::clone(slots).acquire_owned()).await else {
+        let Ok(Ok(slot)) = timeout(connect_timeout, Arc::clone(slots).acquire_owned()).await else {
             return Err(TcpError::UpstreamFull);
         };
         tunnel.opened.slot = Some(slot);
@@ -185,7 +190,12 @@ async fn attempt(
     let connected = core
         .pool
         .connector
-        .connect_for(Some(ends), &upstream.target, Purpose::Upgrade, limit)
+        .connect_for(
+            Some(ends),
+            &upstream.target,
+            Purpose::Upgrade,
+            connect_timeout,
+        )
         .await;
 
     let scope = OutcomeScope::Requests {
@@ -205,8 +215,11 @@ async fn attempt(
         outcome,
     );
 
+    // A failure brings the upstream's next probe forward.
     let (stream, _) = connected.inspect_err(|_| core.suspect(upstream))?;
-    watch_upstream(&stream, HttpVersion::Http1);
+
+    // The connection is not shared, so it gets the slow keep-alive of HTTP/1.1.
+    enable_keep_alive(&stream, HttpVersion::Http1);
     Ok((tunnel, stream))
 }
 

@@ -28,11 +28,13 @@ pub(crate) fn leased_deps(
     spec: &FloatingIpSpec,
     interface: Option<InterfaceName>,
     host: &HostRelay,
-    guard: &GuardianHandle,
+    guardian: &GuardianHandle,
     shared: &NodeShared,
 ) -> FloatingIpDeps {
     let ip = spec.name.clone();
     let acceptor = host.proxy.clone();
+
+    // Each lease gets its own acceptor, whose connections are served only while that lease holds.
     let new_acceptor = move |lease| {
         let lease_check: Arc<dyn LeaseCheck> = Arc::new(FloatingLeaseCheck {
             ip: ip.clone(),
@@ -46,6 +48,7 @@ pub(crate) fn leased_deps(
 
     let provider: Arc<dyn AddressProvider> = match &interface {
         Some(interface) => {
+            // It looks up the connections that were open at earlier owners, and are lost now.
             let earlier = connections::inherited_connections(spec, shared);
             Arc::new(Netlink::new(
                 &spec.name,
@@ -62,7 +65,7 @@ pub(crate) fn leased_deps(
     FloatingIpDeps {
         provider,
         data_plane: host.traffic().data_plane::<TokioRuntime>(spec),
-        guard: Arc::new(guard.clone()),
+        guard: Arc::new(guardian.clone()),
         interface,
     }
 }
@@ -73,7 +76,7 @@ pub(crate) fn routed_deps(
     spec: &FloatingIpSpec,
     interface: Option<InterfaceName>,
     host: &HostRelay,
-    guard: &GuardianHandle,
+    guardian: &GuardianHandle,
     shared: &NodeShared,
 ) -> FloatingIpDeps {
     let ip = spec.name.clone();
@@ -89,6 +92,8 @@ pub(crate) fn routed_deps(
     let raft = shared.node.raft.clone();
     let view = shared.node.quorum.view();
     let closing = host.closing.clone();
+
+    // No lease guards a routed address, so the quorum and the address's policy decide.
     let admission = move || {
         if closing.is_cancelled() {
             return Admission::NothingNew;
@@ -113,7 +118,8 @@ pub(crate) fn routed_deps(
     FloatingIpDeps {
         provider: Arc::new(provider),
         data_plane: host.traffic().data_plane::<TokioRuntime>(spec),
-        guard: Arc::new(guard.clone()),
+        guard: Arc::new(guardian.clone()),
+        // The guardian removes an address from the interface named here. A routed one must stay.
         interface: None,
     }
 }

@@ -54,19 +54,19 @@ impl GuardianHandle {
         })))
     }
 
-    /// Reconnects after guardian restarts. Returns if the guardian stays away too long: the node
-    /// must then release its addresses, because no process would kill it if it hung. `missing` is
-    /// called when the node becomes unfit, and when it is fit again.
+    /// Reconnects after guardian restarts. Cancels `gone` and returns if the guardian stays away
+    /// too long: the node must then release its addresses, because no process would kill it if it
+    /// hung. `set_unfit` is called when the node becomes unfit, and when it is fit again.
     pub(crate) async fn maintain(
         self,
         data: PathBuf,
         incarnation: Incarnation,
         timeouts: GuardianTimeouts,
-        missing: impl Fn(bool) + Send,
+        set_unfit: impl Fn(bool) + Send,
         gone: CancellationToken,
     ) {
         loop {
-            record_success();
+            record_success(); // a completed pass, for the node's table of tasks
             self.0.client.load_full().lost().await;
             tracing::warn!("guardian is gone; reconnecting");
 
@@ -76,7 +76,7 @@ impl GuardianHandle {
                 .await;
             if reconnected.is_err() {
                 tracing::error!("guardian still missing; releasing floating IPs");
-                missing(true);
+                set_unfit(true);
                 reconnected = self
                     .reconnect(&data, incarnation, lost_at + timeouts.alive)
                     .await;
@@ -85,7 +85,7 @@ impl GuardianHandle {
             match reconnected {
                 Ok(()) => {
                     tracing::info!("guardian reconnected");
-                    missing(false);
+                    set_unfit(false);
                 }
                 Err(error) => {
                     tracing::error!(

@@ -66,15 +66,17 @@ impl NetworkReconciler {
         }
     }
 
-    /// Reconciles. Never returns.
+    /// Keeps this host's rules, routes and record in line with the specification, until the node
+    /// stops.
     pub(crate) async fn run(mut self, shared: Arc<NodeShared>) {
         let mut configured = None;
         loop {
             let state = shared.node.raft.state();
             let is_removed = is_removed(&shared);
             if let Some(spec) = &state.spec {
-                let version = (state.spec_changed(), is_removed);
-                let is_new = configured.replace(version) != Some(version);
+                let inputs = (state.spec_changed(), is_removed);
+                let is_new = configured != Some(inputs);
+                configured = Some(inputs);
                 if is_new && is_removed {
                     // A removed node may never receive the specification without it.
                     self.configure(std::iter::empty());
@@ -82,10 +84,13 @@ impl NetworkReconciler {
                     self.configure(eligible_ips(spec, shared.node.me));
                 }
                 self.remove_excluded(spec, &shared);
+
+                // Other tasks of this process install rules too, and those must be removed one day.
                 self.managed.extend(installed_rules());
 
                 let is_due = (is_new && !self.managed.is_empty()) || self.has_work();
                 if is_due {
+                    // The blocking thread must own the reconciler, and hands it back.
                     let work = move || {
                         self.reconcile();
                         self
@@ -96,7 +101,7 @@ impl NetworkReconciler {
                     self = this;
                 }
             }
-            record_success();
+            record_success(); // a completed pass, for the node's table of tasks
             tokio::time::sleep(RECONCILE_INTERVAL).await;
         }
     }

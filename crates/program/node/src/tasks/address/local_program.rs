@@ -81,7 +81,8 @@ pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
         };
 
         let began = Instant::now();
-        // In a reload, the successor tells the result.
+
+        // A reload ends the calls, because the successor tells the program its next role.
         let is_reloading = || shared.node.is_reloading.load(Ordering::Relaxed);
         deliver(
             on_change,
@@ -93,7 +94,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
 
     let reporting = async {
         loop {
-            record_success();
+            record_success(); // a completed pass, for the node's table of tasks
             let fault = checks
                 .lock()
                 .fault
@@ -191,11 +192,12 @@ async fn deliver(
     streak: &Mutex<Streak>,
 ) {
     // The last call for each address, and the time of its failure.
-    let mut calls: BTreeMap<(FloatingIpName, IpAddr), (Role, Option<Instant>)> = BTreeMap::new();
+    let mut last_calls: BTreeMap<(FloatingIpName, IpAddr), (Role, Option<Instant>)> =
+        BTreeMap::new();
 
     while let Some(mut roles) = wanted() {
-        for (address, (role, _)) in &calls {
-            // This node may no longer own that address.
+        for (address, (role, _)) in &last_calls {
+            // An address that is no longer listed must still be told that this node stands by.
             roles.entry(address.clone()).or_insert(Role {
                 is_owner: false,
                 ..*role
@@ -205,8 +207,8 @@ async fn deliver(
         // A changed role comes first, and then the oldest failure.
         let due = roles
             .into_iter()
-            .filter_map(|(address, role)| match calls.get(&address) {
-                Some((known, failed_at)) if *known == role => failed_at
+            .filter_map(|(address, role)| match last_calls.get(&address) {
+                Some((called_role, failed_at)) if *called_role == role => failed_at
                     .filter(|at| at.elapsed() >= REPEAT_DELAY)
                     .map(|at| (Some(at), address, role)),
                 _ => Some((None, address, role)),
@@ -217,10 +219,14 @@ async fn deliver(
         };
 
         let result = call(on_change, &address, role, CHANGE_TIMEOUT).await;
-        calls.insert(address, (role, result.is_err().then(Instant::now)));
+        last_calls.insert(address, (role, result.is_err().then(Instant::now)));
 
         // A success ends the streak only if no other address still fails.
-        if result.is_err() || calls.values().all(|(_, failed_at)| failed_at.is_none()) {
+        if result.is_err()
+            || last_calls
+                .values()
+                .all(|(_, failed_at)| failed_at.is_none())
+        {
             streak.lock().record("on_change", result);
         }
     }

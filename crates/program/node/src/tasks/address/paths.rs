@@ -54,11 +54,13 @@ impl HostNetwork for KernelNetwork {
 
     /// Reads this host's addresses and load, and tells the proxy which addresses are no clients.
     fn survey(&mut self, spec: &ClusterSpec, has_remote_address: bool) -> HostSurvey {
-        let known = self.shared.node.peers.public_addresses();
+        let nodes_addresses = self.shared.node.peers.public_addresses();
         let mut networks = Vec::new();
+
+        // A cluster that runs only on loopback does not depend on this host's network.
         if has_remote_address {
             networks = host_networks();
-            known.set(self.shared.node.me, public_addresses());
+            nodes_addresses.set(self.shared.node.me, public_addresses());
             self.load.measure(Instant::now());
         }
 
@@ -66,7 +68,7 @@ impl HostNetwork for KernelNetwork {
         if let Some(proxy) = &self.shared.proxy {
             let of_node = |node: &NodeSpec| {
                 let named = node.http.iter().chain([&node.peer]).map(SocketAddr::ip);
-                named.chain(known.of(node.id)).collect::<Vec<_>>()
+                named.chain(nodes_addresses.of(node.id)).collect::<Vec<_>>()
             };
             let cluster = spec
                 .nodes
@@ -76,7 +78,9 @@ impl HostNetwork for KernelNetwork {
             let mut cluster: BTreeSet<_> = cluster.collect();
             let segments: Vec<_> = networks.iter().map(|(_, network)| *network).collect();
 
-            // The cluster's addresses include the one with which this host reaches distant clients.
+            // A segment without any address of the cluster is internal to this host, like that of
+            // its containers. This host's own addresses are added only afterwards, because each
+            // segment has one.
             let inner = segments
                 .iter()
                 .filter(|it| !cluster.iter().any(|address| it.contains(*address)))

@@ -61,6 +61,7 @@ impl ProviderCallRunners {
 
     /// Starts and updates the runners to match the specification.
     pub(crate) fn follow(&mut self, spec: &ClusterSpec, node: &Context) {
+        // A runner never ends. If its address needs no calls any more, it only loses its API.
         for (name, provider_api) in &self.apis {
             if spec
                 .floating_ip(name)
@@ -123,7 +124,7 @@ async fn check_periodically(
     report_soon: Arc<Notify>,
 ) {
     let mut due = Instant::now();
-    let mut checked_credentials = None;
+    let mut modified_at_last_check = None;
 
     loop {
         sleep(POLL_INTERVAL).await;
@@ -138,16 +139,18 @@ async fn check_periodically(
         let Some(api) = provider_api.api() else {
             continue;
         };
-        let credentials = api.credentials_modified();
-        if Instant::now() < due && credentials == checked_credentials {
+
+        // Changed credentials are checked at once, so that a repair shows soon.
+        let credentials_modified = api.credentials_modified();
+        if Instant::now() < due && credentials_modified == modified_at_last_check {
             continue;
         }
 
-        let checked = match timeout(CHECK_TIMEOUT, api.preflight_check()).await {
-            Ok(checked) => checked,
+        let result = match timeout(CHECK_TIMEOUT, api.preflight_check()).await {
+            Ok(result) => result,
             Err(_) => Some(vec!["the provider does not respond to queries".to_owned()]),
         };
-        let Some(findings) = checked else {
+        let Some(findings) = result else {
             // The request budget has deferred the check.
             sleep(RECHECK_INTERVAL / 4).await;
             continue;
@@ -163,10 +166,10 @@ async fn check_periodically(
             RECHECK_INTERVAL
         };
         due = Instant::now() + interval;
-        checked_credentials = credentials;
+        modified_at_last_check = credentials_modified;
 
         if findings.is_empty() {
-            record_success();
+            record_success(); // a completed pass, for the node's table of tasks
         }
         if statuses.set_findings(&ip, findings) {
             report_soon.notify_one();

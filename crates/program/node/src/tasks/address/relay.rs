@@ -99,7 +99,8 @@ pub(in crate::tasks) fn closed_addresses(state: &State, me: NodeId) -> Vec<Float
 }
 
 impl HostRelay {
-    /// Tries the kernel's part once, and starts the relay's tasks on `runtime`.
+    /// Starts the relay's tasks on `runtime`. The relay carries the packets of connections that
+    /// stay at this host after their address has moved.
     pub(crate) fn start(
         loaded: &HostConfig,
         proxy: Proxy,
@@ -108,6 +109,9 @@ impl HostRelay {
         runtime: &Handle,
     ) -> Self {
         let kernel = Arc::new(HostKernel::new(runtime.clone()));
+
+        // A trial for each address family shows now, and not during a move, whether the kernel can
+        // relay. `release` undoes the trial.
         let of_each_family =
             [IpAddr::is_ipv4, IpAddr::is_ipv6].map(|is| relayed_addresses(loaded).find(is));
         let tried = of_each_family
@@ -139,13 +143,14 @@ impl HostRelay {
         };
         relay.configure(&loaded.spec);
 
+        // A link keeps the certificate of its handshake, so a new certificate needs new links.
         let renewing = relay.clone();
         let mut renewals = credentials.subscribe();
         runtime.spawn(
             supervisor.optional("the relay's renewal of links", async move {
                 while renewals.changed().await.is_ok() {
                     renewing.renew_links(boot_now());
-                    record_success();
+                    record_success(); // a completed pass, for the node's table of tasks
                 }
             }),
         );

@@ -38,8 +38,8 @@ impl NodeBackend {
         (&exclusions).into()
     }
 
-    /// Switches this node to a new certificate.
-    pub(super) async fn take_certificate(
+    /// Switches this node to a new certificate. A dry run only checks it.
+    pub(super) async fn switch_certificate(
         &self,
         caller: &str,
         files: v1::InstallCertificateRequest,
@@ -69,6 +69,9 @@ impl NodeBackend {
         if !dry_run {
             tracing::info!(by = caller, serial = %status.serial, "certificate installed");
             self.shared.node.report_soon.notify_one();
+
+            // The caller may withdraw the former certificate next, so the relay's links must stop
+            // using it first.
             if let Some(host) = &self.shared.relay {
                 host.wait_for_renewed_links().await;
             }

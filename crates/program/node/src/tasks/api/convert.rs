@@ -9,12 +9,14 @@ use twinsite_controller::{
 };
 use twinsite_model::{NodeId, Refusal, State};
 
-/// Converts an explanation.
+/// Converts the controller's account of an address: its owner, its running move or the reasons for
+/// none (`quiet`), and the forecast of a failover.
 pub fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
     v1::Explanation {
         floating_ip: explained.ip.to_string(),
         by_leader: explained.by_leader,
         owner: explained.owner.as_ref().and_then(|owner| {
+            // The owner's details come from the state, so both must mean the same ownership.
             let recorded = state
                 .owner(&explained.ip)
                 .filter(|recorded| recorded.token == owner.token)?;
@@ -91,6 +93,7 @@ fn owner_explanation(owner: &OwnerExplanation, wire: v1::Owner) -> v1::OwnerExpl
     }
 }
 
+/// Converts a reason why an address does not move into a code for scripts and a text for people.
 fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
     let (code, text, rules): (_, _, &[RuleResult]) = match reason {
         NoMoveReason::NotLeader => (
@@ -237,6 +240,8 @@ fn forecast(state: &State, forecast: &Forecast) -> v1::Forecast {
 /// Converts the plan of a move.
 pub fn plan(state: &State, plan: &Plan) -> v1::Plan {
     let name = |node: Option<NodeId>| node.map(|node| state.node_name(node)).unwrap_or_default();
+
+    // Media moves too if the instances of a site must announce this address to participants.
     let moves_media = state.spec.as_ref().is_some_and(|spec| {
         let address = spec.floating_ip(&plan.ip).map(|ip| ip.address);
         spec.sites
@@ -302,6 +307,7 @@ pub(crate) fn refusal(state: &State, refusal: &OperatorRefusal) -> ApiError {
     }
 }
 
+/// Returns the category of a refusal, by which API clients decide what to do.
 const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
     match refusal {
         OperatorRefusal::NotLeader => ErrorReason::NotLeader,

@@ -26,7 +26,7 @@ impl NodeBackend {
             _ => None,
         };
 
-        // Only the leader has contacts, so a follower leaves this open.
+        // `None` means unknown: a follower has no contacts, and a new leader awaits first reports.
         let is_heard = |node: &NodeId| match contacts.get(node) {
             _ if contacts.is_empty() => None,
             _ if *node == self.shared.node.me => Some(true),
@@ -88,7 +88,8 @@ impl NodeBackend {
             })
         };
 
-        // Without a quorum, no leader can tell why the others refuse this node.
+        // Without a quorum, no leader can tell why the others refuse this node. So the node adds
+        // its own reason for not being ready.
         let isolation = self
             .shared
             .readiness

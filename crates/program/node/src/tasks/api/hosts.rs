@@ -38,7 +38,7 @@ impl NodeBackend {
             return Vec::new();
         };
 
-        let limit = if request.test_notifications {
+        let report_timeout = if request.test_notifications {
             NOTIFY_TIMEOUT
         } else {
             REPORT_TIMEOUT
@@ -46,6 +46,8 @@ impl NodeBackend {
 
         let reachable = self.shared.node.reachable_nodes();
         let wanted = wanted.map(Arc::new);
+
+        // `ask_host` sets `local`, so that the asked node does not ask all others in turn.
         let nodes = spec
             .nodes
             .iter()
@@ -61,13 +63,13 @@ impl NodeBackend {
                     )
                     .await
                 } else if reachable.contains(&node.id) {
-                    self.ask_host(node, &request, limit).await
+                    self.ask_host(node, &request, report_timeout).await
                 } else {
                     Err("it does not respond".to_owned())
                 }
             };
 
-            let check = timeout(limit, check)
+            let check = timeout(report_timeout, check)
                 .await
                 .unwrap_or_else(|_| Err("it did not report in time".to_owned()));
             let check = check.unwrap_or_else(|error| v1::HostCheck {
@@ -174,21 +176,25 @@ impl NodeBackend {
     }
 }
 
-/// Reads this host's files and interfaces. It blocks.
+/// Builds this host's report from its files and interfaces. It blocks.
+///
+/// With `wanted`, a specification that is about to be applied, it adds the obstacles which that
+/// would bring.
 fn inspect(
     shared: &NodeShared,
     config: &NodeConfig,
     spec: &ClusterSpec,
     wanted: Option<&ClusterSpec>,
 ) -> v1::HostCheck {
-    let now = obstacles(config, spec, shared.node.me);
-    let mut later = wanted
+    let present_obstacles = obstacles(config, spec, shared.node.me);
+    let mut new_obstacles = wanted
         .map(|wanted| obstacles(config, wanted, shared.node.me))
         .unwrap_or_default();
 
     // A fault that exists already must not block a repair, or an unrelated change.
-    later.retain(|ip, why| now.get(ip) != Some(why));
+    new_obstacles.retain(|ip, why| present_obstacles.get(ip) != Some(why));
 
+    // The digests let the caller find hosts whose static files differ. A witness serves none.
     let compares_files = shared.proxy.is_some() && wanted.is_none();
     let routes: &[_] = if compares_files { &spec.routes } else { &[] };
     let roots = routes
@@ -200,7 +206,7 @@ fn inspect(
         .iter()
         .map(|_| "heartbeat".to_owned());
 
-    let unable = now
+    let unable = present_obstacles
         .iter()
         .map(|(ip, why)| format!("floating IP `{ip}`: {why}"));
     let no_relay = shared
@@ -225,8 +231,9 @@ fn inspect(
         faults: unable
             .chain(shared.node.faults.all().into_values())
             .collect(),
-        obstacles: later.into_iter().collect(),
-        bootstrap: config.bootstrap && read_node(&config.file).map_or(true, |now| now.bootstrap),
+        obstacles: new_obstacles.into_iter().collect(),
+        // The file is read again, because the operator may have removed the key since the start.
+        bootstrap: config.bootstrap && read_node(&config.file).map_or(true, |file| file.bootstrap),
         margins: Some(margins(shared, spec)),
         ..v1::HostCheck::default()
     }

@@ -18,14 +18,15 @@ const UPSTREAMS_MAX: usize = 256;
 /// The error of each probe, by name; empty if it passed.
 type Results = HashMap<String, String>;
 
-/// Returns the results for the upstreams, and for the nodes.
+/// Probes the upstreams and the peer addresses that `wanted` changes. Returns the results for the
+/// upstreams, and for the nodes.
 pub(super) async fn probe(
     shared: &NodeShared,
     dial: &DialMap,
-    known: &ClusterSpec,
+    current: &ClusterSpec,
     wanted: &ClusterSpec,
 ) -> (Results, Results) {
-    let present: BTreeMap<_, _> = known
+    let present: BTreeMap<_, _> = current
         .upstreams
         .iter()
         .map(|it| (&it.name, UpstreamTarget::of(it)))
@@ -38,8 +39,9 @@ pub(super) async fn probe(
     };
     let targets = probed.iter().map(UpstreamTarget::of);
 
+    // Other health settings can make an unchanged upstream fail, so all are probed then.
     let new = targets.filter(|target| {
-        known.health != wanted.health || present.get(&target.name) != Some(target)
+        current.health != wanted.health || present.get(&target.name) != Some(target)
     });
     let upstreams = new.take(UPSTREAMS_MAX).map(async |target| {
         let name = target.name.to_string();
@@ -53,7 +55,7 @@ pub(super) async fn probe(
     let connector = Connector::new(dial.clone());
     let others = wanted.nodes.iter().filter(|node| node.id != shared.node.me);
     let moved = others.filter(|node| {
-        known
+        current
             .node(node.id)
             .is_some_and(|former| former.peer != node.peer)
     });

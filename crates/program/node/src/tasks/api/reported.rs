@@ -104,11 +104,15 @@ pub(super) fn refresh_upstreams(
             upstream.evidence_age_ms = Some(convert::millis(age));
         }
 
-        // An instance without `/announced` reports only to the node of its own host.
+        // A node reports an instance's invalid announcement with its text, and a missing one as
+        // `None`. `max` prefers a text.
         let text = reports
             .iter()
             .filter_map(|report| report.unannounced.get(&name))
             .max();
+
+        // A missing announcement counts only if no node has seen one, because an instance without
+        // `/announced` reports only to the node of its own host.
         if let Some(text) = text
             && (text.is_some() || !announcing.contains(&name))
         {
@@ -140,7 +144,9 @@ fn media(state: &State, report: &NodeReport, media: &MediaView) -> v1::MediaProb
     }
 }
 
-/// Returns the holder of each address, according to each node's kernel and to the external probes.
+/// Returns the observed facts about each address, which may differ from the committed state.
+///
+/// They show which nodes hold it, which node responds to probes, and where its provider routes it.
 pub(super) fn truths(
     state: &State,
     reports: &[NodeReport],

@@ -74,6 +74,7 @@ async fn wait_for_end(runner: &DrillRunner, drill: DrillId) -> Result<v1::Drill,
             ));
         }
 
+        // A lost quorum changes no state, so the wait for a change has a timeout.
         if let Ok(Err(_)) = tokio::time::timeout(RETRY_INTERVAL, changes.next()).await {
             tokio::time::sleep(RETRY_INTERVAL).await; // the node is stopping
         }

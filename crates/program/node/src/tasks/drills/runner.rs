@@ -209,7 +209,7 @@ impl DrillRunner {
         }
 
         let no_spec = || ApiError::new(ErrorReason::NoSpec, "the cluster has no specification yet");
-        let known = self
+        let local_spec = self
             .shared
             .node
             .raft
@@ -219,23 +219,25 @@ impl DrillRunner {
             .ok_or_else(no_spec)?;
         let client = Client::new(
             self.access
-                .options(known.nodes.iter().map(|node| node.api).collect()),
+                .options(local_spec.nodes.iter().map(|node| node.api).collect()),
         )?;
 
-        // Use the currently committed specification, because this node's copy may be stale.
+        // Fetch the committed specification, because this node's copy may be stale. `DrillApi`
+        // needs some address for that, and the drill's own is chosen afterwards.
         let named = call.ip.clone();
-        let first = named
+        let any_ip = named
             .clone()
-            .or_else(|| known.floating_ips.first().map(|ip| ip.name.clone()));
-        let first = first.ok_or_else(|| unknown_ip("the specification has no floating IP"))?;
-        let spec = DrillApi::of(client.clone(), &known, first)
+            .or_else(|| local_spec.floating_ips.first().map(|ip| ip.name.clone()));
+        let any_ip = any_ip.ok_or_else(|| unknown_ip("the specification has no floating IP"))?;
+        let spec = DrillApi::of(client.clone(), &local_spec, any_ip)
             .spec()
             .await
             .map_err(from_engine_error)?;
         let ip = floating_ip(&spec, named.as_ref())?.clone();
         let api = DrillApi::of(client.clone(), &spec, ip.name.clone());
 
-        // A guard of the preview would take a node for lost that a new leader has not heard yet.
+        // This waits until a new leader has had the nodes' first reports. A guard of the preview
+        // would otherwise take a node for lost.
         client.judged_members().await?;
         let preview = prepare(&scenario, &spec, &ip, &api)
             .await
@@ -271,6 +273,7 @@ impl DrillRunner {
         }
     }
 
+    /// Converts the preview, which shows the caller the drill's steps, guards and expected outage.
     fn preview(&self, prepared: &PreparedDrill) -> v1::DrillPreview {
         let preview = &prepared.preview;
         let steps = preview.steps.iter().map(|step| v1::DrillStep {
@@ -394,10 +397,12 @@ async fn execute_drill(
         ..
     } = prepared;
 
+    // These probes measure the outage that clients see during the drill.
     let port = ip.probe_port().unwrap_or(80);
     let probes = HttpProbes::start(dial.resolve(SocketAddr::new(ip.address, port)));
     let drill_context = DrillContext {
         drill,
+        // By these author names, the drill recognises its own pause. An older leader writes the id.
         me: [shared.name.to_string(), shared.node.me.to_string()]
             .map(|me| format!("node {me}"))
             .into(),

@@ -195,7 +195,7 @@ fn write_redis(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
         );
     }
 
-    if let Some(server) = shared.redis.beside.latest::<TokioRuntime>() {
+    if let Some(server) = shared.redis.local_server.latest::<TokioRuntime>() {
         let (leads, replicas) = match server.part {
             RedisRole::Primary { replicas } => (true, replicas),
             RedisRole::Replica { .. } => (false, 0),

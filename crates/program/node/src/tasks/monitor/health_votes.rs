@@ -38,6 +38,9 @@ impl VoteSource {
     }
 
     /// Takes the newest results, and returns the upstreams whose votes changed.
+    ///
+    /// A vote is this node's opinion of an upstream's health. This also updates the sets behind
+    /// [`Self::is_site_reachable`].
     pub(crate) fn take_changes(&mut self, state: &State) -> Vec<UpstreamName> {
         let before = std::mem::replace(&mut self.taken, self.latest.borrow_and_update().clone());
         let is_gone = |name: &UpstreamName| self.taken.get(name).is_some_and(|status| status.gone);

@@ -69,6 +69,8 @@ pub(crate) async fn serve(
     stop.run_until_cancelled(join(server, upkeep)).await;
 }
 
+/// Returns the page at a path. `/metrics` joins the recorder's metrics with those that are read
+/// now.
 async fn respond(
     path: &str,
     handle: &PrometheusHandle,

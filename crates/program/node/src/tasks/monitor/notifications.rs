@@ -114,7 +114,7 @@ impl Notifier {
         let mut quorum_alarm = QuorumAlarm::new(TokioRuntime::boot_now());
 
         loop {
-            record_success();
+            record_success(); // a completed pass, for the node's table of tasks
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
@@ -125,6 +125,7 @@ impl Notifier {
                 notice = notices.recv() => match notice {
                     Ok(Notice::AlarmRaised(alarm)) => raised.push(alarm),
                     Ok(Notice::AlarmCleared(_)) => {}
+                    // A leader repeats a decision until it commits. Only the first is reported.
                     Ok(Notice::Decided(decision)) if !moves.begin(&decision) => {}
                     Ok(notice) => self.notice(&notice).await,
                     Err(RecvError::Lagged(missed)) => {
@@ -138,19 +139,25 @@ impl Notifier {
                             self.event(event, &change.state, &mut moves, &mut held).await;
                         }
                     }
+                    // The subscription has ended, so follow the changes from the present state on.
                     Err(_) => changes = raft.subscribe().1,
                 },
             }
         }
     }
 
-    /// Sends the messages that make the last message about each alarm true.
+    /// Sends a message for each alarm that has begun, changed or ended since its last message, and
+    /// the held messages about moves that are due.
+    ///
+    /// `alarms` were raised since the last call, and may have cleared already. No message is sent
+    /// before `quiet_until`, which a lost quorum postpones.
     async fn compare_alarms(
         &self,
         mut alarms: Vec<Alarm>,
         held: &mut HeldMoves,
         quiet_until: &mut BootTime,
     ) {
+        // The dispatcher is idle if it knows no notification target.
         if self.dispatcher.is_idle() {
             return;
         }
@@ -162,7 +169,7 @@ impl Notifier {
         } = &*self.shared.node;
         let alarm_tracker = &self.shared.alarm_tracker;
         let read = |controller: &Controller| (controller.term(), controller.alarms());
-        let Ok((term, active)) = controller_task.inspect(read).await else {
+        let Ok((term, still_raised)) = controller_task.inspect(read).await else {
             return;
         };
 
@@ -173,9 +180,11 @@ impl Notifier {
         let headline = summary
             .as_ref()
             .map(|summary| summary.headline_text(&state));
-        alarms.extend(active);
+        alarms.extend(still_raised);
 
         let mut tracker = alarm_tracker.lock();
+
+        // After a change of leadership, a queued message could arrive after a newer leader's.
         if tracker.set_term(term, now) {
             self.dispatcher.withdraw_alarms();
         }
@@ -251,6 +260,8 @@ impl Notifier {
     }
 
     /// Exchanges the open alarms with the leader while this node follows. Never returns.
+    ///
+    /// Whichever node leads next can then report the end of an alarm that another has raised.
     async fn copy_open_alarms(&self) {
         let Context {
             me, raft, peers, ..
@@ -296,7 +307,7 @@ impl Notifier {
         self.send(&state, notification).await;
     }
 
-    /// Reports a failed trial, or the end of a move.
+    /// Reports the end of a move, or a change of the specification that has failed its trial.
     async fn event(
         &self,
         event: &Event,
@@ -315,7 +326,8 @@ impl Notifier {
 
         match event {
             Event::TrialChanged(trial) => {
-                // The headline is still that of the undone change.
+                // The message gets no headline, which would still describe the time before the
+                // undo.
                 if let Some(notification) = notification_text::of_trial(trial)
                     && let Some(message) = self.message(state, notification, None)
                 {
@@ -337,7 +349,8 @@ impl Notifier {
                 if *outcome == Outcome::Verified
                     && let Some(former) = &ended.from
                 {
-                    // If the former owner is lost, one message reports both.
+                    // The message waits, so that one message can report both the move and a lost
+                    // owner.
                     held.hold(former.node, Arc::clone(ended), TokioRuntime::boot_now());
                 } else {
                     let notification = notification_text::ended(state, ended, *outcome);

@@ -84,18 +84,18 @@ pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
     let answers = join_all(probes).await;
     let now = TokioRuntime::wall_now();
 
-    let own = match CertificateStatus::of(&credentials) {
+    let certificate_problem = match CertificateStatus::of(&credentials) {
         Ok(status) => status.problem(cluster, shared.node.me, now),
         Err(problem) => Some(problem),
     };
-    let own = own.map(|problem| match problem {
+    let certificate_problem = certificate_problem.map(|problem| match problem {
         // A clock that is years ahead looks the same.
         CertificateProblem::Ended(_) => {
             format!("{problem}; the clock of this host is at {}", day(now))
         }
         _ => problem.to_string(),
     });
-    reason(shared.name.as_str(), &answers, own, now)
+    reason(shared.name.as_str(), &answers, certificate_problem, now)
 }
 
 /// The clients used to probe peers.
@@ -106,6 +106,7 @@ struct PeerProber<'a> {
 }
 
 impl PeerProber<'_> {
+    /// Runs the three steps against one peer, and stops at the first that shows a problem.
     async fn probe(&self, shared: &NodeShared, node: &NodeSpec) -> PeerProbeResult {
         if let Some(handshake) = &self.handshake
             && let Err(mismatch) = handshake.probe(self.dial.resolve(node.peer), TIMEOUT).await
@@ -136,6 +137,7 @@ impl PeerProber<'_> {
             Err(error @ (TransportError::Unreachable(_) | TransportError::TimedOut)) => {
                 PeerProbeResult::NoConnection(TlsProbeError::Unreachable(error.to_string()))
             }
+            // A peer with another history responds without a body.
             Ok(response) if response.body.is_none() => PeerProbeResult::OtherHistory,
             // The consensus detects a newer generation on its own, and stops.
             _ => PeerProbeResult::Accepted,
@@ -143,12 +145,12 @@ impl PeerProber<'_> {
     }
 }
 
-/// Returns the common or the most serious reason, as one line with the remedy. `own` is the problem
-/// with this node's certificate.
+/// Returns the common or the most serious reason, as one line with the remedy.
+/// `certificate_problem` is the problem with this node's certificate.
 fn reason(
     me: &str,
     answers: &[(&NodeSpec, PeerProbeResult)],
-    own: Option<String>,
+    certificate_problem: Option<String>,
     now: WallTime,
 ) -> Option<String> {
     let refused = answers.iter().find_map(|(node, answer)| match answer {
@@ -178,8 +180,9 @@ fn reason(
         ));
     }
 
-    if own.is_some() {
-        return own;
+    // A bad certificate of this node explains all failed handshakes.
+    if certificate_problem.is_some() {
+        return certificate_problem;
     }
 
     let mismatches = answers.iter().filter_map(|(node, answer)| match answer {
@@ -253,13 +256,13 @@ mod tests {
         twinsite_model::spec::from_toml(spec).unwrap().nodes
     }
 
-    fn found(answers: &[PeerProbeResult], own: Option<&str>) -> Option<String> {
+    fn found(answers: &[PeerProbeResult], certificate_problem: Option<&str>) -> Option<String> {
         let nodes = nodes();
         let answers: Vec<_> = nodes.iter().skip(1).zip(answers.iter().cloned()).collect();
         reason(
             "gra-1",
             &answers,
-            own.map(str::to_owned),
+            certificate_problem.map(str::to_owned),
             WallTime(86_400_000),
         )
     }

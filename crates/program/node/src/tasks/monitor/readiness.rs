@@ -98,15 +98,15 @@ impl ReadinessMonitor {
 
     /// Keeps publishing the most basic reason why this node is not ready, if there is one.
     async fn check_readiness(&self) {
-        let mut report = ReadinessLog::default();
+        let mut log = ReadinessLog::default();
         let mut schedule = DiagnosisSchedule::new(Instant::now());
-        let mut isolated = None;
+        let mut isolation_reason = None;
 
         loop {
             let now = Instant::now();
             if schedule.is_due(self.is_in_touch(), now) {
-                isolated = peer_diagnosis::problem(&self.shared, &self.loaded).await;
-                schedule.record_result(isolated.is_none(), Instant::now());
+                isolation_reason = peer_diagnosis::problem(&self.shared, &self.loaded).await;
+                schedule.record_result(isolation_reason.is_none(), Instant::now());
             }
 
             let state = self.shared.node.raft.state();
@@ -116,20 +116,20 @@ impl ReadinessMonitor {
                 unable_to_serve(&state, self.shared.node.me, &obstacles)
             };
             let removed = is_removed(&self.shared).then(|| REMOVED.to_owned());
-            let recorded = state
+            let recorded_incarnation = state
                 .nodes
                 .get(&self.shared.node.me)
                 .map(|known| known.incarnation);
-            let restored =
-                (recorded > Some(self.shared.node.incarnation)).then(|| RESTORED.to_owned());
+            let restored = (recorded_incarnation > Some(self.shared.node.incarnation))
+                .then(|| RESTORED.to_owned());
 
             let problem = removed
-                .or_else(|| isolated.clone())
+                .or_else(|| isolation_reason.clone())
                 .or(restored)
                 .or_else(unable);
             self.shared.readiness.set_problem(problem.clone());
-            report.publish(&self.about, problem, now);
-            record_success();
+            log.publish(&self.about, problem, now);
+            record_success(); // a completed pass, for the node's table of tasks
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }

@@ -114,6 +114,8 @@ impl TlsProbe {
                 .with_root_certificates(roots.clone())
                 .with_client_auth_cert(chain.clone(), key.clone_key())?;
             config.alpn_protocols = vec![b"h2".to_vec()];
+
+            // As for the consensus, the voters' time replaces a host clock that they contradict.
             config.time_provider = Arc::new(CertificateClock);
             Ok(TlsConnector::from(Arc::new(config)))
         };

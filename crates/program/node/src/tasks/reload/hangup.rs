@@ -90,7 +90,8 @@ pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(
     let mut node = None;
 
     loop {
-        // A reloading node lives until its successor listens.
+        // A reloading node lives until its successor listens. So no node is left if the last one
+        // had exited before this attempt to connect fails.
         let has_exited = node.is_none_or(|pid| !is_running(pid));
         let Ok(mut stream) = ControlStream::connect(data).await else {
             if has_exited && ended.is_cancelled() {

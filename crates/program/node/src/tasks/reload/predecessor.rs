@@ -113,10 +113,13 @@ impl Predecessor {
     }
 
     /// Starts the new program, or else this one again.
+    ///
+    /// `caller` is the waiting `twinsite reload`, which gets the result of the first round.
     async fn start_successor(&self, mut caller: Option<ControlStream>) -> Result<(), NodeError> {
         let start = async |program: &Path| {
             let started = successor::start(program, &self.data, self.is_stand_in).await;
             match &started {
+                // The successor becomes the service's main process.
                 Ok(pid) => service_manager::pass_on(*pid),
                 Err(error) => {
                     tracing::error!(
@@ -214,7 +217,10 @@ impl Predecessor {
         tracing::info!("the former process has no connection left");
     }
 
-    /// Returns the stream, if it still works.
+    /// Tells the running node about this process's connections, and closes those that it names.
+    /// Only that node knows of moved rooms and lost upstreams.
+    ///
+    /// Returns the stream to the node for the next report, if it still works.
     async fn report(&self, host: &HostRelay, node: Option<ControlStream>) -> Option<ControlStream> {
         let mut node = match node {
             Some(node) => node,
@@ -226,6 +232,8 @@ impl Predecessor {
             .into_iter()
             .map(|(place, count)| (place.into(), count))
             .collect();
+
+        // Recent data on these tunnels shows the node that an upstream does not hang.
         let silences = Some(host.proxy.upstream_silences());
         let request = Request::Carrying {
             connections: self.connections(),
@@ -240,6 +248,7 @@ impl Predecessor {
                 lost,
                 closed,
             } => {
+                // `lost` names upstreams, `closed` floating IPs, and `close` the places of tunnels.
                 host.proxy.set_lost(&lost);
                 host.proxy
                     .close_kept(|ip, _| ip.is_some_and(|ip| closed.contains(ip)))

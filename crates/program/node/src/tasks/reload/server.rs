@@ -78,6 +78,8 @@ async fn respond(
                     None => Response::Failed("a reload is running".to_owned()),
                     Some(sender) => match admit(&shared).await {
                         Ok(state) => {
+                            // The stream goes with the order, and gets its response once a
+                            // successor has started or failed.
                             return drop(sender.try_send(ReloadOrder {
                                 program,
                                 caller: stream,
@@ -92,6 +94,7 @@ async fn respond(
                 }
             }
             Request::Tasks => Response::Tasks(shared.node.supervisor.tasks()),
+            // An earlier process of this node reports the connections that it still serves.
             Request::Carrying {
                 connections,
                 tunnels,

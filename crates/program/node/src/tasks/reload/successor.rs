@@ -26,8 +26,11 @@ pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io:
         .args(["-c", DETACH_SCRIPT, "sh"])
         .arg(program)
         .args(std::env::args_os().skip(1));
+
+    // A stand-in stays to pass signals on, and its successors must know its PID.
     shell.envs(is_stand_in.then(|| (STAND_IN_VARIABLE, std::process::id().to_string())));
 
+    // `WATCHDOG_PID` names this process, so with it the successor would not ping systemd.
     let output = shell
         .env_remove("WATCHDOG_PID")
         .stdout(Stdio::piped())
@@ -39,6 +42,7 @@ pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io:
         .parse()
         .map_err(io::Error::other)?;
 
+    // The successor is no child of this process, so a pidfd must show its exit.
     let exited = || io::Error::other("it exited");
     let process =
         Pid::from_raw(pid.cast_signed()).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());

@@ -21,7 +21,8 @@ pub(super) struct Doubts {
 }
 
 impl Doubts {
-    /// Follows the probes, and passes the newest acknowledgements to them.
+    /// Updates the doubted upstreams from the probe results. Then reads, in the background, when
+    /// their connections last acknowledged a packet, and tells the probes.
     pub(super) fn review(
         &mut self,
         proxy: &Proxy,
@@ -37,6 +38,7 @@ impl Doubts {
             }
         }
 
+        // A doubt makes the open connections send keep-alives. The call returns a few of them.
         let watched = self
             .upstreams
             .iter()

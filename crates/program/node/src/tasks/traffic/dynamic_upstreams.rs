@@ -34,7 +34,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
     // The name and the address of each upstream that this node resolves.
     let mut mine = BTreeMap::new();
     loop {
-        record_success();
+        record_success(); // a completed pass, for the node's table of tasks
         tokio::select! {
             _ = ticks.tick() => {
                 mine = assigned(&shared.node.raft.state(), &shared);

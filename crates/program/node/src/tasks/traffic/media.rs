@@ -95,6 +95,8 @@ impl MediaForwarder {
     }
 
     /// Chooses the targets of the probes, which depend on the specification and the owners.
+    ///
+    /// Each instance is probed at its own port of each floating IP through which its media arrives.
     pub(crate) fn choose_targets(&self, state: &State) {
         let Some(spec) = &state.spec else { return };
         let floats = |site: &SiteSpec| site.announce == AnnounceMode::Floating;
@@ -105,6 +107,7 @@ impl MediaForwarder {
         let plan = MediaPlan::of(spec).unwrap_or_default();
         let mut targets = Vec::new();
 
+        // A floating IP that joins another carries no media.
         for ip in spec
             .first_entrances()
             .filter(|ip| ip.provider != ProviderKind::Loopback)
@@ -277,7 +280,7 @@ impl RoomReconnector {
         self.follow_moves(state, arrivals);
         for upstream in changed_keys(&before.announced, &state.announced) {
             if let Some(record) = state.announced.get(upstream) {
-                self.announced(state, upstream, record.address, proxy);
+                self.follow_announcement(state, upstream, record.address, proxy);
             }
         }
     }
@@ -321,7 +324,12 @@ impl RoomReconnector {
 
     /// Whether the instance's participants must reconnect. They need not if they use the site's own
     /// address or a forwarding one, which keep working.
-    fn is_stale(&mut self, state: &State, upstream: &UpstreamName, address: IpAddr) -> bool {
+    fn record_and_check_stale(
+        &mut self,
+        state: &State,
+        upstream: &UpstreamName,
+        address: IpAddr,
+    ) -> bool {
         let Some(before) = self.record(upstream, address) else {
             return false;
         };
@@ -333,21 +341,23 @@ impl RoomReconnector {
         !forwards && site.is_some_and(|site| site.announced_ip != Some(before))
     }
 
-    /// Closes the tunnels of the affected rooms, one room at a time. Clients treat it as a network
-    /// error and reconnect.
-    fn announced(
+    /// Records an instance's announced address. If the former one stops working, it closes the
+    /// tunnels of the instance's rooms, one room at a time. Clients treat that as a network error
+    /// and reconnect.
+    fn follow_announcement(
         &mut self,
         state: &State,
         upstream: &UpstreamName,
         address: IpAddr,
         proxy: Option<&Proxy>,
     ) {
+        // This needs the former address, which the next call overwrites.
         let move_ended = self
             .announced
             .get(upstream)
             .and_then(|before| self.moving.get(before))
             .cloned();
-        let is_stale = self.is_stale(state, upstream, address);
+        let is_stale = self.record_and_check_stale(state, upstream, address);
         if !is_stale {
             return;
         }
@@ -360,7 +370,7 @@ impl RoomReconnector {
             return;
         }
 
-        let instance = state.spec.as_ref().and_then(|spec| {
+        let probe_address = state.spec.as_ref().and_then(|spec| {
             let port = MediaPlan::of(spec).ok()?.ports(upstream)?.probe();
             Some(SocketAddr::new(address_of(spec.upstream(upstream)?)?, port))
         });
@@ -376,15 +386,15 @@ impl RoomReconnector {
                     move_ended.cancelled().await;
                 }
 
-                // The read-back may come minutes after the change. Only the instance knows who has
-                // joined since.
-                if let Some(instance) = instance
-                    && let Some(age) = stale_announcement_age(instance).await
+                // This node may learn of the change minutes late. The instance knows when it last
+                // handed out the former address, and tunnels that opened later can stay.
+                if let Some(probe_address) = probe_address
+                    && let Some(age) = stale_announcement_age(probe_address).await
                 {
-                    let changed = (Instant::now() + UPGRADE_TIME).checked_sub(age);
+                    let cutoff = (Instant::now() + UPGRADE_TIME).checked_sub(age);
                     rooms = rooms
                         .into_iter()
-                        .filter_map(|room| room.opened_before(changed?))
+                        .filter_map(|room| room.opened_before(cutoff?))
                         .collect();
                 }
 
@@ -422,7 +432,8 @@ mod tests {
         };
 
         let mut rejoining = RoomReconnector::default();
-        let mut after = |address: IpAddr| rejoining.is_stale(&state, &upstream, address);
+        let mut after =
+            |address: IpAddr| rejoining.record_and_check_stale(&state, &upstream, address);
         assert!(!after(own), "the first that is known");
         assert!(!after(floating), "the site's own address goes on working");
         assert!(!after(floating));

@@ -37,7 +37,7 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
     let mut doubts = Doubts::default();
 
     loop {
-        record_success();
+        record_success(); // a completed pass, for the node's table of tasks
         tokio::select! {
             failed = failures.recv() => match failed {
                 Ok(upstream) => probes.suspect(&upstream),
@@ -47,6 +47,9 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
             _ = live.tick() => report_live_rooms(&proxy, &sessions),
             _ = reviews.tick() => {
                 let before = std::mem::replace(&mut reviewed, opinions.borrow().clone());
+
+                // The probes learn of silent sites and of busy upstreams. The proxy then learns
+                // which upstreams are gone or hung.
                 silent_sites.review(&shared);
                 doubts.review(&proxy, &probes, &before, &reviewed);
                 review(&proxy, &before, &reviewed);
@@ -54,6 +57,7 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
             event = rooms.next() => match event {
                 Some(PinEvent::Changed { room, upstream }) => proxy.room_moved(room, &upstream),
                 Some(PinEvent::Removed { .. }) => {}
+                // Events were missed, so all tunnels are compared with their rooms.
                 Some(PinEvent::Resync) => move_misplaced_tunnels(&proxy, &sessions),
                 None => return,
             },

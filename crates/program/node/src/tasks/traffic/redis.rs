@@ -40,7 +40,7 @@ const PASSWORD_VARIABLE: &str = "TWINSITE_REDIS_PASSWORD";
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HostRedisStatus {
     /// Status of the local server.
-    pub beside: LocalRedisStatus,
+    pub local_server: LocalRedisStatus,
     /// The endpoint's latest counters, with their arrival time.
     endpoint: Arc<Mutex<Option<(Instant, RedisEndpointStats)>>>,
     /// Failure of the last completed inspection of the server.
@@ -56,7 +56,7 @@ impl HostRedisStatus {
             endpoint: permits.map(PermitIssuer::view).unwrap_or_default(),
             server_error: self.error.lock().map(failure),
             server_version: self.version.lock().clone(),
-            ..self.beside.view::<TokioRuntime>()
+            ..self.local_server.view::<TokioRuntime>()
         }
     }
 
@@ -351,6 +351,8 @@ async fn serve_connection(
             }
 
             let message: RedisEndpointMessage = serde_json::from_slice(&line)?;
+
+            // The endpoint has stopped using primaries up to this token for good.
             if let Some(upto) = message.upto {
                 permits.confirm_stopped(upto.into());
             }

@@ -114,7 +114,7 @@ impl InstanceRestarter {
                 return;
             };
 
-            record_success();
+            record_success(); // a completed pass, for the node's table of tasks
             let next = self.next(&self.raft.state(), &outdated, &passed_over);
             if turn.as_ref().map(|(upstream, _)| upstream) != next.as_ref() {
                 turn = next.map(|upstream| (upstream, Instant::now()));
@@ -129,11 +129,11 @@ impl InstanceRestarter {
             };
 
             // Another host's instance is restarted by its own node, which may be down.
-            let mine = self
+            let local_instance = self
                 .instances
                 .iter()
                 .find(|instance| instance.upstream == *upstream);
-            let Some(instance) = mine else {
+            let Some(instance) = local_instance else {
                 if since.elapsed() > TURN_TIMEOUT {
                     passed_over.insert(upstream.clone());
                 }
@@ -199,6 +199,8 @@ impl InstanceRestarter {
 
     /// Returns the instance of this site that must restart next, on whichever host. `mine` has the
     /// outdated instances of this host.
+    ///
+    /// Every node makes this choice from shared data, so that they need no coordination.
     fn next(
         &self,
         state: &State,
@@ -223,12 +225,17 @@ impl InstanceRestarter {
             .map(|upstream| {
                 let name = &upstream.name;
                 let announced = state.announced.get(name).map(|record| record.address);
+
+                // An instance is wrong if it announces an outdated address. For another host's,
+                // only the state shows that.
                 let is_wrong = if is_ours(name) {
                     mine.contains_key(name)
                 } else {
                     announced.is_some() && announced != expected && !passed_over.contains(name)
                 };
 
+                // Another instance that has just gone down may be restarting, which delays the next
+                // turn.
                 let down = state
                     .verdicts
                     .get(name)

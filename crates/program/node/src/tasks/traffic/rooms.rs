@@ -73,6 +73,8 @@ struct LogProposer {
 }
 
 impl Proposer for LogProposer {
+    /// Commits a command of the embedded session store. Every failure to commit counts as
+    /// `NoLeader`. A refusal by the state is a part of the result.
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<ApplyResult, PinProposalError>> {
         Box::pin(async move {
             let leader = self

@@ -57,7 +57,7 @@ impl StreamBuffers {
     }
 
     /// Returns the charge for a request's head, and for its copy on the way to an upstream.
-    pub(super) fn request<B>(&self, request: &Request<B>) -> Charge {
+    pub(super) fn charge_request_head<B>(&self, request: &Request<B>) -> Charge {
         let uri = request.uri();
         let headers = request.headers();
         let target = uri
@@ -83,7 +83,7 @@ impl StreamBuffers {
         ));
     }
 
-    pub(super) fn response_data(&self, data: Bytes) -> Bytes {
+    pub(super) fn charge_response_data(&self, data: Bytes) -> Bytes {
         Bytes::from_owner(ChargedData {
             _charge: self.account.charge(data.len()),
             data,

@@ -38,10 +38,11 @@ pub(super) fn respond(
     mut reply: SendResponse<Bytes>,
 ) -> impl Future<Output = Option<()>> {
     async move {
+        // The result only serves `?`. The caller ignores it.
         let state = current_stream()?;
         let is_head = request.method() == Method::HEAD;
-        let _head_charge = buffers.request(&request);
-        let is_upload = !request.body().is_end_stream()
+        let _head_charge = buffers.charge_request_head(&request);
+        let is_large_upload = !request.body().is_end_stream()
             && request
                 .body()
                 .size_hint()
@@ -54,7 +55,9 @@ pub(super) fn respond(
                 let polled = answer.as_mut().poll(cx);
                 for mut interim in state.take_interim() {
                     remove_connection_headers(interim.headers_mut());
-                    // the final response reports a broken stream
+
+                    // An error is ignored, because sending the final response finds a broken stream
+                    // too.
                     drop(reply.send_informational(interim));
                 }
 
@@ -82,9 +85,11 @@ pub(super) fn respond(
             && send_body(body, &mut stream, &buffers).await.is_err()
         {
             // The stall timeout bounds the wait for a client that does not read the rest.
-            state.start();
+            state.start_stall_timeout();
             Box::pin(reset_after_data(&mut stream)).await;
-        } else if is_upload && is_refused {
+        } else if is_large_upload && is_refused {
+            // The client may still be uploading. It gets time to read the refusal before the end of
+            // this task resets the stream.
             drop(body);
             let reset = poll_fn(|cx| stream.poll_reset(cx));
             drop(Box::pin(tokio::time::timeout(LINGER_TIMEOUT, reset)).await);
@@ -173,6 +178,7 @@ fn send_body(
     stream: &mut SendStream<Bytes>,
     buffers: &StreamBuffers,
 ) -> impl Future<Output = Result<(), StreamBroken>> {
+    // Each data frame waits here until the window has room. Only then is the next one read.
     let mut unsent: Option<Bytes> = None;
     poll_fn(move |cx| {
         loop {
@@ -198,10 +204,10 @@ fn send_body(
 
             match frame.map_err(|_| StreamBroken)?.into_data() {
                 Ok(data) => {
-                    // A claim without data, or a larger one, would take the connection's window
-                    // from other streams.
+                    // One byte of window is enough to queue the frame. A larger claim, or one
+                    // without data, would take the connection's window from other streams.
                     stream.reserve_capacity(usize::from(!data.is_empty()));
-                    unsent = Some(buffers.response_data(data));
+                    unsent = Some(buffers.charge_response_data(data));
                 }
                 Err(frame) => {
                     let trailers = frame.into_trailers().unwrap_or_default();

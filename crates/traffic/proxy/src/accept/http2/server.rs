@@ -111,6 +111,7 @@ impl Http2Server {
         }
 
         while let Some((request, mut reply)) = ready!(connection.poll_accept(cx)).transpose()? {
+            // Without a permit, `admit` has already sent the refusal.
             let Some(permit) = admit(&self.core, &self.context, request.headers(), &mut reply)
             else {
                 continue;
@@ -128,6 +129,8 @@ impl Http2Server {
 
             let stream = with_stall_timeout(stream);
             drop(tokio::task::spawn_local(async move {
+                // A full node revokes permits to make room for other clients, which ends the
+                // stream.
                 let _work = permit.begin(Work::Request);
                 tokio::select! {
                     biased;

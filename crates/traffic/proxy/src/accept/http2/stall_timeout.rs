@@ -24,17 +24,17 @@ pub(crate) struct StreamState {
 
 impl StreamState {
     /// Sets how long the client may stop reading.
-    pub(crate) fn set_limit(&self, limit: Duration) {
+    pub(crate) fn set_stall_timeout(&self, limit: Duration) {
         self.limit.set(limit);
     }
 
     /// Starts the timeout, because a body frame was produced.
-    pub(crate) fn start(&self) {
+    pub(crate) fn start_stall_timeout(&self) {
         self.waiting_since.set(Some(Instant::now()));
     }
 
     /// Stops the timeout, because the body is polled again.
-    pub(crate) fn stop(&self) {
+    pub(crate) fn stop_stall_timeout(&self) {
         self.waiting_since.set(None);
     }
 
@@ -102,11 +102,11 @@ mod tests {
             let mut first = true;
             with_stall_timeout(poll_fn(move |_| {
                 let stream = current_stream().unwrap();
-                stream.set_limit(limit);
+                stream.set_stall_timeout(limit);
                 if std::mem::take(&mut first) {
-                    stream.start();
+                    stream.start_stall_timeout();
                     if is_requested {
-                        stream.stop();
+                        stream.stop_stall_timeout();
                     }
                 }
                 Poll::<()>::Pending

@@ -49,29 +49,31 @@ impl LoadedCertificate {
         Self::with_chain(&read(&spec.chain)?, &spec.chain, &spec.key, provider)
     }
 
-    /// Reads the key of a PEM chain. `chain_path` names the chain in errors.
+    /// Loads a certificate from its PEM chain and its key file, and checks that they belong
+    /// together. `chain_path` names the chain in errors.
     pub(super) fn with_chain(
         chain: &[u8],
         chain_path: &Path,
         key_path: &Path,
         provider: &CryptoProvider,
     ) -> Result<Self, CertificateError> {
-        let content = |path: &Path, problem: String| CertificateError::Content {
+        let content_error = |path: &Path, problem: String| CertificateError::Content {
             path: path.to_owned(),
             problem,
         };
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
-        let chain = chain
-            .map_err(|error| content(chain_path, format!("not PEM: {}", pem_problem(&error))))?;
-        let Some(own) = chain.first() else {
-            return Err(content(
+        let chain = chain.map_err(|error| {
+            content_error(chain_path, format!("not PEM: {}", pem_problem(&error)))
+        })?;
+        let Some(leaf) = chain.first() else {
+            return Err(content_error(
                 chain_path,
                 "there is no certificate in it; write the whole chain as PEM".to_owned(),
             ));
         };
 
         let (hosts, [begins, expires]) =
-            names_and_times(own).map_err(|problem| content(chain_path, problem))?;
+            names_and_times(leaf).map_err(|problem| content_error(chain_path, problem))?;
 
         let pem = twinsite_connector::read_lenient_pem(key_path).map_err(|source| {
             CertificateError::Read {
@@ -80,7 +82,7 @@ impl LoadedCertificate {
             }
         })?;
         let key = PrivateKeyDer::from_pem_slice(&pem)
-            .map_err(|error| content(key_path, key_problem(&pem, &error)))?;
+            .map_err(|error| content_error(key_path, key_problem(&pem, &error)))?;
 
         // If the key fits a later certificate of the chain, only the order is wrong.
         let has_key = |one: &CertificateDer<'static>| {
@@ -89,16 +91,18 @@ impl LoadedCertificate {
         let certified =
             CertifiedKey::from_der(chain.clone(), key.clone_key(), provider).map_err(|error| {
                 match error {
-                    rustls::Error::InconsistentKeys(_) if chain.iter().any(has_key) => content(
-                        chain_path,
-                        "the certificates are in the wrong order; put the server's own first"
-                            .to_owned(),
-                    ),
+                    rustls::Error::InconsistentKeys(_) if chain.iter().any(has_key) => {
+                        content_error(
+                            chain_path,
+                            "the certificates are in the wrong order; put the server's own first"
+                                .to_owned(),
+                        )
+                    }
                     rustls::Error::InconsistentKeys(_) => CertificateError::Mismatch {
                         chain: chain_path.to_owned(),
                         key: key_path.to_owned(),
                     },
-                    other => content(key_path, format!("the key cannot be used: {other}")),
+                    other => content_error(key_path, format!("the key cannot be used: {other}")),
                 }
             })?;
 

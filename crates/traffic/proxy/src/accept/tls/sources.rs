@@ -23,6 +23,7 @@ pub(super) enum AutomaticSource {
 }
 
 impl CertificateSources {
+    /// Returns the certificates that this state makes a node load.
     pub(crate) fn of(state: &State) -> Self {
         let Some(spec) = &state.spec else {
             return Self::default();
@@ -39,15 +40,16 @@ impl CertificateSources {
         });
         let mut automatic: Vec<_> = issued.collect();
 
-        // Until each wanted certificate is issued, the newest former file of each name stays.
-        let has_none = |hosts| {
+        // After a change from files to ACME, clients need a certificate until each wanted one is
+        // issued. So the newest former file of each name stays.
+        let is_unissued = |hosts| {
             state
                 .acme
                 .certificates
                 .get(hosts)
                 .is_none_or(|record| record.current.is_none())
         };
-        if wanted.iter().any(has_none) {
+        if wanted.iter().any(is_unissued) {
             let earlier = state
                 .earlier_specs
                 .iter()
@@ -62,6 +64,7 @@ impl CertificateSources {
             }
         }
 
+        // Without any usable certificate, the time is zero, which has always passed.
         let available = records
             .iter()
             .filter(|(hosts, record)| wanted.contains(hosts) && !record.is_key_lost);

@@ -180,8 +180,8 @@ impl CertificateLoader {
         }
     }
 
-    /// Loads the automatic certificates whose keys were missing, and returns whether one has
-    /// arrived.
+    /// Tries to load each automatic source that is not loaded yet, and returns whether one has
+    /// succeeded. An issued chain comes with the state, but its key file may arrive later.
     fn load_automatic(&mut self) -> bool {
         let mut changed = false;
         for (source, result) in &mut self.automatic {
@@ -288,6 +288,9 @@ impl CertificateLoader {
     }
 
     /// Activates the certificates: valid files first, then valid automatic ones, then all others.
+    ///
+    /// An expired certificate is thus a last resort. It also stores each certificate's state for
+    /// [`CertificateWatcher::state`].
     fn publish(&mut self) {
         self.validity = self.current_validity();
         let now = unix_seconds();

@@ -28,21 +28,21 @@ pub(super) struct Head {
 
 /// Parses a complete head and returns it with its length; `None` if it is incomplete.
 ///
-/// `asked_for_head` marks a HEAD request, whose response states a length but has no body.
+/// `is_head_method` marks a HEAD request, whose response states a length but has no body.
 pub(super) fn read(
     read: &Bytes,
-    asked_for_head: bool,
+    is_head_method: bool,
     bytes_max: usize,
 ) -> Result<Option<(usize, Head)>, ProtocolViolation> {
     match parse(
         read,
-        asked_for_head,
+        is_head_method,
         bytes_max,
         &mut [const { MaybeUninit::uninit() }; HEADERS_USUAL],
     ) {
         Err(ProtocolViolation::TooManyHeaders) => parse(
             read,
-            asked_for_head,
+            is_head_method,
             bytes_max,
             &mut vec![MaybeUninit::uninit(); HEADERS_MAX],
         ),
@@ -50,9 +50,10 @@ pub(super) fn read(
     }
 }
 
+/// Does the work of [`read`], with room for as many headers as `lines` has.
 fn parse<'a>(
     read: &'a Bytes,
-    asked_for_head: bool,
+    is_head_method: bool,
     bytes_max: usize,
     lines: &mut [MaybeUninit<httparse::Header<'a>>],
 ) -> Result<Option<(usize, Head)>, ProtocolViolation> {
@@ -95,11 +96,12 @@ fn parse<'a>(
         }
     }
 
+    // The headers that `Connection` lists are hop-by-hop too, and may have come before it.
     for name in &framing_headers.named {
         headers.remove(name);
     }
 
-    let framing = framing_headers.framing(status, version, asked_for_head)?;
+    let framing = framing_headers.framing(status, version, is_head_method)?;
     if framing_headers.is_chunked || framing_headers.is_unclear {
         // Only a response without a body gets here with a length. It is not forwarded (RFC 9112
         // section 6.3).
@@ -183,10 +185,10 @@ impl FramingHeaders {
         &self,
         status: StatusCode,
         version: Version,
-        asked_for_head: bool,
+        is_head_method: bool,
     ) -> Result<Framing, ProtocolViolation> {
         let has_no_body = [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&status);
-        if has_no_body || asked_for_head || status.is_informational() {
+        if has_no_body || is_head_method || status.is_informational() {
             return Ok(Framing::Ended);
         }
 

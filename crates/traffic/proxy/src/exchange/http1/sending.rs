@@ -15,12 +15,12 @@ use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 use twinsite_connector::Stream;
 
-/// Body parts up to this size are copied into the head buffer, because one write buffer is cheaper
+/// Body parts up to this size are copied into `prefix`, because one write buffer is cheaper
 /// than two.
 const COPIED_BYTES_MAX: usize = 2 * 1024;
 /// Size of a usual head. A new buffer would otherwise grow to it in seven steps.
 const HEAD_BYTES_USUAL: usize = 1_000;
-/// A head buffer that has grown beyond this size is freed.
+/// A `prefix` that has grown beyond this size is freed.
 const KEPT_BYTES_MAX: usize = 16 * 1024;
 
 /// A request without its body.
@@ -41,11 +41,11 @@ pub(super) enum SendError {
 /// The write state of a request.
 #[derive(Default)]
 pub(super) struct RequestWriter {
-    /// Bytes to write first: the head, or a chunk size.
-    head: Vec<u8>,
-    /// Number of bytes of `head` already written.
+    /// Bytes to write first: the request head, a chunk size, or a small part of the body.
+    prefix: Vec<u8>,
+    /// Number of bytes of `prefix` already written.
     written: usize,
-    /// Body data, written after `head`.
+    /// Body data, written after `prefix`.
     data: Bytes,
     /// Chunk terminator, written after `data`.
     tail: &'static [u8],
@@ -53,51 +53,53 @@ pub(super) struct RequestWriter {
     body: Option<RequestBody>,
     upload: Option<Upload>,
     is_chunked: bool,
-    /// The body data that was copied into `head`. Kept until the first write, so that it can be
+    /// The body data that was copied into `prefix`. Kept until the first write, so that it can be
     /// returned.
-    taken: Bytes,
-    has_begun: bool,
+    copied_data: Bytes,
+    has_written: bool,
     unflushed: bool,
     /// Sending has stopped, because the connection or the body failed.
     is_broken: bool,
 }
 
 impl RequestWriter {
-    /// Starts a new request.
+    /// Resets the writer for a new request, and encodes its head. [`Self::poll`] sends it.
     pub(super) fn begin(&mut self, request: &RequestHead<'_>, body: Option<RequestBody>) {
-        let mut head = std::mem::take(&mut self.head);
-        head.clear();
-        head.reserve(HEAD_BYTES_USUAL);
+        let mut prefix = std::mem::take(&mut self.prefix);
+        prefix.clear();
+        prefix.reserve(HEAD_BYTES_USUAL);
         for part in [
             request.method.as_str(),
             " ",
             request.target.as_str(),
             " HTTP/1.1\r\n",
         ] {
-            head.extend_from_slice(part.as_bytes());
+            prefix.extend_from_slice(part.as_bytes());
         }
 
         let mut line = |name: &HeaderName, value: &HeaderValue| {
             for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"] {
-                head.extend_from_slice(part);
+                prefix.extend_from_slice(part);
             }
         };
         request.headers.each(&mut line);
 
         let body = body.filter(|body| !body.is_end_stream());
+
+        // `None` is no body, and `Some(None)` is a body of unknown length.
         let length = body.as_ref().map(|body| body.size_hint().exact());
 
         // Writing to memory cannot fail.
         let _written = match length {
-            None if expects_body(request.method) => head.write_all(b"content-length: 0\r\n\r\n"),
-            None => head.write_all(b"\r\n"),
-            Some(Some(length)) => write!(head, "content-length: {length}\r\n\r\n"),
-            Some(None) => head.write_all(b"transfer-encoding: chunked\r\n\r\n"),
+            None if expects_body(request.method) => prefix.write_all(b"content-length: 0\r\n\r\n"),
+            None => prefix.write_all(b"\r\n"),
+            Some(Some(length)) => write!(prefix, "content-length: {length}\r\n\r\n"),
+            Some(None) => prefix.write_all(b"transfer-encoding: chunked\r\n\r\n"),
         };
 
         let upload = body.as_ref().map(RequestBody::upload);
         *self = Self {
-            head,
+            prefix,
             body,
             upload,
             is_chunked: length == Some(None),
@@ -106,10 +108,10 @@ impl RequestWriter {
     }
 
     /// Returns the time since which the request has been waiting for the upstream.
-    pub(super) fn upstreams_turn_since(&self, begun: Instant) -> Instant {
+    pub(super) fn awaits_upstream_since(&self, begun: Instant) -> Instant {
         self.upload
             .as_ref()
-            .map_or(begun, |upload| upload.upstreams_turn_since(begun))
+            .map_or(begun, |upload| upload.awaits_upstream_since(begun))
     }
 
     /// Whether the whole request has been sent.
@@ -123,15 +125,19 @@ impl RequestWriter {
     }
 
     const fn has_unwritten(&self) -> bool {
-        self.written < self.head.len() || !self.data.is_empty() || !self.tail.is_empty()
+        self.written < self.prefix.len() || !self.data.is_empty() || !self.tail.is_empty()
     }
 
     /// Returns the body of a request that was not sent.
     pub(super) fn take_back(&mut self) -> Option<RequestBody> {
         let data = std::mem::take(&mut self.data);
-        let taken = std::mem::take(&mut self.taken);
+        let copied_data = std::mem::take(&mut self.copied_data);
         let mut body = self.body.take()?;
-        body.put_back(if taken.is_empty() { data } else { taken });
+        body.put_back(if copied_data.is_empty() {
+            data
+        } else {
+            copied_data
+        });
         Some(body)
     }
 
@@ -143,7 +149,8 @@ impl RequestWriter {
     ) -> Poll<Result<(), SendError>> {
         loop {
             // The first body part is written together with the head.
-            let has_only_head = !self.has_begun && self.data.is_empty() && self.taken.is_empty();
+            let has_only_head =
+                !self.has_written && self.data.is_empty() && self.copied_data.is_empty();
             let wants_data = !self.has_unwritten() || has_only_head;
             if wants_data && let Err(error) = self.take_body_part(cx) {
                 self.is_broken = true;
@@ -162,6 +169,8 @@ impl RequestWriter {
                 };
                 self.unflushed = false;
                 self.is_broken = flushed.is_err();
+
+                // More of the body must come from the client, whose data wakes this task.
                 return if self.body.is_some() {
                     Poll::Pending
                 } else {
@@ -173,7 +182,7 @@ impl RequestWriter {
             // responded.
             match ready!(self.write(cx, stream)) {
                 Ok(count) => self.wrote(count),
-                Err(_) if !self.has_begun => return Poll::Ready(Err(SendError::Unsent)),
+                Err(_) if !self.has_written => return Poll::Ready(Err(SendError::Unsent)),
                 Err(_) => {
                     self.is_broken = true;
                     self.body = None;
@@ -182,7 +191,8 @@ impl RequestWriter {
         }
     }
 
-    /// Takes the next body part from the client, if one has arrived.
+    /// Takes the next body part from the client, if one has arrived, and frames it for the next
+    /// write.
     fn take_body_part(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
         let Some(body) = &mut self.body else {
             return Ok(());
@@ -202,15 +212,16 @@ impl RequestWriter {
             }
         };
 
-        if self.written == self.head.len() {
-            self.head.clear();
+        if self.written == self.prefix.len() {
+            self.prefix.clear();
             self.written = 0;
         }
 
         if self.is_chunked && !data.is_empty() {
             // Writing to memory cannot fail.
-            let _written = write!(self.head, "{:x}\r\n", data.len());
+            let _written = write!(self.prefix, "{:x}\r\n", data.len());
         }
+        // CRLF ends a chunk with data, and a chunk of size zero ends the body.
         self.tail = match (self.is_chunked, data.is_empty(), is_last) {
             (true, false, true) => b"\r\n0\r\n\r\n",
             (true, false, false) => b"\r\n",
@@ -219,22 +230,23 @@ impl RequestWriter {
         };
 
         if data.len() <= COPIED_BYTES_MAX {
-            self.head.extend_from_slice(&data);
-            self.head.extend_from_slice(std::mem::take(&mut self.tail));
-            self.taken = if self.has_begun { Bytes::new() } else { data };
+            self.prefix.extend_from_slice(&data);
+            self.prefix
+                .extend_from_slice(std::mem::take(&mut self.tail));
+            self.copied_data = if self.has_written { Bytes::new() } else { data };
         } else {
             self.data = data;
         }
 
         // Until the first write, the body stays here, so that `take_back` can return it.
-        if is_last && self.has_begun {
+        if is_last && self.has_written {
             self.body = None;
         }
         Ok(())
     }
 
     fn write(&self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<io::Result<usize>> {
-        let parts = [&self.head[self.written..], &self.data, self.tail];
+        let parts = [&self.prefix[self.written..], &self.data, self.tail];
         let count = if self.data.is_empty() && self.tail.is_empty() {
             ready!(Pin::new(stream).poll_write(cx, parts[0]))?
         } else {
@@ -248,21 +260,21 @@ impl RequestWriter {
     }
 
     fn wrote(&mut self, count: usize) {
-        self.has_begun = true;
+        self.has_written = true;
         self.unflushed = true;
-        self.taken = Bytes::new();
+        self.copied_data = Bytes::new();
         if self.body.as_ref().is_some_and(Body::is_end_stream) {
             self.body = None;
         }
 
-        let of_head = count.min(self.head.len() - self.written);
-        self.written += of_head;
-        let of_data = (count - of_head).min(self.data.len());
+        let of_prefix = count.min(self.prefix.len() - self.written);
+        self.written += of_prefix;
+        let of_data = (count - of_prefix).min(self.data.len());
         drop(self.data.split_to(of_data));
-        self.tail = &self.tail[count - of_head - of_data..];
+        self.tail = &self.tail[count - of_prefix - of_data..];
 
-        if !self.has_unwritten() && self.head.capacity() > KEPT_BYTES_MAX {
-            self.head = Vec::new();
+        if !self.has_unwritten() && self.prefix.capacity() > KEPT_BYTES_MAX {
+            self.prefix = Vec::new();
             self.written = 0;
         }
     }

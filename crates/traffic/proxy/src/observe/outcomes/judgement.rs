@@ -67,6 +67,9 @@ impl OutcomeJudge {
     }
 
     /// Adds the next second, and returns the oldest fault that lasts.
+    ///
+    /// A scope is one of: a route's requests at one upstream or at none, the TLS handshakes, or the
+    /// tunnels. Recovered scopes end their faults, and then failing scopes begin new ones.
     pub(super) fn advance(&mut self, sample: OutcomeSample) -> Option<FailingScope> {
         self.seconds.truncate(WINDOW_SECONDS - 1);
         self.seconds.push_front(sample);
@@ -203,47 +206,50 @@ fn served_clients(scopes: &BTreeMap<OutcomeScope, Clients>) -> BTreeSet<IpAddr> 
 }
 
 /// Whether a high share of a scope's clients has been failing for a while.
+///
+/// `served` has the clients that this node serves on any route or tunnel.
 fn is_failing(scope: OutcomeScope, clients: &Clients, served: &BTreeSet<IpAddr>) -> bool {
     let mut failing: Vec<_> = clients
         .iter()
         .filter(|(_, history)| fails(history.window, FAULT_SHARE))
         .collect();
     failing.sort_by_key(|(_, history)| history.failed_seconds.count_ones());
-    let Some((worst, _)) = failing.last().copied() else {
+    let Some((worst_client, _)) = failing.last().copied() else {
         return false;
     };
 
-    let mut others = clients
+    let mut served_count = clients
         .values()
         .filter(|history| is_served(history.window, FAULT_SHARE))
         .count();
     if scope == OutcomeScope::Handshakes {
         // A client on an older connection has completed its handshake too.
-        others += served
+        served_count += served
             .iter()
             .filter(|client| !clients.contains_key(client))
             .count();
     }
 
-    if failing.len() * FAULT_SHARE < failing.len() + others {
+    if failing.len() * FAULT_SHARE < failing.len() + served_count {
         return false;
     }
 
     // One client may fail on purpose. While another is served, the remaining clients must show the
     // fault.
-    if others > 0 || served.iter().any(|client| client != worst) {
+    if served_count > 0 || served.iter().any(|client| client != worst_client) {
         failing.pop();
     }
 
-    let seconds = failing
-        .iter()
-        .fold(0, |seconds, (_, history)| seconds | history.failed_seconds);
-    if seconds.count_ones() < FAILED_SECONDS_MIN {
+    let failure_bits = failing.iter().fold(0, |failure_bits, (_, history)| {
+        failure_bits | history.failed_seconds
+    });
+    if failure_bits.count_ones() < FAILED_SECONDS_MIN {
         return false;
     }
 
-    let oldest_age = seconds.ilog2();
-    let newest_age = seconds.trailing_zeros();
+    // The highest set bit is the oldest failure, and the lowest is the newest.
+    let oldest_age = failure_bits.ilog2();
+    let newest_age = failure_bits.trailing_zeros();
     oldest_age - newest_age >= SPAN_MIN
 }
 

@@ -76,6 +76,7 @@ fn describe(
     table: &RoutingTable,
     routes: &BTreeMap<u64, &Route>,
 ) -> Option<String> {
+    // Tunnels count only as served, so any other failing scope is that of the handshakes.
     let OutcomeScope::Requests { route, upstream } = fault.scope else {
         return Some(
             "TLS handshakes with clients stall; check the public link for packet loss and its MTU"
@@ -114,13 +115,13 @@ fn describe(
     };
 
     let is_slow = matches!(fault.cause, Outcome::Late | Outcome::Unanswered);
-    let other = if is_slow {
+    let timeout_advice = if is_slow {
         "; if the route is meant to be slow, raise its response_timeout"
     } else {
         ""
     };
     Some(format!(
         "requests of route {name} {symptom} upstream {upstream}; read its log, then repair or \
-         drain it{other}"
+         drain it{timeout_advice}"
     ))
 }

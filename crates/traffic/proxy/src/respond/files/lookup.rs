@@ -92,8 +92,10 @@ pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
     })
 }
 
-/// Returns `None` for an absent path. A condition publishes no content, so the permissions of the
-/// file do not matter.
+/// Returns whether a path below a root is a directory; `None` if it is absent or cannot be tested.
+/// It blocks.
+///
+/// A route's condition publishes no content, so the permissions of the file do not matter.
 fn is_directory(root: &Path, path: &str) -> Option<bool> {
     use io::ErrorKind::{InvalidFilename, InvalidInput, NotADirectory, NotFound};
     static LOG: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::new);

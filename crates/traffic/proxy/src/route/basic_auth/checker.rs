@@ -19,8 +19,10 @@ const WAIT_MAX: Duration = Duration::from_mins(1);
 const RESULTS_KEPT: usize = 50_000;
 /// Time after its last wrong password for which a client's failures count.
 const FAILURE_LIFETIME: Duration = Duration::from_mins(10);
-/// The different wrong passwords that show guessing: of one client, or of all in the last minute.
+/// Number of different wrong passwords from which one client counts as a guesser.
 const GUESSES_MIN: u32 = 10;
+/// Number of clients with a recent wrong password from which all of them count as guessers.
+const FAILING_CLIENTS_MIN: usize = 10;
 /// Time for which the alarm outlasts the last guess.
 const ALARM_HOLD: Duration = Duration::from_mins(1);
 /// Number of guessers that the alarm names.
@@ -134,6 +136,7 @@ impl PasswordChecker {
                 .result
                 .subscribe();
 
+            // One thread runs all waiting checks, and ends when none is left.
             if !queue.is_running {
                 queue.is_running = true;
                 let this = Arc::clone(self);
@@ -186,31 +189,20 @@ impl PasswordChecker {
         Some(())
     }
 
-    /// Returns one line that names the guessers, while there are any.
+    /// Returns the text of the alarm about password guessing; `None` while no client guesses.
     pub(crate) fn describe_guessing(&self) -> Option<String> {
         let queue = self.queue.lock();
-        let recent = queue
-            .failures
-            .iter()
-            .filter(|(_, (_, at))| at.elapsed() < ALARM_HOLD);
-        let mut recent: Vec<_> = recent
-            .map(|(client, (count, _))| (*count >= GUESSES_MIN, *client))
-            .collect();
-
-        // Without a single guesser, many clients that fail together count as guessing.
-        if recent.iter().any(|(is_guesser, _)| *is_guesser) {
-            recent.retain(|(is_guesser, _)| *is_guesser);
-        } else if recent.len() < GUESSES_MIN as usize {
+        let guessers = queue.guessers();
+        if guessers.is_empty() {
             return None;
         }
-        recent.sort_unstable();
 
-        let named: Vec<_> = recent
+        let named: Vec<_> = guessers
             .iter()
             .take(NAMED_MAX)
-            .map(|(_, client)| client.to_string())
+            .map(ToString::to_string)
             .collect();
-        let more = if recent.len() > NAMED_MAX {
+        let more = if guessers.len() > NAMED_MAX {
             " and more"
         } else {
             ""
@@ -223,6 +215,28 @@ impl PasswordChecker {
 }
 
 impl Queue {
+    /// Returns the clients that are guessing passwords. They are sorted, so that the alarm's text
+    /// is stable.
+    fn guessers(&self) -> Vec<ClientKey> {
+        let mut failing = Vec::new();
+        let mut guessers = Vec::new();
+        for (client, (count, failed_at)) in &self.failures {
+            if failed_at.elapsed() < ALARM_HOLD {
+                failing.push(*client);
+                if *count >= GUESSES_MIN {
+                    guessers.push(*client);
+                }
+            }
+        }
+
+        // Guesses may be spread over many clients, so that none of them stands out.
+        if guessers.is_empty() && failing.len() >= FAILING_CLIENTS_MIN {
+            guessers = failing;
+        }
+        guessers.sort_unstable();
+        guessers
+    }
+
     /// Returns the oldest check of the clients with the fewest failures. If there is none, the run
     /// ends.
     fn next(&mut self) -> Option<(Key, ClientKey, Arc<Login>)> {

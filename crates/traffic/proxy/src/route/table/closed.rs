@@ -1,4 +1,6 @@
 //! Finds the closed route that a request would bypass by another reading of its path.
+//!
+//! A route is closed if it responds with an error, or asks for a password.
 
 use super::{Route, RoutingTable};
 use crate::route::match_input::MatchInput;
@@ -40,7 +42,7 @@ impl RoutingTable {
             return None;
         }
         let Some(targets) = other_targets(input, &own.rewrites) else {
-            input.memo.is_unanswerable.set(true);
+            input.memo.has_invalid_target.set(true);
             return None;
         };
 
@@ -65,6 +67,8 @@ impl RoutingTable {
 }
 
 /// Returns an earlier closed route that matches another name of the page that `own` would serve.
+///
+/// For example, a password for `/admin/` must also protect `/admin` and its index file.
 fn closed_alias(earlier: &[Route], own: &Route, input: &MatchInput<'_>) -> Option<usize> {
     // A route that responds itself serves no closed page. It may redirect `/board` to `/board/`.
     if own.direct_response.is_some()
@@ -78,10 +82,12 @@ fn closed_alias(earlier: &[Route], own: &Route, input: &MatchInput<'_>) -> Optio
         input.normal_path(),
         own.files.as_ref().map(|files| &files.spec),
     );
+
+    // An alias that is too long cannot be tested, so the flag makes routing reject the request.
     let target = |stem: &str, ending: &str| {
         let target = with_path(input.uri, encode_path(&[stem, ending].concat()));
         if target.is_none() {
-            input.memo.is_unanswerable.set(true);
+            input.memo.has_invalid_target.set(true);
         }
         target
     };
@@ -104,21 +110,22 @@ fn closed_alias(earlier: &[Route], own: &Route, input: &MatchInput<'_>) -> Optio
         }
 
         // `*/` and `*.html` close an ending after any name. With that ending added, they would
-        // close every path.
+        // close every path, so such routes are skipped. `-` stands for an arbitrary name: such a
+        // route takes a sibling with the ending, but no child without it.
         let closes_ending = |route: &Route| {
-            let other = if stem.is_empty() {
+            let sibling = if stem.is_empty() {
                 "/-".to_owned()
             } else {
                 format!("{stem}-")
             };
             !ending.is_empty()
-                && takes_path(route, &other, ending)
+                && takes_path(route, &sibling, ending)
                 && !takes_path(route, stem, "/-")
         };
         let uri = target(stem, ending)?;
         let alias = input.with_uri(&uri);
 
-        // The last test leaves the groups of `path_regex` for the route.
+        // `closes_ending` overwrites the groups of `path_regex`. The repeated test restores them.
         earlier.iter().position(|route| {
             route.closes_paths
                 && takes(route, &alias)

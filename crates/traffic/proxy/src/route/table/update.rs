@@ -37,6 +37,8 @@ impl RoutingTable {
     /// Returns the table for a later state. Upstreams keep their counters by name.
     pub(crate) fn updated(&self, state: &State, stats: &TableStats) -> TableUpdate {
         let before = &*self.state;
+
+        // States share their unchanged parts, so a comparison of pointers finds a change.
         let is_new = |spec: &&Arc<ClusterSpec>| {
             before
                 .spec
@@ -53,6 +55,8 @@ impl RoutingTable {
         };
 
         let is_rebuilt = new_spec.is_some();
+
+        // The preferred sites follow the owners of the floating IPs.
         if is_rebuilt || !before.floating_ips.ptr_eq(&state.floating_ips) {
             let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
             table.default_order = state.site_preference(ips.clone().next());
@@ -94,6 +98,8 @@ impl RoutingTable {
         for upstream in names.filter_map(|name| self.upstream(name)) {
             let from = before.verdict(&upstream.name);
             let to = state.verdict(&upstream.name);
+
+            // A name comes twice if both its verdict and its drain have changed.
             if from == to || !affected.insert(upstream.index) {
                 continue;
             }
@@ -121,6 +127,8 @@ impl RoutingTable {
 
     /// Builds the table for a new specification. Upstreams keep their load and slots by name,
     /// because running requests still count in them.
+    ///
+    /// [`Self::updated`] adds the site orders, the data for TLS and the state.
     fn rebuilt(&self, state: &State, spec: &ClusterSpec, stats: &TableStats) -> Self {
         let upstream = |(index, of): (usize, &UpstreamSpec)| Upstream {
             index,
@@ -131,18 +139,18 @@ impl RoutingTable {
             weight: of.weight,
             idle_max: of.keep_alive_timeout.map_or(IDLE_MAX, |timeout| timeout.0),
             slots: of.connections_max.map(|max| {
-                let known = self
+                let former = self
                     .upstream(&of.name)
-                    .and_then(|known| known.slots.clone());
-                known
-                    .filter(|known| known.0 == max)
+                    .and_then(|former| former.slots.clone());
+                former
+                    .filter(|former| former.0 == max)
                     .unwrap_or_else(|| (max, Arc::new(Semaphore::new(max as usize))))
             }),
             may_be_replica: of.is_tcp() && spec.may_be_replica(&of.name),
             sets: Vec::new(),
             load: self
                 .upstream(&of.name)
-                .map(|known| Arc::clone(&known.load))
+                .map(|former| Arc::clone(&former.load))
                 .unwrap_or_default(),
             stats: stats.upstreams.of(of.name.as_str(), stats.cores),
         };

@@ -10,6 +10,9 @@ use twinsite_proxy::RoomTunnel;
 
 impl HostRelay {
     /// Returns the tunnels that must close if the selected addresses move.
+    ///
+    /// Their participants' media would not follow the move. Closing a participant's WebSocket makes
+    /// it rejoin.
     pub(crate) fn stranded_tunnels(&self, moves: impl Fn(IpAddr) -> bool) -> Vec<RoomTunnel> {
         let spec = self.spec.load();
         if !spec.media.forward {
@@ -19,6 +22,7 @@ impl HostRelay {
             return Vec::new();
         };
 
+        // The recorded ICE connectivity checks show which clients' calls can follow.
         let mut checks = self.relay.ice_checks(boot_now());
         checks.retain(|check| moves(check.flow.address));
 

@@ -3,6 +3,9 @@
 //! The leader compares the active alarms with its last message about each. Followers keep a copy of
 //! the alarms whose end is not reported yet, and hand that copy to each new leader. A former leader
 //! hands over its own list.
+//!
+//! A message whose `part_of` is set goes only to programs. People get the message that it names,
+//! which covers it.
 
 #[cfg(test)]
 mod tests;
@@ -124,31 +127,34 @@ impl AlarmTracker {
                 .or_insert_with(|| AlarmRecord::new(&alarm.about, &alarm.title, now));
         }
 
-        let absence = ABSENCE_MIN.max(3 * lease);
+        // Three leases outlast the gap in which the controller clears and raises a changed alarm.
+        let absence_min = ABSENCE_MIN.max(3 * lease);
         // The message about a cause covers its consequences for a while after its end, because
         // those end later.
-        let ending = self.records.iter().filter(|(subject, record)| {
+        let ending_causes = self.records.iter().filter(|(subject, record)| {
             record.part_of.is_none()
                 && !active.contains_key(*subject)
-                && (record.observed.is_some() || now < record.changed + 2 * absence)
+                && (record.observed.is_some() || now < record.changed + 2 * absence_min)
         });
-        let ending: BTreeSet<_> = ending.map(|(_, record)| record.name.clone()).collect();
+        let ending_causes: BTreeSet<_> = ending_causes
+            .map(|(_, record)| record.name.clone())
+            .collect();
 
         let mut messages = Vec::new();
         for (subject, record) in &mut self.records {
             let alarm = active.get(subject);
             record.observe(alarm.map(|alarm| &alarm.title), now);
-            let is_too_early =
-                record.last == LastMessage::Unknown && now < elected + NEW_LEADER_FACTOR * absence;
+            let is_too_early = record.last == LastMessage::Unknown
+                && now < elected + NEW_LEADER_FACTOR * absence_min;
             let message = match alarm {
                 Some(alarm) => {
-                    let part_of = alarm
+                    let part_of = alarm.part_of.or(record
                         .part_of
-                        .or(record.part_of.filter(|cause| ending.contains(*cause)));
+                        .filter(|cause| ending_causes.contains(*cause)));
                     record.while_active(&alarm.clone().part_of(part_of), now)
                 }
                 None if is_too_early => None,
-                None => record.while_absent(absence, now),
+                None => record.while_absent(absence_min, now),
             };
             messages.extend(message.map(|message| (subject.clone(), message)));
         }
@@ -260,13 +266,13 @@ impl AlarmRecord {
 
     /// Returns the message that is due for an active alarm, if any, and records it as sent.
     fn while_active(&mut self, alarm: &Notification, now: BootTime) -> Option<Notification> {
-        let earlier = || self.sent.iter().filter(|(_, title)| *title == alarm.title);
+        let sent_with_same_title = || self.sent.iter().filter(|(_, title)| *title == alarm.title);
         let may_update = self
             .sent
             .back()
             .is_none_or(|(at, _)| now >= *at + UPDATE_INTERVAL);
         let is_steady = now >= self.changed + STEADY_AFTER;
-        let flaps = earlier()
+        let flaps = sent_with_same_title()
             .filter(|(at, _)| now < *at + FLAPPING_WINDOW)
             .count()
             >= 2;
@@ -279,7 +285,10 @@ impl AlarmRecord {
                 self.last
             }
             LastMessage::Flapping if is_steady => LastMessage::Raised,
-            LastMessage::Flapping if may_update && earlier().count() == 0 => LastMessage::Flapping,
+            // While the alarm flaps, only a title that was not sent before is worth a message.
+            LastMessage::Flapping if may_update && sent_with_same_title().count() == 0 => {
+                LastMessage::Flapping
+            }
             LastMessage::Flapping => return None,
             LastMessage::Raised if !may_update || self.title == alarm.title => return None,
             LastMessage::Raised | LastMessage::Over { .. } if flaps => LastMessage::Flapping,

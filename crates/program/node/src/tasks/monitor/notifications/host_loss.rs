@@ -43,14 +43,17 @@ impl HeldMoves {
             Cause::Missing { nodes, .. } => Some((nodes, problem.lead.as_ref()?)),
             _ => None,
         });
-        let lead = |node: &NodeId| {
+
+        // The alarm that reports this node as missing, if there is one.
+        let loss_alarm = |node: &NodeId| {
             loss.filter(|(nodes, _)| nodes.contains(node))
                 .map(|(_, lead)| lead)
         };
         let is_due = |(node, since, _): &mut (NodeId, BootTime, _)| {
-            let has_no_alarm = hosts.is_announced || hosts.heard.contains(node);
-            let hold = if has_no_alarm { HOLD_MIN } else { HOLD_MAX };
-            lead(node).is_some() || now >= *since + hold
+            // No new message about the former owner will come if it responds, or if one was sent.
+            let expects_no_alarm = hosts.is_announced || hosts.heard.contains(node);
+            let hold = if expects_no_alarm { HOLD_MIN } else { HOLD_MAX };
+            loss_alarm(node).is_some() || now >= *since + hold
         };
 
         let mut messages = Vec::new();
@@ -65,12 +68,12 @@ impl HeldMoves {
             let lead = if hosts.is_announced {
                 None
             } else {
-                lead(&node)
+                loss_alarm(&node)
             };
             if let Some(lead) = lead
-                && let Some(whole) = active.get_mut(&notification_text::subject(lead))
+                && let Some(loss_message) = active.get_mut(&notification_text::subject(lead))
             {
-                whole.text += &format!("\n{}.", message.title);
+                loss_message.text += &format!("\n{}.", message.title);
             }
             messages.push(message.part_of(lead.map(twinsite_controller::Alarm::as_str)));
         }

@@ -59,6 +59,7 @@ impl Notification {
 /// Returns the notification for a notice, if it needs one.
 pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notification> {
     match notice {
+        // Only programs get the start of a move. For people, the message about its end covers it.
         Notice::Decided(decision) if is_automatic(decision.kind, decision.reason) => Some(
             Notification::new(
                 NotificationUrgency::Note,
@@ -198,6 +199,7 @@ pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<N
         .as_ref()
         .map_or_else(|| "no node".to_owned(), |owner| name(owner.node));
 
+    // The title names the outage only if one was recorded.
     let outage = match state
         .outage_of(operation)
         .map(|outage| outage_to_pb(&outage))

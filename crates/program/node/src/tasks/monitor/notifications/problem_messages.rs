@@ -11,6 +11,9 @@ use twinsite_notify::NotificationUrgency;
 pub(super) const NO_QUORUM: &str = "no-quorum";
 
 /// Returns the message of each raised alarm by its subject.
+///
+/// `summary` groups the alarms into problems. People get one message for each problem, and the
+/// messages that are `part_of` it go only to programs.
 pub fn of_alarms(
     state: &State,
     summary: Option<&Summary>,
@@ -37,8 +40,8 @@ pub fn of_alarms(
         }
     };
 
-    // The controller clears an alarm a moment after its condition has ended. It must not stand
-    // alone meanwhile.
+    // The controller clears an alarm a moment after its problem has ended. Such an alarm is
+    // omitted, or it would get a message of its own meanwhile.
     let holds = |alarm: &&Alarm| {
         summary.is_none_or(|it| it.problems.iter().any(|it| it.conditions.contains(alarm)))
     };

@@ -46,6 +46,7 @@ impl QuorumAlarm {
         had_quorum: bool,
         now: BootTime,
     ) -> Option<QuorumMessage> {
+        // If only this node is cut off, the cluster has a quorum, and the alarm ends too.
         let Some(loss) = loss.filter(|loss| !loss.is_only_cut_off) else {
             let (_, title) = self.sent.take()?;
             let text = if loss.is_some() {
@@ -59,6 +60,9 @@ impl QuorumAlarm {
                 text,
                 ..notification_text::cleared(NO_QUORUM, &title)
             };
+
+            // `End` skips a target that still awaits the last message. After an update, that target
+            // may have got the first one, so all targets get the end.
             return Some(if self.is_update {
                 QuorumMessage::Send(over)
             } else {

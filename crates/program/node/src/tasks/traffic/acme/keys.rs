@@ -97,7 +97,7 @@ pub(super) async fn replicate(shared: Arc<NodeShared>) {
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
 
     loop {
-        record_success();
+        record_success(); // a completed pass, for the node's table of tasks
         sleep(CHECK_INTERVAL).await;
         for id in shared.node.raft.state().acme.keys() {
             if !verified.contains(id) && find(&shared, id, Duration::ZERO).await.is_some() {
@@ -123,6 +123,8 @@ pub(super) async fn replicate(shared: Arc<NodeShared>) {
                 Ok(())
             });
             drop(sweep.await);
+
+            // All keys are checked again, so that a lost file is fetched anew.
             verified = BTreeSet::new();
             next_sweep = Instant::now() + SWEEP_INTERVAL;
         }

@@ -69,7 +69,7 @@ impl NodeLink {
                 })
             };
 
-            // An authority that is refused at one address tries the other.
+            // A closed address needs no owner: an authority that is refused there tries the other.
             let open = state
                 .spec
                 .iter()
@@ -97,6 +97,7 @@ impl NodeLink {
         }
     }
 
+    /// Adds or removes the TXT records of DNS challenges, with this host's credentials.
     async fn call_dns_provider(
         &self,
         provider: DnsProviderKind,

@@ -49,6 +49,8 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
             .node
             .quorum
             .is_known::<TokioRuntime>(&timing(&shared.node.raft));
+
+        // While all is well, one cheap handshake with the next target in turn is enough.
         if fault.is_none()
             && has_quorum
             && let Some((_, address)) = turn.and_then(|turn| targets.get(turn))
