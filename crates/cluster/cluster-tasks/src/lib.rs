@@ -75,6 +75,6 @@ pub use relay::{
     model_packet, relay_timeout,
 };
 pub use runtime::{NodeRuntime, set_urgent_runtime, urgent_runtime};
-pub use supervise::{Supervisor, TaskFailure, TaskStatus, record_success};
+pub use supervise::{Supervisor, TaskFailure, TaskStatus, record_task_progress};
 pub use timing::timing;
 pub use wiring::TaskInputs;

@@ -17,7 +17,7 @@ use crate::observe::outside::ExternalProber;
 use crate::peer::peers::PeerRpc;
 use crate::peer::ping::ping_interval;
 use crate::runtime::NodeRuntime;
-use crate::supervise::record_success;
+use crate::supervise::record_task_progress;
 use crate::timing::timing;
 use drains::Drains;
 use std::collections::BTreeSet;
@@ -113,7 +113,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
 
         let mut checked_at = M::boot_now();
         loop {
-            record_success();
+            record_task_progress();
 
             // A provider's route and the age of the quorum change without a new revision. So a
             // timer checks them while an address is on its way, or an entrance is closed. It has

@@ -40,7 +40,7 @@ pub use packet::{TcpHeader, model_packet};
 use crate::address::arrivals::Arrivals;
 use crate::address::floating_ip_driver::FloatingIpHandles;
 use crate::runtime::NodeRuntime;
-use crate::supervise::record_success;
+use crate::supervise::record_task_progress;
 use addresses::AddressRoles;
 use forwarder::Forwarder;
 use futures_util::future::BoxFuture;
@@ -246,7 +246,7 @@ impl Relay {
                 }
             }
 
-            record_success();
+            record_task_progress();
 
             // An idle relay needs no timer, and sleeps until a handover or a link wakes it.
             if peers.is_empty() && self.0.forwarder.lock().is_idle() {

@@ -4,7 +4,7 @@
 
 mod table;
 
-pub use table::{TaskStatus, record_success};
+pub use table::{TaskStatus, record_task_progress};
 
 use crate::runtime::NodeRuntime;
 use futures_util::FutureExt;
@@ -222,11 +222,11 @@ mod tests {
         let second = Duration::from_secs(1);
         tokio::spawn(supervisor.permanent("hung", async move {
             tokio::time::sleep(second).await;
-            record_success();
+            record_task_progress();
             std::future::pending::<()>().await;
         }));
         supervisor
-            .transient("finished", async { record_success() })
+            .transient("finished", async { record_task_progress() })
             .await;
         supervisor
             .optional("failed", async { panic!("the sky fell") })

@@ -7,7 +7,7 @@ use super::routes::Routes;
 use crate::observe::outside::ExternalProbeResults;
 use crate::peer::quorum::QuorumWatch;
 use crate::runtime::NodeRuntime;
-use crate::supervise::record_success;
+use crate::supervise::record_task_progress;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -81,7 +81,7 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
             }
 
             if failures.is_empty() {
-                record_success();
+                record_task_progress();
             }
 
             tokio::select! {

@@ -16,7 +16,7 @@ mod connection_log;
 mod tests;
 
 use crate::runtime::NodeRuntime;
-use crate::supervise::record_success;
+use crate::supervise::record_task_progress;
 use connection_log::{ConnectionLog, ConnectionReplica, PeerCursor, TooManyConnections};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -354,7 +354,7 @@ impl<S: OpenConnections, L: SyncTargets, W: ConnectionSync> ConnectionReplicator
             self.connections.expire(now);
 
             self.send_to_all_peers::<M>(&busy);
-            record_success();
+            record_task_progress();
 
             tokio::select! {
                 biased;

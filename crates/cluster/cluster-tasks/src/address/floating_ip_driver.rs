@@ -6,7 +6,7 @@
 
 use super::lease_task::FloatingIpDriver;
 use crate::runtime::NodeRuntime;
-use crate::supervise::{Supervisor, record_success};
+use crate::supervise::{Supervisor, record_task_progress};
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -353,7 +353,7 @@ impl Worker {
     /// Executes the queued commands one at a time, until the handle is dropped.
     async fn run<M: NodeRuntime>(mut self) {
         loop {
-            record_success();
+            record_task_progress();
             match self.commands.next().await {
                 DriverCommand::Hold {
                     token,

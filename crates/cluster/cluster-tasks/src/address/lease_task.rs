@@ -7,7 +7,7 @@ use crate::leader::controller_task::ControllerHandle;
 use crate::peer::margins::Margins;
 use crate::peer::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
-use crate::supervise::record_success;
+use crate::supervise::record_task_progress;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -196,7 +196,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 is_replacing_driver = false;
             }
 
-            record_success();
+            record_task_progress();
             if shutting_down && pending_stop.is_none() && self.is_release_settled(shutdown_at) {
                 return;
             }

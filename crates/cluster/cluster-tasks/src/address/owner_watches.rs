@@ -2,7 +2,7 @@
 //! only the task of its address.
 
 use crate::runtime::NodeRuntime;
-use crate::supervise::record_success;
+use crate::supervise::record_task_progress;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ impl OwnerWatches {
             self.leader
                 .send_if_modified(|known| std::mem::replace(known, leader) != leader);
             self.publish(raft.state());
-            record_success();
+            record_task_progress();
             tokio::select! {
                 biased;
                 change = changes.next() => match change {

@@ -16,7 +16,7 @@ pub use status::{ProviderCallStatus, ProviderStatusMap};
 use crate::peer::peers::PeerRpc;
 use crate::peer::quorum::{confirmed_state, wait_while_state};
 use crate::runtime::NodeRuntime;
-use crate::supervise::record_success;
+use crate::supervise::record_task_progress;
 use crate::timing::timing;
 use schedule::{PollIntervals, PollSchedule};
 use std::sync::Arc;
@@ -93,7 +93,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                 .read_error
                 .is_none()
             {
-                record_success();
+                record_task_progress();
             }
 
             let has_same_calls_and_owner = |newest: &State| {

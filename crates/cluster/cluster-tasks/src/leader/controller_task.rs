@@ -9,7 +9,7 @@ use super::notices;
 use super::transfer_leadership::transfer_leadership_to;
 use crate::peer::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
-use crate::supervise::{Supervisor, record_success};
+use crate::supervise::{Supervisor, record_task_progress};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -318,7 +318,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
             }
 
             self.process_inputs(&results);
-            record_success();
+            record_task_progress();
         }
     }
 

@@ -7,7 +7,7 @@ mod recovery;
 use super::controller_task::ControllerHandle;
 use super::recovery::RecoveryNote;
 use crate::runtime::NodeRuntime;
-use crate::supervise::record_success;
+use crate::supervise::record_task_progress;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             if leads && let Err(why) = self.reconcile(&mut warned_nodes).await {
                 tracing::debug!(%why, "cluster reconciliation failed; retrying");
             } else {
-                record_success();
+                record_task_progress();
             }
 
             tokio::select! {

@@ -10,7 +10,7 @@ use super::sender::ProbeSender;
 use crate::context::NodeContext;
 use crate::peer::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
-use crate::supervise::record_success;
+use crate::supervise::record_task_progress;
 use own_path::OwnPath;
 use quality::PATH_CHECK_INTERVAL;
 use series::PathProbes;
@@ -123,7 +123,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             let Some(this) = measured.await else { return };
 
             self = this;
-            record_success();
+            record_task_progress();
             let pause = if self.observers.is_empty() {
                 SURVEY_INTERVAL
             } else {

@@ -2,7 +2,7 @@
 
 use super::margins::Margins;
 use crate::runtime::NodeRuntime;
-use crate::supervise::record_success;
+use crate::supervise::record_task_progress;
 use std::time::Duration;
 use twinsite_consensus::Consensus;
 use twinsite_model::Timing;
@@ -40,7 +40,7 @@ pub(crate) async fn follow_election_timing<M: NodeRuntime>(raft: Consensus<M>, m
         match adopt(&raft, &margins, timing) {
             Ok(()) => {
                 tracing::info!(heartbeat = ?timing.heartbeat, "the election timings change");
-                record_success();
+                record_task_progress();
             }
             // A refused timing is retried, but logged only once.
             Err(_) if refused == Some(timing) => {}

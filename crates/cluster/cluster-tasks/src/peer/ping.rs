@@ -3,7 +3,7 @@
 use super::margins::Margins;
 use super::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
-use crate::supervise::record_success;
+use crate::supervise::record_task_progress;
 use crate::timing::timing;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -60,7 +60,7 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
             }));
         }
 
-        record_success();
+        record_task_progress();
         tokio::select! {
             biased;
             () = stop.cancelled() => return,

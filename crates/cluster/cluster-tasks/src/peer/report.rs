@@ -9,7 +9,7 @@ use crate::address::provider_calls::ProviderStatusMap;
 use crate::address::routes::Routes;
 use crate::leader::controller_task::ControllerHandle;
 use crate::runtime::NodeRuntime;
-use crate::supervise::record_success;
+use crate::supervise::record_task_progress;
 use crate::timing::timing;
 use std::future::Future;
 use std::sync::Arc;
@@ -179,7 +179,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 &timing,
             );
             self.quorum.refresh(&self.raft, &timing);
-            record_success();
+            record_task_progress();
 
             // A change brings the next report forward. Further changes may delay it until `due`.
             let quiet_time = QUIET_TIME_PER_TEN_ADDRESSES.saturating_mul(further_addresses / 10);

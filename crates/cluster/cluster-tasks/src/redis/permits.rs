@@ -6,7 +6,7 @@ use super::holder::PermitGrant;
 use crate::peer::peers::PeerRpc;
 use crate::peer::quorum::{confirmed_state, wait_while_state};
 use crate::runtime::NodeRuntime;
-use crate::supervise::record_success;
+use crate::supervise::record_task_progress;
 use crate::timing::timing;
 use parking_lot::{Mutex, MutexGuard};
 use std::net::SocketAddr;
@@ -152,7 +152,7 @@ impl PermitIssuer {
                     None => self.stop(state.redis.token()),
                     Some(primary) => self.renew(me, &raft, &peers, primary).await,
                 }
-                record_success();
+                record_task_progress();
                 M::sleep(pause).await;
             };
 

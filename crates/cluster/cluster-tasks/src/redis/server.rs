@@ -5,7 +5,7 @@ use super::probes;
 use super::status::LocalRedisStatus;
 use crate::peer::quorum::wait_while_state;
 use crate::runtime::NodeRuntime;
-use crate::supervise::record_success;
+use crate::supervise::record_task_progress;
 use crate::timing::timing;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
                 // The specification gives this node no server, so it reports none.
                 self.status.clear_server();
             }
-            record_success(); // shows the supervisor that this task makes progress
+            record_task_progress();
 
             // In a planned switch, primary and replica swap roles once the old primary is fenced.
             // The applications' Redis commands wait until the leader has seen both new roles, so

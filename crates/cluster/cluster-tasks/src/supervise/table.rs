@@ -25,7 +25,7 @@ tokio::task_local! {
 }
 
 /// Records that the calling task has completed a pass. It does nothing outside the table's tasks.
-pub fn record_success() {
+pub fn record_task_progress() {
     let _unlisted = CURRENT.try_with(|row| {
         row.succeeded_at
             .store(nanos((row.clock)()), Ordering::Relaxed);
@@ -112,7 +112,7 @@ impl Entry {
         &self.row.name
     }
 
-    /// Runs the task, so that [`record_success`] finds its row.
+    /// Runs the task, so that [`record_task_progress`] finds its row.
     pub(super) fn run<F: Future>(&self, task: F) -> impl Future<Output = F::Output> + use<F> {
         CURRENT.scope(Arc::clone(&self.row), task)
     }

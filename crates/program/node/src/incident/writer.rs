@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::{ExternalProbeResults, NodeRuntime, record_success};
+use twinsite_cluster_tasks::{ExternalProbeResults, NodeRuntime, record_task_progress};
 use twinsite_consensus::{StateChange, TokioRuntime};
 use twinsite_controller::Notice;
 use twinsite_drill::archive::Archive;
@@ -72,7 +72,7 @@ impl IncidentWriter {
         stop: CancellationToken,
     ) {
         loop {
-            record_success(); // a completed pass, for the node's table of tasks
+            record_task_progress();
             let due = self
                 .recorder
                 .next_due()

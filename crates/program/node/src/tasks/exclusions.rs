@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
-use twinsite_cluster_tasks::record_success;
+use twinsite_cluster_tasks::record_task_progress;
 use twinsite_membership::MembershipCheck;
 use twinsite_node_config::exclusions_file;
 
@@ -45,7 +45,7 @@ pub(super) async fn keep_stored(data: PathBuf, check: MembershipCheck) {
             tracing::warn!(%error, "the exclusions could not be stored");
             sleep(RETRY_PAUSE).await;
         } else {
-            record_success();
+            record_task_progress();
             drop(changes.changed().await);
         }
     }

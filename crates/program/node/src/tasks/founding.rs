@@ -7,7 +7,7 @@ use crate::error::NodeError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_cluster_tasks::record_success;
+use twinsite_cluster_tasks::record_task_progress;
 use twinsite_consensus::{MembershipError, PeerConflict};
 use twinsite_controller::FaultKind;
 use twinsite_model::{ClusterSpec, NodeId};
@@ -35,7 +35,7 @@ pub(super) async fn wait_for_founding(loaded: &HostConfig, raft: &Raft) -> Resul
 pub(super) async fn report_conflicts(shared: Arc<NodeShared>) {
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     loop {
-        record_success();
+        record_task_progress();
         ticks.tick().await;
         let state = shared.node.raft.state();
         let leads = shared.node.raft.status().borrow().is_leader;

@@ -4,7 +4,7 @@
 use super::Raft;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_cluster_tasks::{QuorumWatch, record_success, timing};
+use twinsite_cluster_tasks::{QuorumWatch, record_task_progress, timing};
 use twinsite_consensus::TokioRuntime;
 use twinsite_node_config::config::NodeConfig;
 use twinsite_node_config::known_spec::KnownSpec;
@@ -53,7 +53,7 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
             tokio::time::sleep(RETRY_PAUSE).await;
         } else {
             stored_revision = Some(state.spec_changed());
-            record_success(); // a completed pass, for the node's table of tasks
+            record_task_progress();
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use twinsite_cluster_tasks::{NodeRuntime, QuorumWatch, record_success};
+use twinsite_cluster_tasks::{NodeRuntime, QuorumWatch, record_task_progress};
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::WallTime;
 use twinsite_node_config::checksum_file;
@@ -44,7 +44,7 @@ pub(super) async fn keep_stored(data: PathBuf, quorum: QuorumWatch) {
         // The check of the disk reports a write that fails.
         let write = move || checksum_file::write(&data, FILE, &at.0.to_string());
         if let Ok(Ok(())) = tokio::task::spawn_blocking(write).await {
-            record_success();
+            record_task_progress();
         }
         stored = Some(active);
     }

@@ -31,7 +31,7 @@ use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Server;
 use twinsite_announce::AnnounceEndpoint;
 use twinsite_api::WatchHub;
-use twinsite_cluster_tasks::{record_success, urgent_runtime};
+use twinsite_cluster_tasks::{record_task_progress, urgent_runtime};
 use twinsite_consensus::grpc::{PeerCheck, listen_with_small_segments, service};
 use twinsite_model::Principal;
 use twinsite_node_config::config::HostConfig;
@@ -168,7 +168,7 @@ fn start_peer_server(
 
     // The relay's links share this port, but do not use gRPC.
     let accepted = secured(incoming(listener, "peer"), &shared.credentials, Port::Peer)?
-        .inspect_ok(|_| record_success());
+        .inspect_ok(|_| record_task_progress());
     let relay = shared.relay.clone();
     let accepted = accepted
         .try_filter_map(move |stream| ready(Ok(unless_relayed(stream, relay.as_ref(), &callers))));
@@ -232,7 +232,7 @@ fn start_api_server(
         .layer(InterceptorLayer::new(callers.interceptor(Port::Api)))
         .add_routes(routes);
     let accepted = secured(incoming(listener, "api"), &shared.credentials, Port::Api)?
-        .inspect_ok(|_| record_success());
+        .inspect_ok(|_| record_task_progress());
 
     let supervisor = &shared.node.supervisor;
     let stopped = shared.node.stop.clone().cancelled_owned();

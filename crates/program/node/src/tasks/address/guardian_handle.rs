@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::record_success;
+use twinsite_cluster_tasks::record_task_progress;
 use twinsite_guardian::{
     GuardianClient, GuardianConnection, GuardianError, HeldAddress, LeasedAddress,
 };
@@ -66,7 +66,7 @@ impl GuardianHandle {
         gone: CancellationToken,
     ) {
         loop {
-            record_success(); // a completed pass, for the node's table of tasks
+            record_task_progress();
             self.0.client.load_full().lost().await;
             tracing::warn!("guardian is gone; reconnecting");
 

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_cluster_tasks::record_success;
+use twinsite_cluster_tasks::record_task_progress;
 use twinsite_floating_ip::{
     ReplyRoute, installed_rules, remove_routed, remove_rules, route_replies,
 };
@@ -101,7 +101,7 @@ impl NetworkReconciler {
                     self = this;
                 }
             }
-            record_success(); // a completed pass, for the node's table of tasks
+            record_task_progress();
             tokio::time::sleep(RECONCILE_INTERVAL).await;
         }
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use twinsite_cluster_tasks::record_success;
+use twinsite_cluster_tasks::record_task_progress;
 use twinsite_controller::FaultKind;
 use twinsite_model::{FloatingIpName, Token};
 use twinsite_node_config::config::{CommandLine, ProgramConfig};
@@ -94,7 +94,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
 
     let reporting = async {
         loop {
-            record_success(); // a completed pass, for the node's table of tasks
+            record_task_progress();
             let fault = checks
                 .lock()
                 .fault

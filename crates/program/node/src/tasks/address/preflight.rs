@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use twinsite_cluster_tasks::{NodeRuntime, PreflightFailures, record_success};
+use twinsite_cluster_tasks::{NodeRuntime, PreflightFailures, record_task_progress};
 use twinsite_consensus::TokioRuntime;
 use twinsite_floating_ip::{HostListener, HostListeners, Program, obstacle};
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
@@ -111,7 +111,7 @@ impl Preflight {
                 }
                 changed
             });
-            record_success();
+            record_task_progress();
 
             // A new node checks as soon as it has the specification. Otherwise it could be chosen
             // unchecked.

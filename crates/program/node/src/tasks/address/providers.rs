@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
-use twinsite_cluster_tasks::{ProviderStatusMap, record_success};
+use twinsite_cluster_tasks::{ProviderStatusMap, record_task_progress};
 use twinsite_floating_ip::ProviderFuture;
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, ProviderCall, ProviderCallId};
@@ -169,7 +169,7 @@ async fn check_periodically(
         modified_at_last_check = credentials_modified;
 
         if findings.is_empty() {
-            record_success(); // a completed pass, for the node's table of tasks
+            record_task_progress();
         }
         if statuses.set_findings(&ip, findings) {
             report_soon.notify_one();

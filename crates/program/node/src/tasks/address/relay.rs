@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::{
-    ClientTraffic, Relay, RelayKernel, Supervisor, can_keep, record_success,
+    ClientTraffic, Relay, RelayKernel, Supervisor, can_keep, record_task_progress,
 };
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::FaultKind;
@@ -150,7 +150,7 @@ impl HostRelay {
             supervisor.optional("the relay's renewal of links", async move {
                 while renewals.changed().await.is_ok() {
                     renewing.renew_links(boot_now());
-                    record_success(); // a completed pass, for the node's table of tasks
+                    record_task_progress();
                 }
             }),
         );
@@ -322,7 +322,7 @@ impl HostRelay {
                 .node
                 .faults
                 .set(FaultKind::Relay, self.relay.fault().map(str::to_owned));
-            record_success();
+            record_task_progress();
         }
     }
 
@@ -350,7 +350,7 @@ impl HostRelay {
             for check in reader.read() {
                 self.relay.record_ice_check(check, boot_now());
             }
-            record_success();
+            record_task_progress();
             tokio::time::sleep(ICE_POLL_INTERVAL).await;
         }
     }

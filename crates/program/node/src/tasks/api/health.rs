@@ -8,7 +8,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use twinsite_api::convert::{headline_to_pb, problems_to_pb, quorum_loss_to_pb};
 use twinsite_api::{service_names, v1};
-use twinsite_cluster_tasks::record_success;
+use twinsite_cluster_tasks::record_task_progress;
 use twinsite_consensus::MemberRole;
 use twinsite_controller::wording::{NodeNameLookup, consequence, describe_alarm};
 use twinsite_controller::{Alarm, Contact, Contacts, Controller, NodeReport, Summary};
@@ -203,7 +203,7 @@ pub(crate) async fn report_serving_status(backend: Arc<NodeBackend>, reporter: H
                 reporter.set_service_status(name, status).await;
             }
         }
-        record_success();
+        record_task_progress();
         tokio::time::sleep(STATUS_INTERVAL).await;
     }
 }

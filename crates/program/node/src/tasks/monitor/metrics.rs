@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::record_success;
+use twinsite_cluster_tasks::record_task_progress;
 use twinsite_connector::http_server::{self, Limits};
 use twinsite_proxy::MetricsPage;
 
@@ -54,7 +54,7 @@ pub(crate) async fn serve(
         loop {
             tokio::time::sleep(UPKEEP_INTERVAL).await;
             recorder.run_upkeep();
-            record_success();
+            record_task_progress();
         }
     };
 

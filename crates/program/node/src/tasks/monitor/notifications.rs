@@ -26,7 +26,7 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{MissedTickBehavior, interval, sleep};
-use twinsite_cluster_tasks::{NodeRuntime, QuorumWatch, record_success, timing};
+use twinsite_cluster_tasks::{NodeRuntime, QuorumWatch, record_task_progress, timing};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Alarm, Controller, Notice};
 use twinsite_model::{BootTime, ClusterName, Event, NodeName, Outcome, State};
@@ -114,7 +114,7 @@ impl Notifier {
         let mut quorum_alarm = QuorumAlarm::new(TokioRuntime::boot_now());
 
         loop {
-            record_success(); // a completed pass, for the node's table of tasks
+            record_task_progress();
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
@@ -423,7 +423,7 @@ async fn send_heartbeats(config: HeartbeatConfig, raft: Raft, quorum: QuorumWatc
 
         was_delivered = result.is_ok();
         if was_delivered {
-            record_success();
+            record_task_progress();
         }
     }
 }

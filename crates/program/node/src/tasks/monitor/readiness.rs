@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use twinsite_cluster_tasks::{PathFindings, record_success, timing, unable_to_serve};
+use twinsite_cluster_tasks::{PathFindings, record_task_progress, timing, unable_to_serve};
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::NodeId;
 use twinsite_node_config::config::HostConfig;
@@ -129,7 +129,7 @@ impl ReadinessMonitor {
                 .or_else(unable);
             self.shared.readiness.set_problem(problem.clone());
             log.publish(&self.about, problem, now);
-            record_success(); // a completed pass, for the node's table of tasks
+            record_task_progress();
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }

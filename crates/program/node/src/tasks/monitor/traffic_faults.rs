@@ -8,7 +8,7 @@ use crate::tasks::shared::NodeShared;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use twinsite_cluster_tasks::record_success;
+use twinsite_cluster_tasks::record_task_progress;
 use twinsite_controller::FaultKind;
 use twinsite_proxy::Proxy;
 
@@ -28,7 +28,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>, proxy: Proxy) {
     let mut shortages = 0;
     let mut short_until = Instant::now();
     loop {
-        record_success();
+        record_task_progress();
         reviews.tick().await;
         shared
             .node

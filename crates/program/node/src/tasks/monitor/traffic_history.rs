@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_api::v1;
-use twinsite_cluster_tasks::{NodeRuntime, record_success};
+use twinsite_cluster_tasks::{NodeRuntime, record_task_progress};
 use twinsite_consensus::TokioRuntime;
 use twinsite_proxy::{Proxy, RequestTotals};
 
@@ -25,7 +25,7 @@ impl TrafficHistory {
     /// Samples the proxy's counters. Never returns.
     pub(crate) async fn record(self, proxy: Proxy) {
         loop {
-            record_success();
+            record_task_progress();
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             let totals = proxy.request_totals();
             let now_ms = TokioRuntime::wall_now().0;

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::{Supervisor, record_success};
+use twinsite_cluster_tasks::{Supervisor, record_task_progress};
 use twinsite_consensus::grpc::{GrpcTransport, TlsError};
 use twinsite_consensus::{
     RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError, pb,
@@ -126,7 +126,7 @@ async fn follow(
                 )));
             }
             peers.renew_certificate(tls);
-            record_success();
+            record_task_progress();
         }
     }
     stop.cancelled().await;

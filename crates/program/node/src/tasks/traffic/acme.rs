@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::{sleep, timeout};
 use twinsite_acme::CertificateIssuer;
-use twinsite_cluster_tasks::record_success;
+use twinsite_cluster_tasks::record_task_progress;
 use twinsite_model::acme::{AcmeCommand, HostNames, choose_issuer};
 use twinsite_model::spec::AcmeSpec;
 use twinsite_model::{Command, Event, Format};
@@ -56,7 +56,7 @@ pub(crate) fn report(events: &[Event]) {
 /// While this node leads, keeps a reachable serving node appointed as the issuer.
 async fn appoint_issuer(shared: Arc<NodeShared>) {
     loop {
-        record_success();
+        record_task_progress();
         sleep(CHECK_INTERVAL).await;
         let state = shared.node.raft.state();
         let is_in_use = state.format >= Format::WEB
@@ -98,7 +98,7 @@ async fn issue(shared: Arc<NodeShared>) {
         let current = assignment(&shared);
         let changed = async {
             while assignment(&shared) == current {
-                record_success();
+                record_task_progress();
                 sleep(CHECK_INTERVAL).await;
             }
         };

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
-use twinsite_cluster_tasks::record_success;
+use twinsite_cluster_tasks::record_task_progress;
 use twinsite_model::spec::{DYNAMIC_ADDRESSES_MAX, NodeSpec, UpstreamSpec};
 use twinsite_model::{ClusterSpec, Command, Format, NodeId, State, UpstreamName};
 
@@ -34,7 +34,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
     // The name and the address of each upstream that this node resolves.
     let mut mine = BTreeMap::new();
     loop {
-        record_success(); // a completed pass, for the node's table of tasks
+        record_task_progress();
         tokio::select! {
             _ = ticks.tick() => {
                 mine = assigned(&shared.node.raft.state(), &shared);

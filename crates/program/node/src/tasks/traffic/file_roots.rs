@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
-use twinsite_cluster_tasks::record_success;
+use twinsite_cluster_tasks::record_task_progress;
 use twinsite_controller::FaultKind;
 
 /// Time between two checks.
@@ -26,7 +26,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
     };
 
     loop {
-        record_success();
+        record_task_progress();
         let spec = shared.node.raft.state().spec.clone();
         let routes = spec.iter().flat_map(|spec| &spec.routes);
         let roots = routes

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::{Arrival, Arrivals, record_success};
+use twinsite_cluster_tasks::{Arrival, Arrivals, record_task_progress};
 use twinsite_controller::MediaView;
 use twinsite_controller::report::REPORT_MEDIA_MAX;
 use twinsite_floating_ip::{
@@ -160,7 +160,7 @@ impl MediaForwarder {
         loop {
             self.reconcile().await;
             if self.wanted.lock().failure.is_none() {
-                record_success();
+                record_task_progress();
             }
             let _elapsed =
                 tokio::time::timeout(RECONCILE_INTERVAL, self.reconfigured.notified()).await;

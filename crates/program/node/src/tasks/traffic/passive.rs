@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
-use twinsite_cluster_tasks::record_success;
+use twinsite_cluster_tasks::record_task_progress;
 use twinsite_health::HealthStatuses;
 use twinsite_model::state::shared_map::changed_keys;
 use twinsite_model::{RoomKey, UpstreamName};
@@ -37,7 +37,7 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
     let mut doubts = Doubts::default();
 
     loop {
-        record_success(); // a completed pass, for the node's table of tasks
+        record_task_progress();
         tokio::select! {
             failed = failures.recv() => match failed {
                 Ok(upstream) => probes.suspect(&upstream),

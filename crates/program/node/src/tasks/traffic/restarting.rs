@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use twinsite_announce::{AnnounceEndpoint, Instance, next_to_restart};
-use twinsite_cluster_tasks::{NodeRuntime, record_success};
+use twinsite_cluster_tasks::{NodeRuntime, record_task_progress};
 use twinsite_connector::{ConnectTarget, Connector, Purpose};
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::dial::DialMap;
@@ -114,7 +114,7 @@ impl InstanceRestarter {
                 return;
             };
 
-            record_success(); // a completed pass, for the node's table of tasks
+            record_task_progress();
             let next = self.next(&self.raft.state(), &outdated, &passed_over);
             if turn.as_ref().map(|(upstream, _)| upstream) != next.as_ref() {
                 turn = next.map(|upstream| (upstream, Instant::now()));

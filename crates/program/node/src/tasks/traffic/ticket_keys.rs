@@ -4,7 +4,7 @@
 use crate::tasks::shared::{Context, NodeShared};
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_cluster_tasks::record_success;
+use twinsite_cluster_tasks::record_task_progress;
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::state::ticket_keys;
 use twinsite_model::{Command, Effect, Format, Proposal, State, TicketSecret, WallTime};
@@ -24,7 +24,7 @@ pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>) {
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
 
     loop {
-        record_success();
+        record_task_progress();
         ticks.tick().await;
         if !raft.status().borrow().is_leader {
             continue;

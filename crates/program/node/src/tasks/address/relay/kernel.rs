@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use twinsite_cluster_tasks::{ClientSockets, KeptSocket, Relay, RelayKernel, record_success};
+use twinsite_cluster_tasks::{ClientSockets, KeptSocket, Relay, RelayKernel, record_task_progress};
 use twinsite_floating_ip::{
     ConnectionTuple, Flow, IceCheck, RelayDevice, boot_now, probe_client, tickle_clients,
 };
@@ -65,7 +65,7 @@ impl HostKernel {
                     return tracing::error!(%error, "the relay's device is gone; restart the node");
                 }
             }
-            record_success();
+            record_task_progress();
         }
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use twinsite_acme::PrivateKey;
-use twinsite_cluster_tasks::record_success;
+use twinsite_cluster_tasks::record_task_progress;
 use twinsite_model::acme::KeyId;
 use twinsite_model::{NodeId, State};
 
@@ -97,7 +97,7 @@ pub(super) async fn replicate(shared: Arc<NodeShared>) {
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
 
     loop {
-        record_success(); // a completed pass, for the node's table of tasks
+        record_task_progress();
         sleep(CHECK_INTERVAL).await;
         for id in shared.node.raft.state().acme.keys() {
             if !verified.contains(id) && find(&shared, id, Duration::ZERO).await.is_some() {
