@@ -448,6 +448,10 @@ impl Controller {
     }
 
     /// Applies an input and returns the scope that needs re-evaluation.
+    ///
+    /// Renewals and their quorum rounds need none, because the lease manager answers them itself.
+    /// An operator's request changes the state only through a proposal, whose outcome is another
+    /// input.
     fn apply_input(
         &mut self,
         now: BootTime,
@@ -457,10 +461,12 @@ impl Controller {
         effects: &mut Vec<ControllerEffect>,
     ) -> EvaluationScope {
         match input {
+            // `step_all` has already taken over the change of the leadership or of the state.
             Input::BecameLeader { .. } | Input::LostLeadership | Input::Applied => {
                 EvaluationScope::Everything
             }
             Input::Tick => {
+                // Abandons the running quorum round only if it is overdue.
                 self.give_up_round(now, effects);
                 EvaluationScope::Everything
             }

@@ -1,5 +1,10 @@
 //! Derives decisions from the current evidence. The evaluation runs after every input, and
 //! schedules a wake-up for decisions that are not due yet.
+//!
+//! A *verdict* is the health of an upstream that the nodes' votes agree on. The *subject* of a
+//! proposal is the part of the state that it concerns: the controller proposes no more on a subject
+//! while an outcome is pending. A new leader has *settled* once every live node has had time to
+//! report.
 
 use crate::controller::{Controller, EvaluationScope};
 use crate::duties::leadership::TransferDecision;
@@ -54,6 +59,8 @@ impl Controller {
                         .floating_ips
                         .get(&ip.name)
                         .is_some_and(|ip| ip.operation.is_some());
+                    // A running move also waits for facts beyond its address, such as the
+                    // announcements of the meeting instances.
                     if moving || seen.contains(&ip.name) {
                         pass.address(ip);
                         pass.routing(ip);
@@ -242,6 +249,8 @@ impl EvaluationPass<'_> {
             PlacementDecision::Stay { until } => {
                 self.wake_at(Some(until));
                 if let Some(leader_term) = &mut self.controller.leader_term {
+                    // The need for a move has ended, so operators hear of the next one even if its
+                    // notice is the same.
                     leader_term.placement.clear_notice(&ip.name);
                 }
             }
@@ -262,6 +271,8 @@ impl EvaluationPass<'_> {
                 }
             }
             PlacementDecision::Blocked(blocked) => {
+                // Every evaluation finds the move blocked again. Operators get another notice only
+                // if this key changes.
                 let notice_key = format!(
                     "{:?} {:?} {:?}",
                     blocked.cause.reason,
@@ -298,7 +309,8 @@ impl EvaluationPass<'_> {
     fn verdicts(&mut self) {
         let Some(view) = self.view() else { return };
 
-        // The site at which clients arrive decides a tie of the votes.
+        // The site at which clients arrive decides a tie of the votes. A closed address refuses its
+        // clients, and so does not count.
         let open = view
             .spec
             .floating_ips
@@ -328,7 +340,8 @@ impl EvaluationPass<'_> {
                 return;
             };
 
-            let known = |upstream: &twinsite_model::UpstreamName| {
+            // `None` stands for an upstream that is not in the specification.
+            let committed_verdict = |upstream: &twinsite_model::UpstreamName| {
                 index.upstream_site(upstream)?;
                 Some(
                     state
@@ -344,7 +357,7 @@ impl EvaluationPass<'_> {
             };
             leader_term
                 .health_votes
-                .due(self.now, &observers, known, name)
+                .due(self.now, &observers, committed_verdict, name)
         };
 
         if !due.is_empty() {
@@ -413,6 +426,8 @@ impl EvaluationPass<'_> {
             return;
         }
 
+        // A condition must last for `delay` to raise its alarm, and is sampled four times
+        // meanwhile.
         let delay = alarms::delay(&view);
         let interval = delay / 4;
         if let Some(evaluated_at) = view.leader_term.alarms.evaluated_at
@@ -423,12 +438,14 @@ impl EvaluationPass<'_> {
         }
 
         let mut conditions = alarms::conditions(&view, self.controller.me);
-        // Kept out of `conditions`, because those forbid drills.
+        // Every result of `alarms::conditions` also forbids drills. These alarms should not, so
+        // they are added only here.
         conditions.extend(certificates::alarm(&view));
         conditions.extend(certificates::order_alarms(&view));
         conditions.extend(alarms::awaiting_moves(&view));
         if !alarms::hears_majority(&view, self.controller.me) {
-            // The others may have another leader, and this node's state may be outdated.
+            // The other voters may have another leader, and this node's state may be outdated. So
+            // this node raises no new critical alarm.
             conditions.retain(|alarm| {
                 !alarm.is_critical() || view.leader_term.alarms.raised.contains(alarm)
             });
@@ -444,6 +461,7 @@ impl EvaluationPass<'_> {
             .map(|(ip, node)| ((ip.name.clone(), node), grade::of(&view, ip, node)))
             .collect();
 
+        // The former leader's alarms have stood in until this first evaluation.
         let inherited = std::mem::take(&mut self.controller.inherited_alarms);
         let Some(leader_term) = &mut self.controller.leader_term else {
             return;

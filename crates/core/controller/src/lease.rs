@@ -1,5 +1,10 @@
 //! The owner's side of the lease protocol: a pure state machine that decides when a node may serve
 //! a floating IP and when it must stop. See `docs/explanation/how-it-works.md`.
+//!
+//! A *token* identifies one assignment of the address to an *incarnation*, which is one run of a
+//! node. Later assignments have higher tokens. A *release* tells the leader that this node has
+//! stopped for good, so that a move need not wait for the lease to end. `DisabledRule` seeds bugs
+//! for the simulation; otherwise its `hook` returns the first argument.
 
 pub(crate) mod manager;
 pub(crate) mod messages;
@@ -191,7 +196,8 @@ impl LeaseClient {
     /// clock.
     pub fn step(&mut self, now: BootTime, input: LeaseClientInput) -> Vec<LeaseClientAction> {
         let mut actions = Vec::new();
-        // Check for expiry before handling any input.
+        // The lease may have ended while the process was suspended, so every input checks for
+        // expiry first.
         let is_tick = matches!(input, LeaseClientInput::Tick);
         let checks_expiry = DisabledRule::IgnoreSuspend.hook(true, is_tick);
         if checks_expiry {
@@ -200,7 +206,7 @@ impl LeaseClient {
         self.measure_lapse(now, &input);
 
         match input {
-            LeaseClientInput::State { owner } => self.state(owner.as_ref(), &mut actions),
+            LeaseClientInput::State { owner } => self.follow_owner(owner.as_ref(), &mut actions),
             LeaseClientInput::Granted { token, seq, lease } => {
                 self.granted(now, token, seq, lease, &mut actions);
             }
@@ -214,6 +220,7 @@ impl LeaseClient {
                 self.shutting_down = true;
                 self.end(&mut actions);
             }
+            // Renew immediately, and do not measure the election as a late renewal.
             LeaseClientInput::NewLeader => {
                 self.last_sent = None;
                 self.due = None;
@@ -263,7 +270,7 @@ impl LeaseClient {
 
     /// Follows the committed owner: acquires a new token of this incarnation, and gives up a token
     /// that is revoked or replaced.
-    fn state(&mut self, owner: Option<&Owner>, actions: &mut Vec<LeaseClientAction>) {
+    fn follow_owner(&mut self, owner: Option<&Owner>, actions: &mut Vec<LeaseClientAction>) {
         let newest = owner.map(|owner| owner.token);
         if let Some(held) = self.token()
             && newest.is_some_and(|newest| newest < held)
@@ -277,11 +284,14 @@ impl LeaseClient {
                     self.end(actions);
                 }
             }
+            // This incarnation has another token now. Drop all that belongs to the former one.
             Some(owner) => {
                 self.stop_immediately(actions);
                 self.sent.clear();
                 self.last_sent = None;
                 self.due = None;
+                // A token that was given up is never acquired again, because the leader may rely on
+                // its release.
                 self.phase = if self.ended.is_some_and(|ended| owner.token <= ended) {
                     Phase::Released { token: owner.token }
                 } else {
@@ -290,6 +300,8 @@ impl LeaseClient {
                         may_have_resources: false,
                     }
                 };
+                // Even an unused token is released, which spares the next move the wait for a
+                // lease.
                 if owner.revoked || self.shutting_down {
                     self.end(actions);
                 }
@@ -455,6 +467,7 @@ impl LeaseClient {
         match self.phase {
             Phase::Acquiring { token, .. } | Phase::Holding { token, .. } => {
                 self.seq += 1;
+                // A granted lease counts from this time.
                 self.sent.insert(self.seq, now);
                 if self.sent.len() > OUTSTANDING_MAX {
                     self.sent.pop_first();

@@ -1,5 +1,9 @@
 //! Tracks proposals from submission to outcome. An operator request is a proposal with a waiting
 //! caller.
+//!
+//! A *ticket* numbers a proposal, and its *subject* is the part of the state that it concerns. A
+//! *revocation* ends an owner's right to renew its lease. An operator *attests* that an old owner
+//! is powered off, so that the move need not wait for that lease.
 
 use crate::controller::Controller;
 use crate::duties::{drills, records};
@@ -88,9 +92,11 @@ impl Controller {
             return;
         };
 
+        // An `Ok` outcome means that the command is in the log. The state may still have refused
+        // it.
         let done = matches!(&outcome, Ok(ApplyResult { result: Ok(_), .. }));
         if let Ok(applied) = &outcome {
-            leader_term.conclusive(ticket);
+            leader_term.settle_earlier_proposals(ticket);
             if let (Ok(apply::Effect::Began(operation)), Some(ip)) =
                 (&applied.result, &pending.attests)
             {
@@ -114,6 +120,8 @@ impl Controller {
                     leader_term.lease_manager.revocation_settled(&ip, ticket);
                 }
                 Err(ProposalFailure::Unknown) => {
+                    // The outcome of any proposal from `next` on will show whether the revocation
+                    // is in the log.
                     leader_term.proposals.revocation_unknown(ip, ticket, next);
                 }
             }
@@ -124,11 +132,14 @@ impl Controller {
             if pending.subject == Subject::Outages {
                 leader_term.duties.outages.recorded();
             }
+            // Placement reads this time, so that it does not repeat the aborted move immediately.
             if let Some(ip) = pending.aborts {
                 leader_term.placement.aborted_at.insert(ip, now);
             }
         } else {
+            // The subject backs off before its next proposal.
             leader_term.proposals.failed(now, &pending.subject);
+            // Only changed votes are counted, so the lost verdicts would not be proposed again.
             if pending.subject == Subject::Verdicts {
                 leader_term.health_votes.count_all_again();
             }
@@ -298,6 +309,8 @@ impl Controller {
                 };
                 propose(pending, command)
             }
+            // The state's time never runs backwards with a command, so a duration counts from the
+            // later of both times.
             OperatorAction::Pause { duration, reason } => {
                 let until = wall
                     .max(state.wall)
@@ -338,6 +351,8 @@ impl Controller {
                     reason: reason.clone(),
                 })
             }
+            // This request changes nothing. It succeeds once a new leader no longer waits for first
+            // reports.
             OperatorAction::AwaitReports => match view.awaits(&spec.nodes) {
                 Some(_) => Err(OperatorRefusal::LeaderYoung),
                 None => Ok(PreparedRequest::Known(OperatorAnswer::Unchanged {

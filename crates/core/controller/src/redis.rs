@@ -4,6 +4,11 @@
 //! soon as it is not seen, and appointed again if it turns out to be healthy. Another server is
 //! appointed only when no endpoint can use the last one (see `twinsite_model::redis`), and only if
 //! that keeps a good copy (see `copies`).
+//!
+//! An *endpoint* is the process through which a host's clients reach the primary. It needs a
+//! short-lived *permit* for the primary's *token*, which grows with each appointment. A primary is
+//! *fenced* once no endpoint can use it. It is *paired* while it has a replica, and *solo*
+//! otherwise. An *incarnation* is one run of a server.
 
 mod copies;
 mod forecast;
@@ -71,7 +76,8 @@ pub(crate) fn switch_command(
         to: Some(to),
         why,
     };
-    let (Some(target), Some(_silent_host)) = (server(view, to), copies::awaited(view)) else {
+    let (Some(target), Some(_silent_host)) = (server(view, to), copies::silent_host_to_await(view))
+    else {
         return Ok(may_switch(view, to)?.then(|| begin(why.to_owned())));
     };
 
@@ -188,7 +194,7 @@ fn appointment(
 }
 
 fn appoint_first(view: &View<'_>) -> NextAction {
-    if let Some(silent) = copies::awaited(view) {
+    if let Some(silent) = copies::silent_host_to_await(view) {
         return NextAction::wait(None, format!("the Redis beside {silent} to respond"));
     }
     match best(view, None) {
@@ -211,9 +217,13 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         if let Contact::Awaited { until } = view.contact(primary.node) {
             return NextAction::wait(Some(until), "everybody to be heard");
         }
-        // Without a successor the endpoints keep their permits, because the server may still run
-        // without its node.
-        if !is_automatic || best(view, Some(primary)).is_none() || copies::awaited(view).is_some() {
+        // A switch needs automation to be on, a successor, and no silent server that may have the
+        // only good copy. Until then the endpoints keep their permits, because the primary may
+        // still run without its node.
+        if !is_automatic
+            || best(view, Some(primary)).is_none()
+            || copies::silent_host_to_await(view).is_some()
+        {
             return NextAction::wait(None, "the primary Redis or another server to respond");
         }
         return begin(primary, None, lost(view, primary));
@@ -334,6 +344,7 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         .heard()
         .map(|report| report.redis.endpoint)
     {
+        // A stop covers the primaries up to its token, so an older stop proves nothing.
         Some(EndpointView::Stopped(token)) => token < primary.token,
         Some(EndpointView::InUse) => true,
         // The endpoint of a serving host may get permits from other nodes.
@@ -341,7 +352,8 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     };
     let wait = view.timing.outlast(primary.permit);
 
-    // Every permit stems from a request made before the primary was revoked.
+    // Every permit stems from a request made before the primary was revoked. This leader saw the
+    // revocation by `redis_since`, and `outlast` has added the drift of the clocks.
     let ended = view.leader_term.timeline.redis_since() + wait;
     let permits_may_hold = view.now < ended;
     let permits_may_hold = DisabledRule::RedisNotWaitedFor.hook(permits_may_hold, false);
@@ -388,6 +400,10 @@ fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch)
         }
 
         let limit = view.leader_term.timeline.redis_since() + ROLE_SWAP_TIMEOUT;
+
+        // A swap of roles loses no write, so it gets some time while the last primary responds. A
+        // switch is forced if the owner's host reaches only the target. It then waits only for a
+        // swap that can succeed, and otherwise accepts the loss.
         let is_forced = impairment::is_forced(view, last, switch, to);
         let may_swap = !is_forced
             || follows_closely(target)
@@ -400,7 +416,8 @@ fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch)
         }
     }
 
-    if let Some(silent) = copies::awaited(view) {
+    if let Some(silent) = copies::silent_host_to_await(view) {
+        // The silent server may have the only good copy, which only an operator may give up.
         let may_discard = RedisSwitchKind::of(&switch.why) == RedisSwitchKind::Discard;
         if may_discard
             && let Some(to) = switch.to
@@ -448,10 +465,13 @@ fn loss(
     last: &RedisPrimary,
     (node, server): (NodeId, RedisServerView),
 ) -> Option<RedisLoss> {
+    // The same process continues, and has all its writes.
     if (node, server.incarnation) == (last.node, last.incarnation) {
         return None;
     }
 
+    // At its last observation, the server had all writes of the last primary that were older than
+    // `behind`. Without such a record, the length of the loss is unknown.
     let window = view
         .leader_term
         .reports
@@ -466,11 +486,13 @@ fn loss(
                 server.silence.map(|silence| silence + REPLICA_SILENCE_MAX),
             )?;
 
-            // One node's link may be slower than a quorum's. Its reports time out only after a
-            // lease.
+            // The observation may be older than its arrival at `seen` by up to a lease, after which
+            // a report times out. `outlast` adds the drift of the clocks.
             let age = view.timing.outlast(behind) + view.timing.lease;
 
-            // No write was acknowledged after the fence.
+            // The lost interval runs from `seen - age` to the fence, after which no write was
+            // acknowledged. `since` stops at zero, so the two terms cover both orders of `seen` and
+            // `fenced`.
             let fenced = view.leader_term.timeline.redis_since();
             Some(
                 (age + fenced.since(seen))

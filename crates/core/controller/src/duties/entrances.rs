@@ -1,5 +1,10 @@
 //! Closes a second entrance that is cut off from the active site, and opens it again. See
 //! `docs/guides/second-entrance.md`.
+//!
+//! An *entrance* is one of two addresses that lead to the same service. The *active site* is that
+//! of the first entrance's owner. The *link* is the way from the second entrance's node to the
+//! upstreams and the Redis that this owner uses. A *closed* entrance refuses its clients, so that
+//! they take the first.
 
 use crate::evidence::grade::Outside;
 use crate::evidence::service::{self, Service};
@@ -35,6 +40,8 @@ impl EntranceJudge {
 
         // A link that this judgement cannot observe loses its start time.
         let before = std::mem::take(&mut self.links);
+
+        // A new leader first waits for the nodes' reports.
         if view.awaits(&view.spec.nodes).is_some() {
             return Vec::new();
         }
@@ -50,7 +57,8 @@ impl EntranceJudge {
                 continue;
             };
             let Some((owner, second)) = reports_of_both(view, ip, first) else {
-                // Silence shows neither a cut nor a working link.
+                // A missing report shows neither a cut nor a working link. A closed entrance still
+                // opens if the first has failed.
                 let why = view
                     .state
                     .closure(&ip.name)
@@ -63,10 +71,10 @@ impl EntranceJudge {
             };
 
             let cut = cut_off(view, owner, second);
-            let known = before
+            let unchanged = before
                 .get(&ip.name)
                 .filter(|(was_cut, _)| *was_cut == cut.is_some());
-            let since = known.map_or(view.now, |(_, since)| *since);
+            let since = unchanged.map_or(view.now, |(_, since)| *since);
             self.links.insert(ip.name.clone(), (cut.is_some(), since));
             let lasted = view.now.since(since);
 

@@ -125,8 +125,9 @@ impl TransferPlanner {
         }
 
         let fault = fault_of(view, me).filter(|(kind, _)| self.may_step_down(view, *kind));
-        // The fault itself may keep an owner from renewing, so a faulty leader waits only for a
-        // limited time.
+        // A transfer waits for a quiet moment, in which all owners renew and no proposal is
+        // pending. But the leader's fault may itself keep an owner from renewing, so a faulty
+        // leader waits only until a deadline.
         let deadline = fault
             .and(self.own_fault_since)
             .map(|since| since + interval);

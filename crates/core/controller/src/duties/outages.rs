@@ -1,5 +1,10 @@
 //! Measures outages: from the last evidence that an address was served to the next. See
 //! `docs/guides/status.md`.
+//!
+//! A move first *fences* the old owner, which stops its service, and later *observes* that the
+//! target holds the address. A *token* identifies one assignment of an address. For a *routed*
+//! address, the provider brings the packets to one node, the *receiver*, which serves them without
+//! a lease.
 
 use crate::evidence::service::{self, Failure, Service};
 use crate::evidence::view::View;
@@ -73,7 +78,9 @@ impl OutageMeter {
             self.addresses.clear();
         }
 
-        // Without a majority, the others may have another leader and another owner.
+        // This leader's state may be outdated: it has not applied the entries of earlier terms yet,
+        // or the majority may have another leader. It then measures nothing, and no longer assumes
+        // uninterrupted service.
         if !view.leader_term.caught_up || !alarms::hears_majority(view, me) {
             self.addresses
                 .values_mut()
@@ -99,6 +106,7 @@ impl OutageMeter {
             }
 
             let outage = meter.measure(view, ip);
+            // This format has also introduced the record of outages.
             let can_be_stored = view.state.format >= Format::EXCLUSIONS;
             if can_be_stored {
                 self.unrecorded.extend(outage);
@@ -140,6 +148,8 @@ impl RunningOutage {
             return None;
         }
 
+        // The outage began before the fence, by the time that the leader took to detect the
+        // failure.
         let fence = operation.step(Step::Fence)?;
         let began = fence.started.minus(operation.detection);
         let last = view.state.outages.last(&ip.name);
@@ -147,6 +157,9 @@ impl RunningOutage {
         let has_arrived = operation
             .step(Step::Observe)
             .is_some_and(|step| step.finished.is_some());
+
+        // The gap of a planned move is over once the target holds the address. A failover counts at
+        // any length, and so still needs its record.
         if is_recorded || (has_arrived && operation.is_planned()) {
             return None;
         }
@@ -196,6 +209,8 @@ impl AddressMeter {
     /// Begins, continues or ends the running outage. Returns the outage if its start or its end is
     /// to be recorded now.
     fn measure(&mut self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<Outage> {
+        // Note since when the owner has held the address and got its packets. `end` dates the
+        // outage's end by that.
         let owner = view.owner(&ip.name).filter(|owner| {
             service::holds(view, ip, owner)
                 && provider_calls::receiver(view, ip) == Some(owner.node)
@@ -273,6 +288,8 @@ impl AddressMeter {
             })
         };
 
+        // A time without a quorum can only have been missed if the last judgement found no service.
+        // One from before the end of the last outage is recorded already.
         let gap = if self.was_served {
             None
         } else {
@@ -293,6 +310,8 @@ impl AddressMeter {
         };
 
         let (began, is_lower_bound) = match self.served_at {
+            // The routed address may have been served without a quorum, so only the present failure
+            // is certain.
             _ if gap.is_some() => (view.now, true),
             // The owner has served until this very release.
             _ if self.was_served && is_released(view, ip) && !ip.provider.is_routed() => {
@@ -326,6 +345,8 @@ impl AddressMeter {
 
         // The last report of a lost node is from before the gap.
         for (at, report) in reports.filter(|(at, _)| view.now.since(*at) <= view.timing.lease) {
+            // A voter without a gap knew of a quorum throughout. A gap's bounds are ages at the
+            // time of the report.
             let gap = report.quorum_gap?;
             from = from.max(view.wall_at(at).minus(gap.began));
             until = until.min(view.wall_at(at).minus(gap.ended));
@@ -334,6 +355,9 @@ impl AddressMeter {
         let timing = view.timing;
         // A node learns of a quorum only with the response to a report.
         let uncertainty = report_interval(timing) + timing.heartbeat;
+
+        // An owner serves until its lease ends. A routed address needs no lease, and is served at
+        // least until its node counts the quorum as lost (`quorum_timeout`).
         let serves_for = if ip.provider.is_routed() {
             2 * timing.lease + timing.election_max
         } else {

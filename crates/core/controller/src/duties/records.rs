@@ -1,4 +1,8 @@
 //! Records the incarnations and announced addresses that nodes report.
+//!
+//! An *incarnation* is one run of a node. A meeting instance *announces* the address to which its
+//! clients send media, and the nodes read that address back. The *token* of an announcement grows
+//! with each change of an owner, so an announcement with a lower token is outdated.
 
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
@@ -26,8 +30,8 @@ fn incarnation(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command
         return None; // The command would be rejected; `rules::unfit` explains that to operators.
     }
 
-    let known = view.state.nodes.get(&report.node);
-    known
+    let recorded = view.state.nodes.get(&report.node);
+    recorded
         .is_none_or(|recorded| recorded.incarnation < report.incarnation)
         .then(|| {
             let command = Command::RecordIncarnation {
@@ -44,16 +48,18 @@ fn incarnation(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command
 /// read an instance back, before and after a change. A value is therefore recorded only if all of
 /// them agree.
 fn announced(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)> {
+    // Only a fresh report of the node's recorded incarnation counts.
     view.contact(report.node).heard()?;
     let differs = |seen: &&AnnouncedView| {
-        let known = view.state.announced.get(&seen.upstream);
-        known.is_none_or(|known| {
-            seen.token > known.token || (seen.token == known.token && seen.address != known.address)
+        let recorded = view.state.announced.get(&seen.upstream);
+        recorded.is_none_or(|recorded| {
+            seen.token > recorded.token
+                || (seen.token == recorded.token && seen.address != recorded.address)
         })
     };
     let differing = report.announced.iter().filter(differs);
-    let known = differing.filter(|seen| view.index.upstream_site(&seen.upstream).is_some());
-    let mut agreed: BTreeMap<_, _> = known.map(|seen| (&seen.upstream, seen)).collect();
+    let specified = differing.filter(|seen| view.index.upstream_site(&seen.upstream).is_some());
+    let mut agreed: BTreeMap<_, _> = specified.map(|seen| (&seen.upstream, seen)).collect();
     if agreed.is_empty() {
         return None;
     }

@@ -1,4 +1,7 @@
 //! Confirms rooms in use and expires the others, for the embedded session store.
+//!
+//! A *room* is a meeting, and its *pin* records the upstream that hosts it. To confirm or *touch* a
+//! room restarts the lifetime of its pin.
 
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
@@ -22,9 +25,13 @@ pub(crate) fn commands(view: &View<'_>) -> Vec<(Subject, Command)> {
     let ttl = view.spec.sessions.room_ttl.0;
     let pins = &view.state.sessions.pins;
     let confirm_before = rooms_before(view.wall(), ttl / 4).unwrap_or(WallTime(0));
+
+    // The store rejects a write whose token is from before the last change of an owner.
     let token = view.state.session_token();
 
-    // Rooms are placed and confirmed at the state's time, which only the leader advances.
+    // Rooms are placed and confirmed at the state's time, which only the leader's commands advance.
+    // In an idle cluster a new pin would thus look old, so an empty command brings that time up to
+    // date.
     let late = view.wall().since(view.state.wall) >= ttl / 8;
     let tick = late.then_some(Command::noop());
 
@@ -51,8 +58,8 @@ pub(crate) fn commands(view: &View<'_>) -> Vec<(Subject, Command)> {
         })
     });
 
-    // Touches come first in the log. If they arrive late, live rooms are pinned again at their
-    // current instance.
+    // Touches come first in the log, so that the expiry spares the rooms in use. If a touch arrives
+    // too late, its room is pinned again at its current instance.
     let expire = expire.map(|before| Command::ExpireRooms { before });
     tick.into_iter()
         .chain(touches)

@@ -1,5 +1,8 @@
 //! Ends the trial of a specification. Only a critical problem that the change can have caused
 //! undoes it.
+//!
+//! A *trial* is the time after `apply --trial` in which the cluster watches the new specification.
+//! A trial that ends with a failure restores the former specification.
 
 use crate::evidence::service::{self, Service};
 use crate::evidence::view::View;
@@ -44,7 +47,8 @@ impl TrialJudge {
             .iter()
             .any(|ip| view.operation(&ip.name).is_some());
         let Some(failure) = problems::all(view, me).into_iter().find(is_failure) else {
-            // A move may only interrupt a failure.
+            // A failure can vanish during a move, and return at the next owner. So its timer
+            // restarts only while no address moves.
             if !is_moving {
                 self.failing = None;
             }

@@ -80,14 +80,16 @@ impl ClusterClock {
         self.incarnation = incarnation;
         self.corrections = state.clock_corrections;
 
-        // The state's time is current after these commands: a correction, the new format, and a
-        // follower's own start.
+        // The state's time is that of its last command, and may be old. It is current just after
+        // these commands: a correction, the upgrade to a format with corrections, and the record of
+        // this follower's start.
         let has_joined = can_correct && !leads && is_newly_recorded;
         let is_current = is_corrected || can_correct != self.can_correct || has_joined;
         let anchor = match self.anchor {
             // The stored state does not show how long the node was down, so a node begins with its
             // wall clock.
             None if can_correct => (wall.max(state.wall), now),
+            // An old time in the state is only a lower bound, so an estimate beyond it stands.
             Some(anchor) if !is_current && self.estimate(now) >= Some(state.wall) => anchor,
             _ => (state.wall, now),
         };
@@ -101,6 +103,8 @@ impl ClusterClock {
             self.anchor = Some((wall, now));
         }
 
+        // `correct_clock` acts on a lasting disagreement. One that remains after a correction is
+        // timed anew.
         let differs = leads && can_correct && !agrees;
         if !differs {
             self.differs_since = None;

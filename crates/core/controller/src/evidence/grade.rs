@@ -1,5 +1,9 @@
 //! One grade for each candidate of an address. Moves, ranking, readiness, alarms and the headline
 //! read it, and judge no evidence themselves. See `docs/explanation/partial-failures.md`.
+//!
+//! A *candidate* is a node that may own the address: the owner or a standby. A *routed* address is
+//! one whose packets the provider brings to one host. The *probe target* is a configured host
+//! beyond the router, to which the candidates connect. Grades and impacts sort the worst first.
 
 pub(crate) mod finding;
 mod observer;
@@ -151,6 +155,8 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
     let (fault, why) = match path(node) {
         Some(PathView::Broken { fault, why }) => (*fault, why),
         Some(PathView::Good) => return None,
+        // Without a measurement a standby is unproven. The owner is still judged by its clients and
+        // by the probes of the floating IP.
         _ => return (!is_owner).then(|| Finding::unknown("its path to clients is not measured")),
     };
 
@@ -167,17 +173,24 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
     let another_path_works =
         others(view, ip, node).any(|other| path(other) == Some(&PathView::Good));
     let grade = match fault {
+        // Only a lost carrier at the address's own interface is certain. For a routed address, the
+        // host checks the interface of its route instead.
         NoCarrier if !ip.provider.is_routed() => Grade::Dead,
         // Traffic that arrives through the router refutes the host's own finding.
         _ if is_owner && Outside::of(view, ip).passes_router() => return None,
-        // The owner shows whether this fault matters.
+        // A standby that lacks the router like the owner shares the owner's grade, or has no
+        // finding if the owner has none. Only the owner has traffic that shows whether the fault
+        // matters.
         _ if !is_owner && lacks_router(node) && owner.is_some_and(lacks_router) => {
             own_path(view, ip, owner?)?.grade
         }
         NoCarrier | LostRoute => Grade::Dead,
         GatewaySilent if is_owner => Grade::Dead,
-        // A closed network has no route, a probe target can die, and a router may ignore a standby.
+        // The remaining faults can be harmless: a closed network has no route, a probe target can
+        // die, and a router may ignore a standby. So they count only if another candidate's path
+        // works.
         _ if !another_path_works => return None,
+        // Load lowers no grade, because the clients would follow the address.
         TargetSilent if view.contact(node).heard().is_some_and(is_exhausted) => return None,
         NoRoute if is_owner => Grade::Dead,
         NoRoute | GatewaySilent | TargetSilent => Grade::Impaired,

@@ -101,6 +101,8 @@ impl Index {
         changes
     }
 
+    /// Rebuilds the lookups for a new specification, and counts the health of each site from
+    /// scratch.
     fn rebuild(&mut self, spec: &ClusterSpec, state: &State) {
         self.nodes = spec
             .nodes
@@ -123,6 +125,9 @@ impl Index {
 
         let of_tcp = spec.upstreams.iter().filter(|upstream| upstream.is_tcp());
         self.tcp_upstreams = Arc::new(of_tcp.map(|upstream| upstream.name.clone()).collect());
+
+        // The nodes probe at different moments. `probe_round` bounds how much later than the first
+        // one the last one notices a change.
         let interval = spec.health.interval_for(spec.upstreams.len());
         self.probe_round = interval
             .saturating_mul(2)

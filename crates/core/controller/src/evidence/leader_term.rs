@@ -170,7 +170,7 @@ impl LeaderTerm {
 
     /// Records that this proposal has a known outcome. That settles earlier unknown ones, because
     /// the state now shows their effect.
-    pub(crate) fn conclusive(&mut self, done: ProposalId) {
+    pub(crate) fn settle_earlier_proposals(&mut self, done: ProposalId) {
         self.caught_up = true;
         for (ip, ticket) in self.proposals.take_revocations_settled_by(done) {
             self.lease_manager.revocation_settled(&ip, ticket);

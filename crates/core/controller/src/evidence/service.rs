@@ -1,5 +1,10 @@
 //! Whether the clients of an address are served now. The headline, the record of outages and trials
 //! read this.
+//!
+//! For a *routed* address, the provider brings the packets to one node, the *receiver*. That may
+//! still be a former owner. Any other address is served only while its owner *holds* it under the
+//! *token* of the current assignment. An *entrance* is one of two addresses that lead to the same
+//! service.
 
 use super::contact::Contact;
 use super::grade::{self, Impact, Outside};
@@ -48,6 +53,8 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
         return through_provider(view, ip, receiver);
     }
 
+    // A move leaves the address vacant until the new owner holds it. A routed address has no such
+    // gap, because its receiver serves in any case.
     let moving_from = view
         .operation(&ip.name)
         .and_then(|operation| Some(operation.from.as_ref()?.node));
@@ -59,14 +66,16 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
         return Service::Down(Failure::NoCertificate);
     }
 
-    // The node's own findings come first, because they name the cause of a silence.
+    // The worst impact sorts first. Among equals the node's own findings win, because they name the
+    // cause of a silence.
     let findings = grade::findings(view, ip, owner.node).into_iter();
     let worst = findings.min_by_key(|it| (it.impact, it.evidence.is_from_observers()));
 
     if let Some(worst) = worst
-        && worst.impact < Impact::Lossy
+        && worst.impact.is_outage()
     {
-        // During a move, the probes are older than the new owner.
+        // During a move, the failed probes are older than the new owner, and so do not show that it
+        // is broken.
         if moving_from.is_some() && worst.evidence.is_from_observers() {
             return Service::Down(Failure::Vacant(moving_from));
         }
@@ -76,6 +85,8 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
         });
     }
 
+    // No fault is known. That proves no service before the owner holds the address and has probed
+    // its upstreams, or while nobody reaches it.
     let has_probed_upstreams =
         view.spec.upstreams.is_empty() || view.has_good_vote(owner.node).is_some();
     if !is_held || !has_probed_upstreams {

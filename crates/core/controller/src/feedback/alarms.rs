@@ -1,5 +1,10 @@
 //! Alarms: conditions that need an operator. An alarm is raised when its condition persists, and
 //! cleared when it ends.
+//!
+//! The *owner* of an address is the node to which the state assigns it, under a *token* that
+//! identifies this assignment. A *holder* reports that it really has the address. A *drift* is a
+//! difference between the state and such observations. The *breaker* is the limit on automatic
+//! failovers, and is open once that is reached.
 
 use super::notice::{Alarm, Drift, Obstacle};
 use crate::evidence::grade::{self, Evidence, Impact, Outside};
@@ -63,6 +68,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         });
     }
 
+    // The health of a site omits TCP upstreams, so their routes need an alarm of their own.
     for route in &view.spec.tcp_routes {
         if route
             .upstreams
@@ -105,6 +111,8 @@ fn add_address_conditions(
     }
 
     let owner = view.owner(&ip.name).map(|owner| owner.node);
+
+    // A fixed address is a host's own and never moves, so it needs no standby.
     let mut others = view.spec.nodes.iter().filter(|node| Some(node.id) != owner);
     if !ip.is_fixed() && !others.any(|node| rules::unfit(view, ip, node).is_none()) {
         alarms.insert(Alarm::NoStandby {
@@ -140,7 +148,8 @@ fn add_address_conditions(
             .filter_map(|node| node_unable(view, ip, node.id)),
     );
 
-    // A running move raises no alarm as long as some node can call the provider.
+    // The provider's routing is `pending` while it does not lead to the owner. That is normal
+    // during a move, as long as some node can call the provider.
     let is_stuck =
         view.operation(&ip.name).is_none() || provider_calls::no_caller_reason(view, ip).is_some();
     if is_stuck && provider_calls::pending(view, ip).is_some() {
@@ -199,7 +208,8 @@ pub(crate) fn awaiting_moves<'v>(view: &'v View<'_>) -> impl Iterator<Item = Ala
         .cloned()
 }
 
-/// Returns the alarms for an owner's faults that affect clients.
+/// Returns the alarms for an owner's faults that affect clients: `Drift` for failing probes of
+/// other nodes, and `NotServed` for an outage that the owner finds itself.
 fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm> {
     let found = grade::findings(view, ip, node);
     let drift = found
@@ -212,11 +222,11 @@ fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm
             Impact::Unconfirmed | Impact::Served => None,
         });
 
-    // If only the back-off keeps the address at a broken owner, the alarm gives the end of that
-    // wait.
+    // A better candidate that has recently lost the address must wait out a back-off. If only that
+    // prolongs an outage, `NotServed` gives the end of the wait, whoever found the fault.
     let mut outages = difference::current(view, ip)
         .into_iter()
-        .filter(|it| it.finding.impact < Impact::Lossy);
+        .filter(|it| it.finding.impact.is_outage());
     let waiting = outages.find_map(|it| {
         let until = it.waits_until(view, ip)?;
         Some(format!(
@@ -361,6 +371,7 @@ pub(super) fn suspect_time(view: &View<'_>, later_changes: usize) -> Duration {
 
 /// Returns the obstacle to assigning an unserved address to a node.
 fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
+    // A running move is the remedy already, and with `observe_only` no move is expected.
     if view.operation(&ip.name).is_some() || view.spec.policy.observe_only {
         return None;
     }
@@ -382,10 +393,14 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
     Some(if forbids(SafetyRule::NotPaused) {
         Obstacle::Paused
     } else if forbids(SafetyRule::BreakerClosed) {
+        // The breaker blocks the move of an unserved address only if it blocks every failover, as
+        // with `failovers_max = 0`.
         Obstacle::Policy
     } else if failed.incarnations.is_empty() {
         Obstacle::NoCandidate
     } else {
+        // Nodes were given the address and did not serve it. A specification that was applied
+        // shortly before is the likely cause, so the alarm names its revision.
         let replaced = view.state.earlier_specs.back().map(|earlier| earlier.until);
         let is_suspect =
             replaced.is_some_and(|replaced| failed.last.since(replaced) < suspect_time(view, 0));

@@ -1,4 +1,7 @@
 //! `explain`: the current state of an address, with structured reasons.
+//!
+//! A *grade* says how well a candidate serves the address, or would. A *drawback* is a fault that
+//! another candidate does not share. An *incarnation* is one run of a node.
 
 use super::explanation::{
     CandidateExplanation, Explanation, Forecast, MoveExplanation, NoMoveReason, OwnerExplanation,
@@ -126,6 +129,7 @@ fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoM
                 unfit,
             } = *blocked;
 
+            // `rules` has the results for the best candidate, and is empty if there is none.
             vec![if rules.is_empty() {
                 NoMoveReason::NoCandidate {
                     reason: cause.reason,
@@ -157,6 +161,8 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
         .into_iter()
         .find(|found| !found.better.is_empty())
         .map(|found| found.finding);
+
+    // An operator expects a move from a site without a healthy upstream, so say why none is coming.
     if timed.is_none()
         && view
             .site_of(owner.node)
@@ -177,6 +183,9 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
         .leader_term
         .lease_manager
         .last_grant(&ip.name, owner.token);
+
+    // An owner that has missed several renewals may be lost, but keeps the address until its lease
+    // has ended.
     let renews = last.is_some_and(|last| view.now.since(last) < 4 * view.timing.renew);
     if !renews {
         let remaining = view
@@ -193,6 +202,7 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
 
 /// Predicts whether the service would survive the loss of the owner's host now.
 pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Forecast {
+    // A new leader still waits for first reports.
     if view.awaits(&view.spec.nodes).is_some() {
         return Forecast::Unknown;
     }
@@ -222,7 +232,8 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
     let mut forbidden = Vec::new();
     let mut faults = BTreeMap::<_, Vec<_>>::new();
     for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
-        // An unready node gets an address as a last resort, but that does not guarantee service.
+        // A real failover takes an unready or faulty node as a last resort. The forecast promises
+        // service, so it rejects such a node, even for a fault that all candidates share.
         let broken =
             || grade::fault(view, ip, node.id).filter(|fault| fault.impact != Impact::Served);
         if let Some(unfit) = rules::absent(view, node).or_else(|| rules::unprepared(view, node)) {
@@ -253,6 +264,7 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
                 };
             }
             Some(candidate) => {
+                // Only the rule results of the best candidate are shown.
                 if forbidden.is_empty() {
                     forbidden = candidate.rules;
                 }
@@ -333,6 +345,7 @@ fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation>
         },
     );
 
+    // An unfit node is listed with its reason, and takes no number in the ranking.
     let mut rank = 0;
     let explained = ranked.into_iter().map(|node| {
         let unfit = rules::unfit(view, ip, node);

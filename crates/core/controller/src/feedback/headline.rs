@@ -121,6 +121,8 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
         !matches!(it.cause.direct(), Cause::NoCertificate { .. }) && !it.unserved.is_empty()
     });
 
+    // Probes are expected to fail during a move, so a moving address counts as an outage only
+    // through `down`. The worst impact sorts first.
     let settled = ips.iter().filter(|ip| view.operation(&ip.name).is_none());
     let worst = settled
         .map(|ip| (grade::impact(view, ip), &ip.name))
@@ -134,6 +136,8 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
                 what: Drift::PortSilent { port },
             });
         }
+        // A black hole drops all large packets. It shares the headline of packet loss, but ranks as
+        // an outage.
         (Some((Impact::BlackHole, ip)), _) => return Headline::Lossy(ip.clone()),
         _ if let Some(ip) = down.and_then(|it| it.unserved.first()) => {
             return Headline::NotServed(ip.clone());
@@ -152,10 +156,13 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     {
         return Headline::Alarm(alarm.clone());
     }
+    // A new leader confirms nothing until every node has had time to report.
     if !view.settled() || matches!(worst, Some((Impact::Unconfirmed, _))) {
         return Headline::Unconfirmed;
     }
 
+    // A second entrance is only a further address of the same service, and need not be able to fail
+    // over.
     let can_fail_over = |ip| matches!(explain::forecast(view, me, ip), Forecast::Possible { .. });
     if !view.spec.first_entrances().all(can_fail_over) {
         return Headline::NoFailover;

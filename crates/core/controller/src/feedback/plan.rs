@@ -1,4 +1,9 @@
 //! `--plan`: a dry run of a move.
+//!
+//! The *fence* makes sure that the old owner is silent before the target gets the next *token*, the
+//! number of its assignment. In a planned move the old owner first *drains*: it finishes its
+//! requests, or *keeps* its connections. The new owner then *relays* their packets to that
+//! *keeper*.
 
 use super::prediction::{self, Prediction};
 use crate::evidence::view::View;
@@ -58,7 +63,8 @@ pub struct MovePlanStep {
     pub at_most: Duration,
 }
 
-/// Plans a move. Fails if the request names an invalid address or target.
+/// Plans a move. Fails if the request names an invalid address or target. A move that the rules or
+/// a running move forbid still gets a plan, which names the refusal.
 pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, OperatorRefusal> {
     let ip = view.ip(&request.ip);
     let ip = ip.ok_or_else(|| OperatorRefusal::UnknownFloatingIp(request.ip.clone()))?;
@@ -81,6 +87,8 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         .iter()
         .filter_map(|node| Some((node.id, view.contact(node.id).heard()?.load)));
 
+    // The plan promises to keep connections only if the relay has failed at neither end of the
+    // move.
     let tries_to_keep =
         keeps_connections(choice.kind, manual_moves::reason(request)) && can_keep(view, ip, target);
     let has_failed = |node: &NodeId| {
@@ -194,6 +202,8 @@ fn fence(
     };
 
     let name = view.name(owner.node);
+
+    // The operator vouches that the owner's host is off, so its lease needs no wait.
     if request.kind == (MoveKind::Forced { attested: true }) {
         return step(
             format!("{name} was attested to be powered off"),
@@ -215,6 +225,8 @@ fn fence(
         );
     }
 
+    // An owner that is gone may have released its token, itself or through the guardian process
+    // that saw it exit.
     let leases = &view.leader_term.lease_manager;
     let wait = if leases.is_released(&ip.name, owner) {
         Duration::ZERO
@@ -224,6 +236,8 @@ fn fence(
     step(format!("every lease of {name} has ended"), wait)
 }
 
+/// Lists the steps that `moves::journal` would run, each with its time limit. `commit` is the time
+/// that one command takes.
 fn steps(
     view: &View<'_>,
     ip: &FloatingIpSpec,

@@ -1,4 +1,8 @@
 //! Sorts everything that is wrong into problems: one for each cause, with its consequences.
+//!
+//! A *symptom* is one fact that is wrong now. Its `unserved` address is down. Its `unreached`
+//! address is down too, or may not lead to its owner. Its `node_fault` is a node that cannot serve
+//! clients, with the reason. Nodes with the same reason share one problem.
 
 mod changes;
 mod symptoms;
@@ -147,16 +151,20 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
             });
             let upstreams =
                 sites.flat_map(|site| view.state.upstreams_at(site, Verdict::Unhealthy));
+            // A database replica fails its probe on purpose.
             let upstreams = upstreams.filter(|upstream| !view.spec.may_be_replica(&upstream.name));
             Cause::Upstreams(upstreams.map(|upstream| upstream.name.clone()).collect())
         }
         Symptom::NoCertificate => {
+            // This alarm shows that the order of a certificate has failed, and is not merely
+            // running.
             let is_order =
                 |it: &Symptom| matches!(it, Symptom::Alarm(Alarm::CertificateNotRenewed { .. }));
             Cause::NoCertificate {
                 has_failed: left.iter().any(is_order),
             }
         }
+        // A broken node and a missing certificate were handled before, so the address lacks a node.
         Symptom::Down(ip, _) => Cause::Vacant(ip.clone()),
         Symptom::Alarm(alarm @ Alarm::ProviderUnable { ip, node }) => {
             let unable: Vec<_> = provider_calls::unable(view, ip).collect();
@@ -183,6 +191,7 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
 fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
     let alarm = symptom.alarm();
     match cause {
+        // `changes::blame` forms this cause only later, from complete groups.
         Cause::Change { .. } => false,
         Cause::Paused => symptom
             .unserved()
@@ -191,6 +200,8 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
         Cause::Provider { ip, nodes, .. } => match alarm {
             Some(Alarm::ProviderUnable { node, .. }) => nodes.contains(node),
             _ => {
+                // The provider explains an unreached address only if its routing must change, and
+                // no node can change it.
                 let is_stuck = |ip| {
                     provider_calls::pending(view, ip)
                         .and(provider_calls::unmovable(view, ip))
@@ -217,7 +228,8 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
         }
         Cause::Upstreams(_) => follows_from_upstreams(view, symptom, |_| true),
         Cause::Alarm(Alarm::RedisMissing) => {
-            // A health page behind the session store fails too.
+            // An upstream whose health page needs the session store fails with Redis. All upstreams
+            // share that store, so Redis is blamed only if none is healthy.
             matches!(
                 alarm,
                 Some(Alarm::RedisImpaired { .. } | Alarm::RequestsFail { .. })
@@ -230,6 +242,7 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
             };
 
             match (symptom, symptom.node_fault()) {
+                // The same fault at any node, or an outage at one of these nodes in other words.
                 (_, Some((node, other))) => {
                     other == why || (nodes.contains(&node) && symptom.unserved().is_some())
                 }
@@ -250,11 +263,13 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
                 _ => symptom.unreached().is_some_and(is_owner),
             }
         }
+        // TCP upstreams count for a node's grade only if there are no HTTP upstreams.
         Cause::Alarm(Alarm::TcpRouteDown { .. }) if !view.index.has_http_upstreams() => {
             symptom.evidence(view) == Some(Evidence::Upstreams)
         }
         Cause::Vacant(ip) => symptom.unreached() == Some(ip),
         Cause::Alarm(alarm) => {
+            // Lost media is critical, but keeps no client from reaching the address.
             let blocks_clients = alarm.is_critical() && !matches!(alarm, Alarm::MediaLost { .. });
             blocks_clients && alarm.ip().is_some() && symptom.unreached() == alarm.ip()
         }
@@ -264,6 +279,9 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
 /// Whether the loss of these nodes, together with their hosts, explains a symptom.
 fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> bool {
     let has_redis = |node: &NodeId| view.spec.redis_server(*node).is_some();
+
+    // The loss explains a site's unhealthy upstreams if all its nodes are lost, or if each of these
+    // upstreams ran on a lost host. A database replica is unhealthy on purpose.
     let went_with_hosts = |site: &SiteName| {
         let mut nodes = view
             .spec
@@ -289,6 +307,7 @@ fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> boo
                 .all(|it| is_on_lost_host(&it.address) || view.spec.may_be_replica(&it.name))
     };
 
+    // A provider may still route an address to a lost node, although it has a new owner.
     let gets_packets = |ip| {
         view.ip(ip)
             .and_then(|ip| provider_calls::receiver(view, ip))
@@ -366,6 +385,7 @@ fn has_candidate(view: &View<'_>, ip: &FloatingIpName, nodes: &[NodeId]) -> bool
     })
 }
 
+/// Builds the problem for a cause and the symptoms that it explains.
 fn problem(view: &View<'_>, cause: Cause, symptoms: &[Symptom]) -> Problem {
     let down = symptoms.iter().filter_map(|it| {
         if let Symptom::Down(ip, _) = it {
@@ -381,6 +401,8 @@ fn problem(view: &View<'_>, cause: Cause, symptoms: &[Symptom]) -> Problem {
         .filter_map(Symptom::alarm)
         .cloned()
         .collect();
+
+    // An outage comes first, and then the other critical alarms.
     conditions.sort_by_key(|alarm| {
         (
             !matches!(alarm, Alarm::NotServed { .. }),
@@ -388,6 +410,7 @@ fn problem(view: &View<'_>, cause: Cause, symptoms: &[Symptom]) -> Problem {
         )
     });
 
+    // The problem names an address only if no symptom names another.
     let mut ips = unserved
         .iter()
         .chain(conditions.iter().filter_map(Alarm::ip));
@@ -399,6 +422,8 @@ fn problem(view: &View<'_>, cause: Cause, symptoms: &[Symptom]) -> Problem {
     let is_critical = !unserved.is_empty()
         || conditions.iter().any(Alarm::is_critical)
         || symptoms.contains(&Symptom::NoCertificate);
+
+    // A failover is offered only for an address that is down.
     let unserved_ip = if unserved.is_empty() {
         None
     } else {
@@ -433,6 +458,7 @@ fn repair(view: &View<'_>, cause: &Cause, unserved: Option<&FloatingIpName>) -> 
         Cause::Paused => Some(Repair::Resume),
         Cause::Alarm(Alarm::BreakerOpen { .. }) => Some(Repair::ResetBreaker),
         Cause::Change { later_changes, .. } => {
+            // This is the specification that the blamed change has replaced.
             let former = view.state.earlier_specs.iter().nth_back(*later_changes)?;
 
             // A rollback is offered only if it keeps the members.

@@ -1,4 +1,8 @@
 //! The words for headlines, problems and alarms. Every display and every notification uses these.
+//!
+//! The *headline* is the most important fact about the whole cluster. A *problem* is one cause with
+//! the alarms that it explains. An *entrance* is one of two addresses that lead to the same
+//! service. A change on *trial* is undone automatically if it makes the service fail.
 
 mod alarms;
 mod no_quorum;
@@ -83,6 +87,10 @@ impl Summary {
     pub fn problem_text(&self, state: &State, problem: &Problem) -> ProblemText {
         let is_first = self.problems.first() == Some(problem);
         let is_down = !problem.unserved.is_empty();
+
+        // The headline serves as the effect of the leading outage. It also does for a missing or
+        // faulty node that users do not notice, because it tells whether a failover is still
+        // possible.
         let effect = match (problem.cause.direct(), problem.conditions.first()) {
             _ if is_first && is_down && self.headline.severity() == Severity::Critical => {
                 self.headline_text(state) + "."
@@ -99,9 +107,12 @@ impl Summary {
                 "Browsers reject the service without a valid certificate.".to_owned()
             }
             (Cause::Alarm(alarm), _) | (_, Some(alarm)) => consequence(alarm).to_owned(),
+            // Single unhealthy upstreams raise no alarm.
             (_, None) => "An unhealthy upstream gets no new clients.".to_owned(),
         };
 
+        // The causes that a change has led to are listed as its consequences. Any other cause is
+        // the title already.
         let causes = match &problem.cause {
             Cause::Change { effects, .. } => &effects[..],
             cause => std::slice::from_ref(cause),
@@ -122,7 +133,8 @@ impl Summary {
         consequences.dedup();
 
         let mut title = problem.cause.title(state);
-        // Without an outage, nothing else says what has begun.
+        // The title of a change reads "It began after ...". Without an outage that "It" would refer
+        // to nothing, so the first consequence goes before it.
         if matches!(problem.cause, Cause::Change { .. }) && !is_down && !consequences.is_empty() {
             title = format!("{}. {title}", consequences.remove(0));
         }
@@ -160,6 +172,7 @@ impl Cause {
                     pause.until.to_minute()
                 )
             }),
+            // None of these nodes votes, and the state has never recorded a start of one.
             Self::Missing {
                 nodes,
                 tolerated: None,
@@ -215,8 +228,10 @@ impl Cause {
     }
 }
 
+/// Words the operator's next step for a problem.
 fn remedy(state: &State, problem: &Problem) -> String {
     let text = match &problem.cause {
+        // No rollback is offered if it would change the cluster's members.
         Cause::Change { .. } if problem.repair.is_none() => {
             "`twinsite spec history` lists the changes. Apply a file without that one."
         }
@@ -244,6 +259,8 @@ fn remedy(state: &State, problem: &Problem) -> String {
              repeats it."
         }
         Cause::Upstreams(_) => "`twinsite upstream list` shows each probe.",
+        // For the remaining causes, a failover that would end the outage comes before the
+        // diagnosis.
         _ if problem.repair == Some(Repair::Failover)
             && let Some(ip) = &problem.ip =>
         {
@@ -254,6 +271,7 @@ fn remedy(state: &State, problem: &Problem) -> String {
         }
         Cause::NodeFault { .. } => "`twinsite explain` shows each candidate.",
         Cause::Vacant(_) => "`twinsite explain` shows what the cluster waits for.",
+        // Only an alarm's summary needs the names of nodes, and its remedy does not.
         Cause::Alarm(alarm) => describe_alarm(alarm, &|_| String::new()).1,
     };
     text.to_owned()

@@ -1,5 +1,10 @@
 //! The leader's side of the lease protocol: decides which owner may keep serving. See
 //! `docs/explanation/how-it-works.md`.
+//!
+//! A *quorum round* confirms that this node still leads, and that its state is current. A *token*
+//! identifies one assignment of an address. A move *revokes* the token, and an owner that has
+//! stopped *releases* it. `DisabledRule` seeds bugs for the simulation; otherwise `is_seeded` is
+//! false, and `hook` returns its first argument.
 
 use super::messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 use crate::input::{CallId, ProposalId, QuorumRoundError, RoundId};
@@ -262,7 +267,9 @@ impl LeaseManager {
             },
         ));
 
-        // After a change to a shorter lease, the owner may still renew at its former pace.
+        // Operators are warned of an owner that was silent for half a lease. The longest lease that
+        // may still hold is the measure, because after a change to a shorter one the owner may
+        // renew at its former pace.
         let lease = state.lease_bound().lease.max(timing.lease);
         if let Some(silent_for) = silent_for.filter(|silent_for| *silent_for > lease / 2) {
             let Renewal {

@@ -1,7 +1,12 @@
 //! The one rule that moves an address from a running owner: an impaired or dead owner yields to a
 //! candidate with a better grade, after a delay and the back-off.
+//!
+//! A *finding* is one reason for a candidate's grade, and a greater grade is better.
+//! `Evidence::Site` concerns the upstreams of a node's site, and all other evidence the node
+//! itself. The *back-off* keeps an address from returning soon to a node that has lost it for a
+//! fault.
 
-use crate::evidence::grade::{self, Evidence, Finding, Grade, Outside};
+use crate::evidence::grade::{self, Evidence, Finding, Outside};
 use crate::evidence::leader_term::DifferenceTimers;
 use crate::evidence::view::View;
 use crate::report::PathFault;
@@ -46,7 +51,7 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
         .observed(owner.node, &ip.name)
         .is_some_and(|seen| seen.held == Some(owner.token));
     let may_move = |finding: &Finding| {
-        finding.grade <= Grade::Impaired
+        finding.grade.is_impaired_or_dead()
             && (finding.evidence == Evidence::Site
                 || (is_held && view.state.format >= Format::AVAILABILITY))
     };
@@ -57,7 +62,9 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
         .map(|finding| {
             let is_better = |node: &NodeId| {
                 let found = grade::findings(view, ip, *node);
-                // A node serves all clients by the upstreams of the other site.
+                // A candidate at an unhealthy site still serves all clients, through the other
+                // site's upstreams. So its site counts against it only if the owner's fault is the
+                // site too.
                 let mut found = found.iter().filter(|it| {
                     it.evidence != Evidence::Site || finding.evidence == Evidence::Site
                 });
@@ -204,6 +211,7 @@ impl Difference {
             return None;
         }
 
+        // Only moves for a fault count. One without a token has never assigned the address.
         let moves = view
             .state
             .history
@@ -229,7 +237,9 @@ impl Difference {
             .next()
             .map(|(_, at, _)| at.plus(BACK_OFF[losses().count().min(BACK_OFF.len()) - 1]));
 
-        // Failing probes get one attempt if it costs calls to a provider, or connections that work.
+        // A move that rests only on failing probes is an attempt, and may not help. It is made only
+        // once in `BACK_OFF_RESET_TIME` if it costs calls to a provider, or breaks connections that
+        // work.
         let is_costly = evidence.is_from_observers()
             && (ip.provider.is_routed()
                 || Outside::of(view, ip).has_traffic_despite(&self.finding));

@@ -1,5 +1,14 @@
 //! The journal of a move: derives the next commands from the recorded step. The logic is
 //! level-triggered, so that a new leader can resume at any step.
+//!
+//! A planned move first lets the old owner *drain* its requests. The *fence* then makes sure that
+//! this owner is silent, and the target is assigned the next *token*. Finally the leader *observes*
+//! that the target holds the address, waits until the meeting instances *announce* the right
+//! address for media, and has another node *verify* the address from outside.
+//!
+//! An *absent* node can take no address at all. An *unprepared* node is not ready or lags behind
+//! the state. An *unready* node is unprepared, or has a fault that another candidate does not
+//! share.
 
 use super::next::NextAction;
 use super::owner_state::{self, OwnerState};
@@ -104,6 +113,8 @@ impl Journal<'_> {
                 StepResult::Skipped,
                 "not part of this move",
             )]),
+            // No step is running. The end of a step and the start of the next are separate
+            // commands, and only the first may have been committed.
             None if self.operation.step(Step::Announce).is_none() => {
                 NextAction::propose([self.start(Step::Announce)])
             }
@@ -317,11 +328,12 @@ impl Journal<'_> {
             .has_ended(node.id, self.operation.target_incarnation);
         let draining = self.operation.current() == Some(Step::Drain);
 
-        // A move for a fault has compared the grades, and its former owner looks better as soon as
-        // it is fenced.
+        // A move for a fault has compared the grades at its start. They are not compared again,
+        // because the former owner looks better as soon as it is fenced.
         let is_for_fault = self.operation.reason == Reason::Unreachable;
 
-        // The probes that failed during a reload are no evidence about the successor.
+        // In a reload, a routed address goes to the next process of the same node. The probes that
+        // failed in between are no evidence about that successor.
         let is_successor = self.ip.provider.is_routed()
             && self.operation.reason == Reason::OwnerStopped
             && self
@@ -348,6 +360,7 @@ impl Journal<'_> {
 
         match obstacle {
             None => Fitness::Fit,
+            // An operator may insist on the target, unless its process is known to have exited.
             Some(_) if self.operation.overrides.contains(&SafetyRule::TargetReady) && !ended => {
                 Fitness::Fit
             }
@@ -402,6 +415,9 @@ impl Journal<'_> {
             last: old.map(|old| old.node),
             ..Preference::default()
         };
+
+        // The move has begun already, so the pause and the breaker, which limit automatic moves,
+        // must not apply again.
         let urgency = MoveUrgency {
             automatic: false,
             unserved: true,
@@ -426,6 +442,7 @@ impl Journal<'_> {
             )
         });
 
+        // The present target counts as an alternative if it has restarted since.
         let target = (self.operation.target, self.operation.target_incarnation);
         let others =
             candidates.filter(|candidate| (candidate.node, candidate.incarnation) != target);

@@ -83,8 +83,8 @@ pub(crate) fn choose(
     let owner = view.owner(&ip.name);
     let wanted = matching_nodes(view, ip, request, owner)?;
 
-    // The rules compare the candidates, and use the probes and the provider credentials of all
-    // nodes.
+    // A new leader first waits for every node's report, because the rules compare the candidates,
+    // and use the probes and the provider credentials of all nodes.
     if view.awaits(&view.spec.nodes).is_some() {
         return Err(OperatorRefusal::LeaderYoung);
     }
@@ -134,6 +134,7 @@ pub(crate) fn choose(
         choice.target.get_or_insert(candidate);
     }
 
+    // No node has matched the request at all, and the refusal still needs a reason.
     if unfit.is_empty() && choice.target.is_none() {
         let holder = owner.map_or_else(String::new, |owner| {
             format!("{} owns it already, and ", view.name(owner.node))
@@ -143,6 +144,7 @@ pub(crate) fn choose(
         ));
     }
 
+    // A reason against any move of this kind comes before the reasons against its targets.
     choice.refusal = choice.refusal.or_else(|| {
         Some(match &choice.target {
             Some(best) => OperatorRefusal::RulesFailed(best.rules.clone()),
@@ -159,6 +161,7 @@ fn matching_nodes<'a>(
     request: &MoveRequest,
     owner: Option<&Owner>,
 ) -> Result<Vec<&'a NodeSpec>, OperatorRefusal> {
+    // A fixed address is a host's own, and never moves.
     if ip.is_fixed() {
         return Err(OperatorRefusal::Fixed(ip.name.clone()));
     }

@@ -1,4 +1,9 @@
 //! Whether the committed owner of an address can still serve under its token.
+//!
+//! A *token* identifies one assignment of the address to an *incarnation*, which is one run of a
+//! node. A restarted node therefore cannot use its former token. The *holder* is the process that
+//! serves under the token. Its *guardian* is a second process on the host, which releases the token
+//! when the holder exits.
 
 use crate::evidence::view::View;
 use crate::lease::messages::ReleaseSource;

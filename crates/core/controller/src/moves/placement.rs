@@ -1,4 +1,10 @@
 //! Placement: decides which node should own an address, and why a move should begin.
+//!
+//! An *incarnation* is one run of a node, and an owner's *successor* is a later run of the same
+//! node. A *routed* address is one whose packets the provider brings to one host. A *drawback* is a
+//! fault that another candidate does not share. An *absent* node can take no address, and an
+//! *unprepared* one is not ready or lags behind the state. An *unfit* node is either, or has a
+//! drawback.
 
 use super::crash_loop;
 use super::difference::{self, Difference};
@@ -6,7 +12,7 @@ use super::owner_state::{self, OwnerState, has_successor};
 use super::rule_result::RuleResult;
 use super::rules::{self, MoveUrgency};
 use super::wait_reason::WaitReason;
-use crate::evidence::grade::{self, Evidence, Grade, Impact};
+use crate::evidence::grade::{self, Evidence, Grade};
 use crate::evidence::view::View;
 use crate::feedback::notice::Decision;
 use crate::lease::messages::ReleaseSource;
@@ -64,7 +70,7 @@ impl Cause {
             || self
                 .difference
                 .as_ref()
-                .is_some_and(|found| found.finding.impact < Impact::Lossy)
+                .is_some_and(|found| found.finding.impact.is_outage())
     }
 }
 
@@ -181,14 +187,16 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
         MoveNeed::NotBefore(until) => return PlacementDecision::Stay { until },
     };
 
-    // The choice needs every candidate's report. But a candidate that has been silent while the
-    // owner's whole process restarted is probably down.
+    // A new leader waits for every candidate's report. It skips the wait if the owner has stopped
+    // and runs again: a candidate that was silent for that whole restart is probably down.
     let is_replaced = cause.reason == Reason::OwnerStopped
         && owner.is_some_and(|owner| has_successor(view, owner));
     if !is_replaced && let Some(until) = view.awaits(view.spec.candidates(ip)) {
         return wait(WaitReason::FirstReports, until);
     }
 
+    // The leader does not repeat a move that an operator has just aborted, unless clients are not
+    // served.
     if !cause.is_outage()
         && let Some(aborted_at) = view.leader_term.placement.aborted_at.get(&ip.name)
         && view.now < *aborted_at + RETRY_DELAY_AFTER_ABORT
@@ -199,6 +207,8 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
         );
     }
 
+    // If one program version crashes each owner in turn, wait for a missing voter with another
+    // version.
     if cause.unserved
         && let Some(owner) = owner
         && let Some(until) = crash_loop::waits_until(view, ip, owner, cause.reason)
@@ -394,6 +404,9 @@ fn failback(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause
     }
 
     let long_ago = |since| view.wall().since(since) >= stable.0;
+
+    // The owner, the site's verdicts and the run of one fit node there must all be that old. So the
+    // address does not return to a site that keeps failing.
     if !long_ago(owner.since) {
         return None;
     }
@@ -467,6 +480,7 @@ pub(crate) fn ranked<'a>(
         })
     };
 
+    // An address may name its only node. `rank` also drops the nodes outside the address's sites.
     let is_named = |node: &NodeSpec| ip.node.as_ref().is_none_or(|name| *name == node.name);
     let owners = view
         .spec
@@ -528,6 +542,8 @@ fn choose(
             .and_then(|owner| crash_loop::fatal_version(view, ip, owner, cause.reason)),
         ..Preference::default()
     };
+
+    // The address stays at its site, unless the purpose of the move is to leave that site.
     if !matches!(cause.reason, Reason::SiteUnhealthy | Reason::Preference) {
         preference.near = owner_site;
     }
@@ -562,8 +578,9 @@ fn choose(
             continue;
         }
 
-        // An unserved address takes any running node. A move for a fault has compared the grades
-        // already, and any other move needs a node without a drawback.
+        // An unserved address takes any running node. A reload can wait until the successor is
+        // prepared, because the former process still serves its connections. A move for a fault has
+        // compared the grades already, and any other move needs a node without a drawback.
         let obstacle = match cause.difference {
             _ if cause.unserved && reloading.is_none() => rules::absent(view, node),
             None if !cause.unserved => rules::unfit(view, ip, node),

@@ -7,6 +7,10 @@
 //! has queried the provider since. The provider may still be busy with that call, or with one made
 //! from its console. The newest view of any node counts, regardless of its age, so that a rate
 //! limit on reads blocks no move.
+//!
+//! The leader assigns a call to one *incarnation* (run) of a node, for the owner's *token*, which
+//! identifies that assignment of the address. To *recall* a call is to cancel it. Calls are
+//! numbered from 1.
 
 use super::next::NextAction;
 use crate::evidence::view::View;
@@ -70,6 +74,9 @@ fn track_call(view: &View<'_>, ip: &FloatingIpName, call: &ProviderCall) -> Next
         .timeline
         .provider_call_since(ip)
         .unwrap_or(view.now);
+
+    // `since` restarts when the call is cancelled. `outlast` adds the possible drift between the
+    // nodes' clocks.
     let over = since + view.timing.outlast(call.timeout);
     if call.recalled {
         // No call starts after the cancellation, and any earlier call has timed out on every clock.
@@ -293,6 +300,7 @@ pub(crate) fn digest(view: &View<'_>) -> ProviderDigest {
 }
 
 /// Assigns the next call to a node, unless the provider routes the address to its owner already.
+/// `last` is the number of the previous call, or 0.
 fn call_if_misrouted(
     view: &View<'_>,
     ip: &FloatingIpName,
@@ -304,7 +312,8 @@ fn call_if_misrouted(
         Route::To(node) if node == owner.node => return NextAction::default(),
         Route::To(_) | Route::Elsewhere => {}
         Route::Unsettled => {
-            // If no node can read, the last call counts as done after the usual duration of a move.
+            // A provider that reports being busy is awaited without a limit. But if no node has a
+            // current answer from after the last call, that call counts as done after `move_limit`.
             let is_unread =
                 newest(view, ip).is_some_and(|seen| seen.after < last || !seen.is_current());
             let overdue = match since {
@@ -322,9 +331,9 @@ fn call_if_misrouted(
 
     // Rotate through the nodes, starting with the owner, so that a failing node is not chosen every
     // time. A node that reports a problem is chosen only if there is no other.
-    let mut able: Vec<_> = routing_reports(view, ip).map(|(node, _)| node).collect();
-    let is_any_able = able.iter().any(|node| !is_unable(view, ip, *node));
-    able.retain(|node| !is_any_able || !is_unable(view, ip, *node));
+    let mut callers: Vec<_> = routing_reports(view, ip).map(|(node, _)| node).collect();
+    let is_any_able = callers.iter().any(|node| !is_unable(view, ip, *node));
+    callers.retain(|node| !is_any_able || !is_unable(view, ip, *node));
 
     let may_ask = since.map_or(BootTime::default(), |since| {
         since + pause(view, is_any_able)
@@ -336,8 +345,8 @@ fn call_if_misrouted(
         );
     }
 
-    able.sort_by_key(|node| (*node != owner.node, *node));
-    let Some(by) = able.get(last.0 as usize % able.len().max(1)).copied() else {
+    callers.sort_by_key(|node| (*node != owner.node, *node));
+    let Some(by) = callers.get(last.0 as usize % callers.len().max(1)).copied() else {
         return NextAction::default();
     };
     let Some(recorded) = view.state.nodes.get(&by) else {

@@ -1,4 +1,8 @@
 //! The safety rules that guard every move. See `docs/guides/moves.md`.
+//!
+//! The function of each rule returns whether the move may begin, and a reason for operators. The
+//! *breaker* is the limit on automatic failovers, and is *open* once that is reached.
+//! `DisabledRule::hook` returns its first argument, unless the simulation seeds that bug.
 
 use super::rule_result::RuleResult;
 use super::{breaker, provider_calls};
@@ -257,6 +261,8 @@ fn breaker_closed(
     // formats.
     let blocks_all = policy.failovers_max == 0
         || (view.state.format < Format::AVAILABILITY && kind == OperationKind::Failover);
+
+    // The move is a precaution, or is for a fault that still lets some clients through.
     let owner_still_serves = urgency.reason.leaves_living_owner()
         || (urgency.reason == Reason::Unreachable && !urgency.unserved);
     let can_wait = blocks_all || owner_still_serves;

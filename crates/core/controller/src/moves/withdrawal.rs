@@ -1,6 +1,9 @@
 //! Withdraws addresses that the specification changes or removes while a node may still serve them.
 //! A move first fences the last token. The specification then takes effect: a changed address goes
 //! to its target, and the move of a removed address is aborted.
+//!
+//! A *token* identifies one assignment of an address. To *fence* it is to make sure that its owner
+//! no longer serves, by its release or by the end of its lease.
 
 use super::journal::{self, FenceProgress};
 use super::next::NextAction;
@@ -175,6 +178,8 @@ fn end(
         );
     }
 
+    // The old owner is fenced and the target has no token, so the abort leaves no node that may
+    // serve.
     if operation.fence.is_some() {
         return NextAction::propose([abort()]);
     }

@@ -92,7 +92,7 @@ fn lag(
 
 /// Returns the host of a silent server that may have the only good copy. No primary is then chosen
 /// automatically.
-pub(super) fn awaited<'v>(view: &View<'v>) -> Option<&'v NodeName> {
+pub(super) fn silent_host_to_await<'v>(view: &View<'v>) -> Option<&'v NodeName> {
     let last = view.state.redis.primary.as_ref();
     let best = best(view, last)?;
     let has_good_copy = last.is_some_and(|last| is_good(view, last, best));
@@ -112,7 +112,7 @@ pub(super) fn awaited<'v>(view: &View<'v>) -> Option<&'v NodeName> {
 /// Returns the best server that responds, if it waits for a silent one, and describes the
 /// operator's choice.
 pub(super) fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
-    let silent = awaited(view)?;
+    let silent = silent_host_to_await(view)?;
     let (node, _) = best(view, view.state.redis.primary.as_ref())?;
     let why = format!(
         "it does not become primary, because the Redis beside {silent} may have the only good \

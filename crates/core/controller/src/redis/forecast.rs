@@ -47,8 +47,8 @@ fn obstacle<'r>(
             return Some(DISK_FAILS.to_owned());
         }
 
-        // One surviving endpoint that reaches the server is enough. The alarm names the other
-        // hosts.
+        // One surviving host that reaches the server is enough, and the alarm `RedisImpaired` names
+        // the others. A host that has not probed the server does not count.
         let probes =
             survivors().filter_map(|host| Some((host, *seen(host.id)?.access.get(&node.id)?)));
         first_if_all(probes.map(|(host, access)| match access {

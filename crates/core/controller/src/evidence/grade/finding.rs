@@ -19,6 +19,10 @@ pub enum Grade {
 }
 
 impl Grade {
+    pub(crate) const fn is_impaired_or_dead(self) -> bool {
+        matches!(self, Self::Impaired | Self::Dead)
+    }
+
     /// Returns the name in the API.
     pub const fn as_str(self) -> &'static str {
         self.into_str()
@@ -85,6 +89,21 @@ pub(crate) enum Impact {
     Served,
 }
 
+impl Impact {
+    /// Whether the address, or one of its ports, serves no client.
+    pub(crate) const fn is_outage(self) -> bool {
+        matches!(
+            self,
+            Self::NotServed | Self::PortSilent(_) | Self::BlackHole
+        )
+    }
+
+    /// Whether clients are known to fail, by an outage or by packet loss.
+    pub(crate) const fn affects_clients(self) -> bool {
+        self.is_outage() || matches!(self, Self::Lossy)
+    }
+}
+
 /// A reason why a candidate is not good.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Finding {
@@ -121,7 +140,7 @@ impl Finding {
 
     /// Whether the node itself is at fault. The health of a site has its own safety rule and alarm.
     pub(crate) fn is_node_fault(&self) -> bool {
-        self.grade <= Grade::Impaired
+        self.grade.is_impaired_or_dead()
             && self.evidence != Evidence::Site
             && self.impact != Impact::Unconfirmed
     }

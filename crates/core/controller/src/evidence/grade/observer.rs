@@ -35,7 +35,7 @@ pub(super) struct Observer<'a> {
     pub(super) outside: &'a OutsideView,
     pub(super) results: &'a ObserverView,
     /// Whether its failures count: it has a carrier, and reaches the owner as a peer.
-    pub(super) is_connected: bool,
+    pub(super) has_link_to_owner: bool,
     pub(super) silent_since: Option<BootTime>,
     ip: &'a FloatingIpSpec,
     owner: Option<&'a Owner>,
@@ -52,6 +52,7 @@ impl<'a> Observer<'a> {
             ..
         } = view.contact(node.id).heard()?;
 
+        // A node that has the address itself would only probe its own host.
         let is_owner = owner.is_some_and(|owner| owner.node == node.id);
         if is_owner || !can_probe(view, ip, node) {
             return None;
@@ -71,7 +72,7 @@ impl<'a> Observer<'a> {
             node,
             outside: seen.outside.as_ref()?,
             results: &seen.observer,
-            is_connected: has_carrier
+            has_link_to_owner: has_carrier
                 && owner.is_some_and(|owner| peers_heard.contains(&owner.node)),
             silent_since: seen.observer.silent_for.map(|time| reported_at - time),
             ip,
@@ -80,6 +81,7 @@ impl<'a> Observer<'a> {
         })
     }
 
+    /// Whether its probes pass the router, as the packets of clients do.
     pub(super) fn is_far(&self) -> bool {
         let is_beyond_router = self.results.beyond_router == Some(true);
         DisabledRule::FarObserversIgnored.hook(is_beyond_router, false)
@@ -135,6 +137,15 @@ impl<'a> Observer<'a> {
             ),
             Probe::Large => self.at_address(probe).is_lossy(),
         }
+    }
+
+    /// Whether this observer is far, and loses large probes of the floating IP. Occasional failures
+    /// count only if its probes of the candidates' own addresses fail too, which points to its
+    /// uplink.
+    pub(super) fn loses_packets_through_router(&self) -> bool {
+        let is_unsteady_everywhere =
+            self.results.quality == PathQuality::Unsteady && self.fails_everywhere(Probe::Large);
+        self.is_far() && (is_unsteady_everywhere || self.fails(Probe::Large))
     }
 
     /// Returns the result of a probe of a candidate's own public address.

@@ -1,5 +1,13 @@
 //! Whether clients reach a candidate. Delivered traffic outweighs probes, and a far observer
 //! outweighs a near one.
+//!
+//! An *observer* is a node other than the owner that probes the floating IP (`at_address`) and the
+//! candidates' own public addresses (`at_host`). A *far* observer probes through the router, as
+//! clients do. A response from the floating IP names the *token*, which identifies one assignment
+//! of the address. A *routed* address is one whose packets the provider brings to one host.
+//!
+//! A small probe tests one port, and a large probe reveals packet loss or a wrong MTU. A path is
+//! `Silent` if it has worked before, and `Unreached` if it never has. Grades sort the worst first.
 
 use super::finding::{Evidence, Finding, Grade, Impact};
 use super::observer::{Distance, Observer, Probe};
@@ -120,18 +128,19 @@ impl<'a> Outside<'a> {
     /// an owner that no probe confirms gets an unknown grade.
     fn owner_findings(&self) -> Vec<Finding> {
         let mut silent: Vec<_> = self
-            .known_ports()
-            .filter_map(|port| self.judge(port))
+            .graded_port_probes()
+            .filter_map(|probe| self.judge(probe))
             .collect();
-        let is_total = silent.len() == self.known_ports().count();
+        let all_ports_silent = silent.len() == self.graded_port_probes().count();
         silent.sort_by_key(|finding| (finding.grade, finding.evidence));
 
-        // The owner is dead only if all of its ports are silent.
+        // The owner is dead only if all of its ports are silent. The address then counts as not
+        // served, unless the silence is too young to be confirmed.
         let silence = silent
             .into_iter()
             .next()
             .map(|finding| match finding.impact {
-                _ if !is_total => Finding {
+                _ if !all_ports_silent => Finding {
                     grade: Grade::Impaired,
                     ..finding
                 },
@@ -161,9 +170,12 @@ impl<'a> Outside<'a> {
             return Vec::new();
         }
 
-        let is_silent = !self.observers.is_empty()
+        // No observer or client reaches the owner, but no failure counts against it either. That is
+        // an outage only if all observers fail, and the owner does not hold the address or no port
+        // has ever worked.
+        let no_observer_is_answered = !self.observers.is_empty()
             && self.observers.iter().all(|it| it.outside.token().is_none());
-        let is_unserved = is_silent && (self.holder.is_none() || is_total);
+        let is_unserved = no_observer_is_answered && (self.holder.is_none() || all_ports_silent);
         let impact = if is_unserved {
             Impact::NotServed
         } else {
@@ -190,7 +202,7 @@ impl<'a> Outside<'a> {
                 Some(it) => {
                     !it.results.has_reached
                         && it.results.beyond_router != Some(false)
-                        && !self.has_lasted(it, GRACE_PERIOD)
+                        && self.fell_silent_within(it, GRACE_PERIOD)
                 }
                 None => node.kind == NodeKind::Witness,
             },
@@ -208,11 +220,12 @@ impl<'a> Outside<'a> {
         let is_alone = failing.len() == 1;
         let is_routed = self.ip.provider.is_routed();
 
-        // A provider's routing, or the observer's own MTU, spares the hosts' addresses. So the
-        // owner's must fail too.
-        let needs_host = is_routed || probe == Probe::Large;
+        // Success at another host usually puts the blame on the owner. But a fault in a provider's
+        // routing, or in the observer's own MTU, spares all hosts' own addresses. In these cases
+        // the probe of the owner's own address must fail too.
+        let owner_host_must_fail = is_routed || probe == Probe::Large;
         let other_host_works = failing.iter().any(|it| {
-            it.reaches_a_host(probe) && (!needs_host || it.at_host(owner, probe).is_bad())
+            it.reaches_a_host(probe) && (!owner_host_must_fail || it.at_host(owner, probe).is_bad())
         });
         let is_everywhere = failing.iter().all(|it| it.fails_everywhere(probe));
         if is_alone && !self.credibility(first, probe, other_host_works).counts() {
@@ -243,8 +256,9 @@ impl<'a> Outside<'a> {
             return Some(Finding::new(grade, Evidence::Loss, impact, why));
         };
 
-        // The fault may also lie with a single observer, with a shared network, or with the
-        // provider.
+        // Unless another host works, the fault may also lie with a single observer, with a shared
+        // network, or with the provider. A move may then not help, so it waits longer for such an
+        // unlocated silence.
         let may_lie_elsewhere = is_alone || is_everywhere || is_routed;
         let is_located = other_host_works || !may_lie_elsewhere;
         let detail = if let OutsideView::Silent { detail, .. } = first.outside {
@@ -264,7 +278,7 @@ impl<'a> Outside<'a> {
             } else {
                 Evidence::UnlocatedSilence
             },
-            impact: if is_alone && !self.has_lasted(first, GRACE_PERIOD) {
+            impact: if is_alone && self.fell_silent_within(first, GRACE_PERIOD) {
                 Impact::Unconfirmed
             } else {
                 Impact::PortSilent(port)
@@ -279,15 +293,20 @@ impl<'a> Outside<'a> {
         let reached_from = self.reached_from(probe);
         let counts = |it: &&Observer<'_>| {
             it.fails(probe)
-                && it.is_connected
+                && it.has_link_to_owner
                 && Some(it.distance(probe)) > reached_from
                 && !self.has_new_client(probe, it.is_far())
         };
         self.observers.iter().filter(counts).collect()
     }
 
-    /// Judges the only failing observer. `differs`: the same probe reaches another host.
-    fn credibility(&self, observer: &Observer<'_>, probe: Probe, differs: bool) -> Credibility {
+    /// Judges the only failing observer. `other_host_works`: the same probe reaches another host.
+    fn credibility(
+        &self,
+        observer: &Observer<'_>,
+        probe: Probe,
+        other_host_works: bool,
+    ) -> Credibility {
         let is_contradicted = self.reached_from(probe).is_some();
         let trend = match probe {
             Probe::Port(_) => self.traffic_trend(observer, probe),
@@ -306,7 +325,7 @@ impl<'a> Outside<'a> {
         match trend {
             TrafficTrend::Continues => Credibility::RefutedByTraffic,
             TrafficTrend::StoppedWithProbes => Credibility::ConfirmedByTraffic,
-            TrafficTrend::Absent if differs => Credibility::Uncontested,
+            TrafficTrend::Absent if other_host_works => Credibility::Uncontested,
             TrafficTrend::Absent if is_contradicted || observer.fails_everywhere(probe) => {
                 Credibility::Doubtful
             }
@@ -355,7 +374,7 @@ impl<'a> Outside<'a> {
                 .any(|it| it.at_host(node, probe) == PathQuality::Good)
         };
 
-        let probes = [Probe::Large].into_iter().chain(self.ports());
+        let probes = [Probe::Large].into_iter().chain(self.port_probes());
         let fault = probes
             .filter(|probe| !is_reached(*probe))
             .find_map(|probe| {
@@ -363,6 +382,8 @@ impl<'a> Outside<'a> {
                 // probe of the owner has a finding.
                 let observer = farthest.clone().find(|it| match it.at_host(node, probe) {
                     PathQuality::Unreached => it.reaches_a_host(probe),
+                    // The last probe has failed, but too few for a verdict. The standby may share
+                    // the owner's fault, and must not look better meanwhile.
                     PathQuality::Unknown => {
                         it.doubts_host(node, probe) && self.judge(probe).is_some()
                     }
@@ -397,84 +418,95 @@ impl<'a> Outside<'a> {
             });
 
         fault.or_else(|| {
-            (!self.ports().any(is_reached))
+            (!self.port_probes().any(is_reached))
                 .then(|| Finding::unknown("no probe from outside reaches its own address"))
         })
     }
 
     /// Returns the failing probes that lower no grade, each with the node to look at.
+    ///
+    /// Such a failure moves no address, but an operator should know of it: some clients may be
+    /// blocked too, and a blocked observer may miss a later fault.
     pub(crate) fn warnings(&self) -> Vec<(NodeId, String)> {
         let Some((owner, _)) = self.holder else {
             return Vec::new();
         };
 
         // A failure that affects clients has an alarm of its own.
-        if super::impact(&self.view, self.ip) < Impact::Unconfirmed {
+        if super::impact(&self.view, self.ip).affects_clients() {
             return Vec::new();
         }
 
         let ip = &self.ip.name;
-        let unreached = self.ip.ports.iter().filter(|port| {
-            !self.is_known(**port)
-                && self
-                    .observers
-                    .iter()
-                    .any(|it| it.fails(Probe::Port(**port)))
-        });
-        let ports = unreached.map(|port| {
-            (
-                owner,
-                format!("no observer has ever reached port {port} of {ip}; check the firewall"),
-            )
-        });
+        let mut warnings = Vec::new();
 
-        // The address works, so an observer that still fails is probably blocked itself.
-        let is_blocked = |it: &Observer<'_>, port| match it.at_address(port) {
-            PathQuality::Silent => it.is_connected || it.is_far(),
+        // The grade ignores a port that was never reached, so a firewall there needs a warning.
+        for &port in &self.ip.ports {
+            let is_failing = self.observers.iter().any(|it| it.fails(Probe::Port(port)));
+            if is_failing && !self.was_ever_reached(port) {
+                let why =
+                    format!("no observer has ever reached port {port} of {ip}; check the firewall");
+                warnings.push((owner, why));
+            }
+        }
+
+        // No client is known to fail, so an observer that fails is probably at fault itself.
+        for observer in &self.observers {
+            let node = observer.node.id;
+            let is_suspect = self.is_blocked(observer) || observer.loses_packets_through_router();
+
+            // A standby with a fault has an alarm already.
+            if is_suspect && super::fault(&self.view, self.ip, node).is_none() {
+                let why = format!(
+                    "its probes of {ip} fail; check its uplink, and exempt it from bans and \
+                     rate limits"
+                );
+                warnings.push((node, why));
+            }
+        }
+
+        warnings
+    }
+
+    /// Whether an observer keeps getting no response from a port that it should reach.
+    fn is_blocked(&self, observer: &Observer<'_>) -> bool {
+        let is_blocked_at = |probe| match observer.at_address(probe) {
+            // The observer has reached the port before. A lost link to the owner explains the
+            // silence for a near observer, but a far observer takes the clients' way.
+            PathQuality::Silent => observer.has_link_to_owner || observer.is_far(),
+            // The observer has never reached the port, which is normal in some networks. That
+            // matters only if no other observer tests the way through the router in its place.
             PathQuality::Unreached => {
-                it.is_far() && self.reached_from(port) != Some(Distance::BeyondRouter)
+                let another_far_succeeds = self.reached_from(probe) == Some(Distance::BeyondRouter);
+                observer.is_far() && !another_far_succeeds
             }
             _ => false,
         };
-        let suspects = self.observers.iter().filter(|it| {
-            let is_unsteady =
-                it.results.quality == PathQuality::Unsteady && it.fails_everywhere(Probe::Large);
-            let is_silent = self.has_lasted(it, GRACE_PERIOD)
-                && self.known_ports().any(|port| is_blocked(it, port));
-            is_silent || (it.is_far() && (is_unsteady || it.fails(Probe::Large)))
-        });
 
-        // A standby with a fault has an alarm already.
-        let suspects =
-            suspects.filter(|it| super::fault(&self.view, self.ip, it.node.id).is_none());
-        let why = || {
-            format!(
-                "its probes of {ip} fail; check its uplink, and exempt it from bans and rate limits"
-            )
-        };
-        ports
-            .chain(suspects.map(|it| (it.node.id, why())))
-            .collect()
+        !self.fell_silent_within(observer, GRACE_PERIOD)
+            && self.graded_port_probes().any(is_blocked_at)
     }
 
     /// Returns an observer that sees the owner's token and reaches every port, unless a farther one
     /// has yet to.
     pub(crate) fn verifier(&self) -> Option<&'a NodeSpec> {
-        let is_awaited = |it: &Observer<'_>, port| {
-            it.is_connected
+        let is_awaited = |it: &Observer<'_>, probe| {
+            it.has_link_to_owner
                 && it.results.has_reached
-                && it.distance(port) == Distance::BeyondRouter
-                && !self.has_new_client(port, true)
+                && it.distance(probe) == Distance::BeyondRouter
+                && !self.has_new_client(probe, true)
         };
-        let proves = |it: &Observer<'_>, port| {
-            it.at_address(port) == PathQuality::Good
-                && (it.is_far() || !self.observers.iter().any(|far| is_awaited(far, port)))
+        let proves = |it: &Observer<'_>, probe| {
+            it.at_address(probe) == PathQuality::Good
+                && (it.is_far() || !self.observers.iter().any(|far| is_awaited(far, probe)))
         };
 
         Some(
             self.observers
                 .iter()
-                .find(|it| it.sees_owner() && self.known_ports().all(|port| proves(it, port)))?
+                .find(|it| {
+                    it.sees_owner() && self.graded_port_probes().all(|probe| proves(it, probe))
+                })?
                 .node,
         )
     }
@@ -483,18 +515,20 @@ impl<'a> Outside<'a> {
     /// lost it.
     pub(crate) fn needs_announcement(&self) -> bool {
         let is_new = |it: &Observer<'_>| {
-            it.outside.token().is_none() && !self.has_lasted(it, REANNOUNCE_PERIOD)
+            it.outside.token().is_none() && self.fell_silent_within(it, REANNOUNCE_PERIOD)
         };
         self.holder.is_some()
             && (self.observers.iter().any(is_new)
-                || self.known_ports().any(|port| self.judge(port).is_some()))
+                || self
+                    .graded_port_probes()
+                    .any(|probe| self.judge(probe).is_some()))
     }
 
     /// Whether an observer or a client reaches the owner through a router now.
     pub(super) fn passes_router(&self) -> bool {
         let is_probed = self
-            .ports()
-            .any(|port| self.reached_from(port) == Some(Distance::BeyondRouter));
+            .port_probes()
+            .any(|probe| self.reached_from(probe) == Some(Distance::BeyondRouter));
         self.holder.is_some()
             && (is_probed || self.has_traffic(Probe::Large, FRESH_TRAFFIC_AGE_MAX))
     }
@@ -511,10 +545,12 @@ impl<'a> Outside<'a> {
 
     /// Whether any observer or client reaches the owner.
     pub(crate) fn is_reached(&self) -> bool {
-        self.ports().any(|port| self.reached_from(port).is_some())
+        self.port_probes()
+            .any(|probe| self.reached_from(probe).is_some())
             || self.has_traffic(Probe::Large, CONFIRMING_TRAFFIC_AGE_MAX)
     }
 
+    /// Returns the distance of the farthest observer whose probe of the floating IP succeeds.
     fn reached_from(&self, probe: Probe) -> Option<Distance> {
         self.observers
             .iter()
@@ -523,27 +559,30 @@ impl<'a> Outside<'a> {
             .max()
     }
 
-    fn has_lasted(&self, observer: &Observer<'_>, time: Duration) -> bool {
+    /// Whether an observer reports a silent port, and that silence is younger than `time`.
+    fn fell_silent_within(&self, observer: &Observer<'_>, time: Duration) -> bool {
         observer
             .silent_since
-            .is_none_or(|since| self.view.now >= since + time)
+            .is_some_and(|since| self.view.now < since + time)
     }
 
-    fn ports(&self) -> impl Iterator<Item = Probe> {
+    fn port_probes(&self) -> impl Iterator<Item = Probe> {
         self.ip.ports.iter().copied().map(Probe::Port)
     }
 
-    fn known_ports(&self) -> impl Iterator<Item = Probe> {
+    /// Returns the probes of the ports that were ever reached. Only their silence is a fault of the
+    /// owner.
+    fn graded_port_probes(&self) -> impl Iterator<Item = Probe> {
         self.ip
             .ports
             .iter()
             .copied()
-            .filter(|port| self.is_known(*port))
+            .filter(|port| self.was_ever_reached(*port))
             .map(Probe::Port)
     }
 
     /// Whether a port was ever reached. In some networks the nodes cannot reach the public side.
-    fn is_known(&self, port: u16) -> bool {
+    fn was_ever_reached(&self, port: u16) -> bool {
         // Every verification needs the first port, and that of an older node needs all.
         let is_verified = || {
             self.ip.probe_port() == Some(port)
@@ -597,7 +636,7 @@ impl<'a> Outside<'a> {
         };
 
         let is_single =
-            |it: &Observer<'_>| it.fails(probe) && self.ports().any(|port| !it.fails(port));
+            |it: &Observer<'_>| it.fails(probe) && self.port_probes().any(|other| !it.fails(other));
         let is_any = probe == Probe::Large || !self.observers.iter().any(is_single);
         let newest = |ages: &BTreeMap<u16, Duration>| {
             let ages = ages

@@ -1,4 +1,7 @@
 //! Finds the problems that a recent change of the specification can have caused.
+//!
+//! A change on *trial* is undone automatically if a critical problem is blamed on it. The `until`
+//! of an earlier specification is the time of the change that replaced it.
 
 use super::Cause;
 use super::symptoms::Symptom;
@@ -55,21 +58,34 @@ fn culprit(view: &View<'_>, (cause, symptoms): &Group) -> Option<usize> {
         } else {
             None
         };
+
+        // The probes soon find an upstream that a change has broken, so a later failure has another
+        // cause.
         let suspect_time = || match cause {
             Cause::Upstreams(_) => {
                 alarms::suspect_time(view, later_changes).min(alarms::probing_time(view))
             }
             _ => alarms::suspect_time(view, later_changes),
         };
+
+        // The symptom must have begun after the change: shortly after it, or at any time of its
+        // trial. An unknown start counts only against a trial.
         let has_followed = start.map_or(trial.is_some(), |start| {
             start.plus(EVIDENCE_AGE_MAX) >= former.until
                 && (trial.is_some() || start.since(former.until) < suspect_time())
         });
 
-        // An older failure may hide that of the change, so no trial passes beside it.
+        // A failure from before the change may hide one that the change causes. So a trial that
+        // reaches its end is blamed for the older failure too, and does not pass.
         let is_suspect = has_followed || trial.is_some_and(|trial| view.wall() >= trial.until);
+
+        // The undoing of a trial is never blamed, because its rollback would restore the failed
+        // specification.
         let is_undo_of_trial = former.replaced_by == TRIAL_AUTHOR;
         let differs = |new: &ClusterSpec| concerns(view, cause, symptoms, &former.spec, new);
+
+        // The change must have touched a relevant part, and no later change may have restored that
+        // part.
         if is_suspect && !is_undo_of_trial && differs(new) && differs(current) {
             return Some(later_changes);
         }
@@ -122,7 +138,8 @@ fn concerns(
     old: &ClusterSpec,
     new: &ClusterSpec,
 ) -> bool {
-    // The pace of the probes fails no upstream.
+    // Each closure tells whether a part has changed. `health` ignores `interval` and `slow_start`,
+    // which make no upstream fail.
     let health = || {
         old.health
             != HealthSpec {
@@ -145,6 +162,8 @@ fn concerns(
         }),
         Cause::Provider { .. } => addresses() || old.nodes != new.nodes,
         Cause::NoCertificate { .. } => certificates() || addresses() || routes(),
+        // A health page may need Redis. A removal counts if it may have taken the last healthy
+        // upstream.
         Cause::Upstreams(names) => {
             let is_changed = |name: &twinsite_model::UpstreamName| {
                 new.upstreams
@@ -163,6 +182,7 @@ fn concerns(
             _ => addresses() || certificates() || old.proxy != new.proxy,
         },
         Cause::Alarm(alarm) => match alarm {
+            // The assigned nodes have failed for an unknown reason, so any part is suspect.
             Alarm::NotServed {
                 obstacle: Obstacle::OwnersFailed { .. },
                 ..

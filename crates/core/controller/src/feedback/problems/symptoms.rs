@@ -20,11 +20,13 @@ pub(super) enum Symptom {
     Alarm(Alarm),
 }
 
+/// Returns the present symptoms, with possible causes before their effects.
 pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
     let mut conditions = view.leader_term.alarms.raised.clone();
     let mut found = Vec::new();
 
-    // A new leader lacks reports.
+    // Once every node has had time to report, the present conditions replace the raised alarms,
+    // which lag behind them. Before that, a new leader would take missing reports for failures.
     if view.settled() {
         conditions = alarms::conditions(view, me);
         conditions.extend(

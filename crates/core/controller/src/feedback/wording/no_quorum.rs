@@ -40,7 +40,7 @@ enum Fate {
     Ending,
     /// The owner of a routed address serves without a quorum.
     Frozen(NodeId),
-    /// This node serves with a lease.
+    /// The given node serves with a lease.
     Leased(NodeId),
 }
 
@@ -65,6 +65,8 @@ impl QuorumLoss {
         }
     }
 
+    /// Words the lost quorum. Without a leader's summary, this node infers the fate of each address
+    /// from its own probes.
     pub fn text(&self, state: &State) -> QuorumLossText {
         let name = |node: NodeId| state.node_name(node);
         let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
@@ -78,6 +80,8 @@ impl QuorumLoss {
             .map(|(ip, _)| ip)
             .collect();
 
+        // Only a quorum renews a lease. So if a node still has one, the quorum exists without this
+        // node.
         let is_only_cut_off = fates
             .iter()
             .any(|(_, fate)| matches!(fate, Fate::Leased(_)));
@@ -99,6 +103,7 @@ impl QuorumLoss {
             .take(super::ITEMS_MAX)
             .collect();
 
+        // Without an outage, the first consequence moves into the headline.
         let headline = match down.len() {
             0 if consequences.is_empty() => "No quorum: the cluster cannot fail over".to_owned(),
             0 if is_only_cut_off => {
@@ -126,6 +131,8 @@ impl QuorumLoss {
             )
         };
 
+        // The missing voters are a majority, and this node cannot tell whether they are down or
+        // unreachable.
         if missing.len() >= needed && !is_only_cut_off {
             consequences.push(format!(
                 "If the missing nodes are only cut off from {}, they have a quorum of their own",
