@@ -296,6 +296,8 @@ impl Route {
 
     /// Sends a move and waits for its response, even if the caller has stopped waiting. Records the
     /// outcome for later reads of the routing.
+    ///
+    /// No data is sent after `until`. `is_sent` tells the caller that the request has left.
     async fn send_move(
         self,
         server: String,
@@ -319,10 +321,15 @@ impl Route {
         };
 
         let (state, result) = match response {
+            // Robot names the target as the address's server, so the move is complete.
             Ok(Some(active)) if is_same(&active, &server) => (Some(routed), Ok(())),
+            // Robot has accepted the move, but names another server or none. Later reads must show
+            // whether the address arrives.
             Ok(_) => (Some(uncertain), Ok(())),
+            // The address is at the target already, which is all that the caller wants.
             Err(error) if error.code() == "FAILOVER_ALREADY_ROUTED" => (Some(routed), Ok(())),
-            // Another move is in progress.
+            // Robot refuses this move, because an earlier one is in progress. Reads do not show
+            // that lock, so `uncertain` makes them report the address as busy.
             Err(error) if error.code() == "FAILOVER_LOCKED" => (Some(uncertain), Err(error.into())),
             Err(error) => {
                 let is_bad_target = matches!(
@@ -330,11 +337,16 @@ impl Route {
                     "FAILOVER_NEW_SERVER_NOT_FOUND" | "INVALID_INPUT"
                 );
                 let error = RoutedError::from(error);
+                // A retry would fail too, and use up the request budget. So calls for this target
+                // are deferred for a while.
                 if is_bad_target {
                     self.rejected
                         .lock()
                         .insert(server, (error.to_string(), now + REJECTED_FOR));
                 }
+
+                // Only a request without a definite answer is retryable, and Robot may have
+                // executed it. After any other error no move runs, so the state is cleared.
                 let may_have_moved = error.retryable();
                 (may_have_moved.then_some(uncertain), Err(error))
             }

@@ -85,7 +85,7 @@ impl OvhClient {
             path,
             pending_call: PendingCall::default(),
             running: Mutex::default(),
-            ended: Mutex::default(),
+            non_blocking_task: Mutex::default(),
         })
     }
 }
@@ -101,8 +101,8 @@ struct Route {
     /// The unfinished task, and the last provider call at the time. A later call makes the entry
     /// obsolete.
     running: Mutex<Option<(ProviderCallId, u64)>>,
-    /// The newest task that is known to have finished. A task never restarts.
-    ended: Mutex<Option<u64>>,
+    /// The newest task that is known to block moves no longer. A task never restarts.
+    non_blocking_task: Mutex<Option<u64>>,
 }
 
 impl Route {
@@ -119,7 +119,7 @@ impl Route {
             .await?;
         let newest = tasks.iter().max().copied();
         let running = match newest {
-            Some(task) if !self.has_ended(task, priority).await? => Some(task),
+            Some(task) if !self.has_stopped_blocking(task, priority).await? => Some(task),
             Some(_) | None => None,
         };
 
@@ -156,7 +156,7 @@ impl Route {
             *self.running.lock() = running.map(|task| (after, task));
             return Ok(Some(routing));
         };
-        if !self.has_ended(task, Priority::Awaited).await? {
+        if !self.has_stopped_blocking(task, Priority::Awaited).await? {
             return Ok(None);
         }
 
@@ -168,12 +168,12 @@ impl Route {
 
     /// Whether a move task no longer blocks another move: it has finished, failed, vanished, or
     /// hung for too long.
-    async fn has_ended(&self, task: u64, priority: Priority) -> Result<bool, CallError> {
-        if *self.ended.lock() == Some(task) {
+    async fn has_stopped_blocking(&self, task: u64, priority: Priority) -> Result<bool, CallError> {
+        if *self.non_blocking_task.lock() == Some(task) {
             return Ok(true);
         }
 
-        let ended = match self
+        let has_stopped_blocking = match self
             .client
             .read::<Task>(&format!("{}/task/{task}", self.path), priority)
             .await
@@ -192,8 +192,8 @@ impl Route {
                 }
                 seen.has_ended()
             }
-            // An unknown task counts as ended, unless this node has just started it. OVH may not
-            // show a new task for some seconds.
+            // A task that OVH does not know blocks nothing, unless this node has just started it.
+            // OVH may not show a new task for some seconds.
             Err(error) if error.is_not_found() => self
                 .pending_call
                 .call()
@@ -201,10 +201,10 @@ impl Route {
             Err(error) => return Err(error),
         };
 
-        if ended {
-            *self.ended.lock() = Some(task);
+        if has_stopped_blocking {
+            *self.non_blocking_task.lock() = Some(task);
         }
-        Ok(ended)
+        Ok(has_stopped_blocking)
     }
 
     /// Asks OVH to move the address to the call's target, and remembers the resulting task. The

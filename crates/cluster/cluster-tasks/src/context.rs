@@ -1,4 +1,6 @@
 //! The handles that all tasks of a node share.
+//!
+//! An *incarnation* is one run of a node's process.
 
 use crate::address::floating_ip_driver::FloatingIpHandles;
 use crate::address::provider_calls::ProviderStatusMap;

@@ -1,6 +1,16 @@
 //! Reconciles the running node with the agreed state and the observed routes. Each pass derives
 //! what must hold, so a timeout, a snapshot or a restart loses nothing. A change only makes the
 //! next pass run sooner.
+//!
+//! An address has *arrived* once the clients' packets reach its new owner. The arrival is first
+//! `Pending`, then `Observed`, and `Completed` when this node has dealt with the earlier owners'
+//! connections. A *routed* address stays bound at all its possible owners, and the network brings
+//! its packets to one of them. A *second entrance* is a further address of the same service. While
+//! it is *closed*, it refuses clients, so that they use the first.
+//!
+//! A *driver* holds one address on this node. The *relay* keeps connections through a planned move,
+//! by passing their packets between the new owner and the former one. An *incarnation* is one run
+//! of a node's process.
 
 mod closures;
 mod drains;
@@ -372,7 +382,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             return false;
         };
 
-        // A starting node has an old state, and has not heard the other nodes yet.
+        // Until it knows of a quorum, a node may have an old state, and could end the wrong
+        // connections.
         if !self.context.quorum.is_known::<M>(&spec.timing()) {
             return false;
         }
@@ -389,6 +400,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                 continue;
             };
 
+            // A dead former owner leaves connections open at this host's meeting instances.
             if let Some(stale) = lost_owner::stale_connections(state, &ip.name, &reachable) {
                 // Before the first pings have returned, every node looks lost.
                 if !has_pinged {
@@ -408,8 +420,9 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                         self.context.supervisor.step("the end of a move", closing),
                     ));
                 } else if owner.incarnation == self.context.incarnation {
-                    // The new owner resets the earlier owners' clients, because a provider that
-                    // filters sources drops the close frames of those owners.
+                    // This process is the new owner, and resets the earlier owners' clients. Those
+                    // owners cannot tell the clients themselves, if the provider drops packets from
+                    // a host without the route.
                     self.hooks.reset_earlier_clients(ip, owner.token);
                 }
             }

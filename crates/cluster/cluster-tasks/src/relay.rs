@@ -13,6 +13,9 @@
 //! for a lease, or the packets do not arrive beyond it, the keeper aborts the sockets, and the
 //! owner resets the clients. After a renewal of either certificate, a new link replaces the old
 //! one, which a withdrawal would close.
+//!
+//! A *handover* prepares the connections of an address for its move. A *call* is a participant's
+//! media stream, which the next owner resumes by repeating its last ICE connectivity *check*.
 
 mod addresses;
 mod blockage;
@@ -223,6 +226,8 @@ impl Relay {
         let mut cleaned_at = M::boot_now();
         loop {
             let now = M::boot_now();
+            // The slower upkeep: drop ended and stuck connections, restore deleted kernel rules,
+            // and find out whether this host's firewall drops relayed packets.
             if now.since(cleaned_at) >= CLEAN_INTERVAL {
                 cleaned_at = now;
                 self.0.keeper.lock().expire(now, self.timeout());
@@ -233,6 +238,8 @@ impl Relay {
                 }
             }
 
+            // The keeper probes quiet clients. The forwarder updates its keepers, and resets the
+            // clients of lost connections.
             self.0.keeper.lock().watch(now, self.timeout());
             self.0.forwarder.lock().tick(now);
 
@@ -333,6 +340,8 @@ impl Relay {
     /// Opens a link from the keeper to one forwarder, and delivers the clients' packets from it to
     /// the local sockets until it ends.
     async fn link<M: NodeRuntime>(self, peer: Peer, dialer: Arc<dyn RelayDialer>) {
+        // This time shows later whether the link predates a new certificate. The link within this
+        // process uses none.
         let began = (peer != Peer::Local).then(M::boot_now);
         let channel = match peer {
             Peer::Local => {

@@ -1,4 +1,8 @@
 //! `twinsite redis-endpoint`: the Redis proxy for this host's meeting servers.
+//!
+//! Its *route* names the server that gets the commands: a fixed URL, the primary that Sentinels
+//! report, or the cluster's own primary. The last needs a *permit*, a time-limited right that a
+//! node grants.
 
 mod node_link;
 mod router;
@@ -94,6 +98,7 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
     let settings = settings.ok_or_else(|| NodeError::Usage(missing.to_owned()))?;
 
     let peers = connect_peers(&loaded, stop);
+    // Only the cluster's own primary needs permits, and thus other nodes to ask for them.
     if let (Err(error), PrimarySource::Cluster) = (&peers, &settings.source) {
         tracing::warn!(
             %error,

@@ -1,5 +1,13 @@
 //! Keeps the `announcedIp` of this site's meeting instances up to date. A site announces a floating
 //! IP only after it has observed the address there. The intention to move it there is not enough.
+//!
+//! A meeting instance *announces* the address to which its participants must send their media. A
+//! *token* numbers one ownership of an address, and grows with each change of owner. A *routed*
+//! address stays bound at all its possible owners, and the network brings its packets to one of
+//! them.
+//!
+//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
+//! returns its first argument.
 
 use super::floating_ip_driver::FloatingIpHandles;
 use super::provider_calls::ProviderStatusMap;
@@ -61,7 +69,7 @@ pub(crate) struct AnnouncementTask<M: NodeRuntime, I: InstanceClient> {
     pub instances: I,
     /// External probes of the addresses.
     pub outside: watch::Receiver<ExternalProbeResults>,
-    /// The token of the last announcement, for reports.
+    /// The token of the last announcement, for reports. It counts the moves of all addresses.
     pub under: Arc<Mutex<Token>>,
     /// Notified when a change may affect the announcement.
     pub again: Arc<Notify>,
@@ -245,14 +253,16 @@ fn observed_location(
         return location(is_at_own_site(owner.node));
     }
 
+    // The result if no observation shows a location. An owner at this site may answer at any
+    // moment.
     let nowhere = ObservedLocation::Nowhere {
         expected_here: owner.is_some_and(|owner| is_at_own_site(owner.node)),
     };
     if is_routed {
         // Every candidate has a routed address bound, so holding it or probing it locally proves no
         // location. Packets go where the provider routes them. A site gives the address up as soon
-        // as another site owns it, because it notices the new route only after its participants
-        // have reconnected.
+        // as another site owns it, without waiting for the new route. The site would notice that
+        // route only after its participants have reconnected.
         let is_not_owned_elsewhere = owner.is_none_or(|owner| is_at_own_site(owner.node));
         return (observations.routed_to)(ip).map_or(nowhere, |node| {
             location(is_at_own_site(node) && is_not_owned_elsewhere)

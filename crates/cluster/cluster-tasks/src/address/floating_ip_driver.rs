@@ -3,6 +3,11 @@
 //!
 //! One task performs all operations on an address in sequence, so that a late grant can never
 //! overtake a stop.
+//!
+//! A *grant* is the leader's permission to hold the address until a deadline, the end of the
+//! *lease*. A *token* numbers one ownership of an address, and grows with each change of owner. The
+//! *provider* here is the local mechanism that adds the address and its listeners. The *guardian*
+//! is a second process on the host, which kills a hung node and reports a crashed one.
 
 use super::lease_task::FloatingIpDriver;
 use crate::runtime::NodeRuntime;

@@ -1,5 +1,11 @@
 //! Starts a lease task for each floating IP that this node may own, and withdraws its driver when
 //! the node no longer may.
+//!
+//! The *lease task* renews this node's time-limited right to answer at an address. Its *driver*
+//! holds the address on this host meanwhile. An *incarnation* is one run of a node's process.
+//!
+//! A `transient` task may finish, but its panic ends the node. `spawn_urgent` uses the threads that
+//! are reserved for work on which leases depend.
 
 use super::floating_ip_driver::{FloatingIpDeps, FloatingIpHandle, ServedPorts};
 use super::lease_task::{AssignedDriver, FloatingIpDriver, LeaseIdentity, LeaseTask};
@@ -280,8 +286,9 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             }
         });
 
-        // A new task got its driver above. A second notice would look like a replacement, and make
-        // the task release the address.
+        // A new task got its driver with its channel. Sending the driver again would look like a
+        // replacement, and make the task release the address. Only in a new task do the two fields
+        // differ, because `withdraw` clears both.
         let is_new_task = task.driver.is_none() && task.assigned_driver.borrow().is_some();
         if !is_new_task {
             task.assigned_driver.send_replace(new_driver);

@@ -1,6 +1,11 @@
 //! Lease task of one floating IP. It renews the lease with the leader, holds the address while the
 //! lease is valid, and releases it on expiry. The pure [`LeaseClient`] makes the decisions; this
 //! module executes them.
+//!
+//! A *lease* is the owner's time-limited right to answer at the address. A *token* numbers one
+//! ownership of an address, and grows with each change of owner. An *incarnation* is one run of a
+//! node's process. In a *reload*, a new process (the *successor*) replaces the node, while the
+//! former one keeps serving its open connections.
 
 use super::owner_watches::OwnerWatch;
 use crate::leader::controller_task::ControllerHandle;
@@ -155,18 +160,22 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                     }
                 }
                 token = cannot_hold(&mut self.failed) => {
+                    // The driver could not hold this token. That matters only for the current one.
                     if client.token() != Some(token) {
                         continue;
                     }
                     LeaseClientInput::Release
                 }
                 Ok(()) = watch.owner.changed() => {
+                    // The branch that receives the driver passes the owner on. Doing so now would
+                    // give the token up below.
                     if self.awaits_driver() {
                         continue;
                     }
                     LeaseClientInput::State { owner: watch.owner.borrow_and_update().clone() }
                 }
                 Ok(()) = watch.leader.changed() => {
+                    // During an election, there is no leader to renew with.
                     if watch.leader.borrow_and_update().is_none() {
                         continue;
                     }
@@ -329,6 +338,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                     LeaseClientInput::Granted { token, seq, lease }
                 }
                 RenewalAnswer::Refused { why, .. } => {
+                    // That refusal is normal while the leadership changes.
                     if why != RenewalRefusal::NotLeader {
                         tracing::debug!(%token, %why, "lease renewal rejected");
                     }
@@ -349,7 +359,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         let leader = self.leader();
         let timeout = self.timing.lease;
 
-        // The successor of a reload can serve a routed address here, without a provider call.
+        // The provider still routes a routed address to this host, so the successor of a reload can
+        // serve it without a provider call. The release tells the leader so, and this process waits
+        // for no other owner.
         let is_reloading = self.identity.is_reloading.load(Ordering::Relaxed);
         let state = self.raft.state();
         let ip = state

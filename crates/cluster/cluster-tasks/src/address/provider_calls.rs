@@ -5,6 +5,13 @@
 //! partitioned or stalled, so its state may be stale. [`ProviderCall::timeout`] counts from before
 //! that check. After it, no call starts and a running one is abandoned. A leader that cancels the
 //! call and waits that long therefore knows that none is in flight.
+//!
+//! The *provider* is the hosting company whose API routes the address to one server. A *call* asks
+//! it to move the address, and calls have increasing ids. A *view* is the result of one read of the
+//! route. Its `after` is the last call that had ended before that read.
+//!
+//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
+//! returns its first argument.
 
 mod schedule;
 mod status;
@@ -133,6 +140,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
 
         let status = self.provider_statuses.of::<M>(&self.ip);
         let now = M::boot_now();
+        // A further call has ended, and the next read is timed from now.
         if schedule.last_call.0 != last_call {
             schedule.last_call = (last_call, now);
             // The node that made the call reads its result without a back-off.
@@ -148,6 +156,8 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             *failures = 0;
         }
 
+        // The nodes share one reader. Each later rank waits longer, and reads only if no new view
+        // arrives meanwhile.
         let due = schedule.due(
             status.routing.as_ref(),
             self.rank(state, &status),
@@ -350,6 +360,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             Ok(()) => ProviderCallOutcome::Accepted,
             Err(RoutedError::Refused(_)) => ProviderCallOutcome::Refused,
             Err(RoutedError::Unanswered(_)) => ProviderCallOutcome::Unanswered,
+            // The client has held the request back, for example to stay within the rate limit.
             Err(RoutedError::Deferred(_)) => self.skip(call),
         }
     }

@@ -1,4 +1,8 @@
 //! Admits a reload only if it harms no client, and hands the connections to the relay.
+//!
+//! In a *reload*, a new process (the *successor*) replaces the node, while the former one keeps
+//! serving its open connections. The *relay* passes the packets of those connections between that
+//! process and the next owner of their address.
 
 use super::ClientTraffic;
 use crate::context::NodeContext;
@@ -42,6 +46,7 @@ pub async fn admit_reload<M: NodeRuntime, P: PeerRpc>(
     let state = context.raft.state();
     let reachable = context.reachable_nodes();
     let voters: Vec<_> = context.raft.status().borrow().voters().collect();
+    // This node casts no vote until its successor runs, so the others must form a quorum alone.
     if quorum_needs(context.me, &voters, |node| reachable.contains(&node)) {
         let missing = voters
             .iter()
@@ -56,6 +61,7 @@ pub async fn admit_reload<M: NodeRuntime, P: PeerRpc>(
         return Err(ReloadRefusal::Moving(ip.clone()));
     }
 
+    // A node without a proxy has no connections to hand over.
     if let Some(traffic) = traffic {
         let others: Vec<_> = reachable
             .into_iter()
@@ -101,6 +107,7 @@ impl ClientTraffic {
             return Err(not_kept(ip, "it is a loopback address"));
         }
 
+        // A node that owns no address may reload even without a working relay.
         let Some(first) = owned.first() else {
             return Ok(());
         };
@@ -126,6 +133,7 @@ impl ClientTraffic {
                     )
                 }
                 Some(Err(error)) => error.to_string(),
+                // The handover was removed meanwhile, which happens when the address leaves.
                 None => "a move has begun".to_owned(),
             };
             relay.cancel_handovers();

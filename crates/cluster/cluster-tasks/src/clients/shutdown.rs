@@ -1,4 +1,9 @@
 //! Graceful shutdown of a node.
+//!
+//! In a *reload*, a new process (the *successor*) replaces the node, while the former one keeps
+//! serving its open connections. Such *kept* connections also remain after a planned move. The
+//! *relay* passes their packets through the address's present owner. To *drain* is to take no new
+//! work while the running work ends.
 
 use super::ClientTraffic;
 use crate::context::NodeContext;
@@ -44,6 +49,7 @@ pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
     context
         .is_reloading
         .store(keeps_connections, Ordering::Relaxed);
+    // These are the host's own listeners, as opposed to the floating IPs.
     if !keeps_connections && let Some(traffic) = traffic {
         traffic.connections.drain_own_addresses();
     }
@@ -68,6 +74,7 @@ pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
         traffic.end::<M>(keeps_connections).await;
     }
 
+    // The consensus stops last, because the handover of the primary Redis goes through its log.
     wait_for_redis_handover(context.me, &context.raft).await;
     context.raft.shutdown().await;
 

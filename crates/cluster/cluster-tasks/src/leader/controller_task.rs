@@ -3,6 +3,10 @@
 //! The controller is pure and runs on every node, but acts only while its node is the leader.
 //! Leadership is only a hint: decisions take effect through the log and through fresh quorum
 //! rounds.
+//!
+//! A *quorum round* asks a majority of the voters to confirm that this node still leads. A
+//! *renewal* extends an owner's lease on a floating IP, and a *release* ends it. A *notice* tells
+//! logs and operators of a decision or an alarm.
 
 use super::move_spans::MoveSpans;
 use super::notices;
@@ -95,7 +99,10 @@ impl ControllerHandle {
             move_spans: MoveSpans::default(),
         };
 
+        // The outcomes of proposals and quorum rounds return to the task through this channel.
         let (results, done) = mpsc::channel(INPUTS_MAX);
+        // Leases depend on this task. So it runs on the threads reserved for such work, and the
+        // node exits if it ends (`permanent`).
         drop(M::spawn_urgent(supervisor.permanent(
             "the controller",
             driver.run(inboxes, results, done, stop),
@@ -290,6 +297,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
                     self.inputs.extend(waiting.take(INPUTS_MAX));
                 }
                 changed = status.changed() => {
+                    // The consensus has stopped.
                     if changed.is_err() {
                         return;
                     }

@@ -60,7 +60,9 @@ pub async fn transfer_leadership<M: NodeRuntime>(
         .filter(|node| *node != me && !is_leaving(node))
         .collect();
 
-    // The longest log takes over soonest. A leader at another site survives the loss of an owner's.
+    // Among the voters without a fault, the one with the longest log can take over soonest. Next,
+    // prefer a site that owns no floating IP, so that one site's loss does not take both leader and
+    // owner.
     successors.sort_by_key(|node| {
         let matched_index = status
             .members

@@ -1,5 +1,9 @@
 //! Probes of the floating IPs from outside. Their result is authoritative, because they take the
 //! same path as clients.
+//!
+//! The probe at an address's main port asks for its *identity*: the responding node, and the token
+//! that numbers its ownership. A *routed* address stays bound at all its possible owners, and the
+//! network brings its packets to one of them.
 
 mod pace;
 mod ports;
@@ -71,8 +75,8 @@ impl ExternalProber {
     }
 
     /// Keeps one probe task running for each floating IP, and restarts those whose settings have
-    /// changed. It skips a routed address that `is_pointless` to probe, because it is bound here or
-    /// closed.
+    /// changed. It skips a routed address that `is_pointless` to probe, because the probe would not
+    /// leave this host, or because the address refuses clients on purpose.
     pub(crate) fn configure<M: NodeRuntime>(
         &self,
         spec: &ClusterSpec,
@@ -81,7 +85,8 @@ impl ExternalProber {
         let pace = ProbePace::of(spec);
         let config = |ip: &FloatingIpSpec| {
             let address = SocketAddr::new(ip.address, ip.probe_port()?);
-            // A translating network may not forward the other ports.
+            // If the configuration redirects this address, the redirection may cover only the main
+            // port. The other ports are then not probed.
             let is_direct = self.sender.resolve(address) == address;
             let others = ip
                 .ports
@@ -262,8 +267,8 @@ impl AddressProbe {
                 }
             }
 
-            // The probes of all answering addresses take turns, `gap` apart. A silent one does not
-            // queue.
+            // The probes of all answering addresses take turns, `gap` apart. A silent address skips
+            // that queue, so that it keeps its faster pace.
             if !silent && !pace.gap.is_zero() {
                 wait_for_slot::<M>(&self.slots, pace.gap).await;
             }

@@ -1,5 +1,11 @@
 //! Measures the network path between clients and each floating IP, as a candidate and as an outside
 //! observer.
+//!
+//! A *candidate* is a node that may own the address. It judges its own way to the clients. An
+//! *observer* probes the address, and the candidates' own addresses, from another host. Only an
+//! observer *beyond the router* takes the way of real clients. A *second entrance* is a further
+//! address of the same service. While it is *closed*, it refuses clients, so that they use the
+//! first.
 
 mod own_path;
 pub(crate) mod quality;
@@ -183,7 +189,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         self.network.measure_traffic(&ports);
     }
 
-    /// Announces the held addresses whose path has just returned, or whose observers fail.
+    /// Tells the local network again that this host has an address, if its path has just returned
+    /// or its observers fail.
     fn announce_again(&self, found: &PathFindings) {
         let before = Arc::clone(&self.found.borrow());
         let unreached = self.context.controller_task.health_digest().unreached;
@@ -202,6 +209,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
 
     /// Reads the host's addresses and load, and chooses the targets of the probes.
     fn survey(&mut self, state: &State, spec: &ClusterSpec) {
+        // An address that stays on this machine, as on loopback, has no path to measure.
         let remote = |ip: &FloatingIpSpec| {
             self.network
                 .remote_address((ip.address, *ip.ports.first()?).into())
@@ -229,7 +237,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         let hosts = running_peers.into_iter().map(public_addresses).collect();
         let former_observers = std::mem::take(&mut self.observers);
         for (ip, address) in measured {
-            // An observer that has lost its route was still beyond the router.
+            // Without a route the kernel cannot tell. The observer has not moved, so its last
+            // result stays.
             let beyond_router = self
                 .network
                 .is_beyond_router(address)
@@ -283,7 +292,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
                 .zip(probed.map(|target| self.probes.quality(target)));
             let mut path = former_paths.remove(&ip.name).unwrap_or_default();
             let view = match path.judge(kernel_evidence, target, now) {
-                // With its own gateway, only the holder of the address can probe the target. No
+                // If the address has a gateway of its own, only its holder can probe the target. No
                 // standby can then tell a dead target from a broken path, so the silence only
                 // raises the fault below.
                 PathView::Broken {

@@ -1,4 +1,8 @@
 //! Builds a node's report from its probes, its drivers, and the facts about its host.
+//!
+//! A *driver* holds one floating IP on this node. A meeting instance *announces* the address to
+//! which its participants must send their media. A *room* is a meeting, and its *pin* records the
+//! upstream that hosts it. A *witness* is a node that votes, and has no proxy.
 
 use super::outside::{ExternalProbeResults, ExternalProber};
 use super::paths::PathFindings;
@@ -50,8 +54,8 @@ pub struct HostFacts {
     /// A witness has none.
     pub proxy: Option<ProxyFacts>,
     pub obstacles: Arc<PreflightFailures>,
-    /// The address of each responding instance. The error is its invalid text, or `None` if it
-    /// reports no address.
+    /// The address that each responding instance announces. The error is its invalid text, or
+    /// `None` if it reports no address.
     pub announced: BTreeMap<UpstreamName, Result<IpAddr, Option<String>>>,
     pub redis: RedisView,
     pub certificate: Option<CertificateView>,
@@ -115,6 +119,10 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
     }
 
     /// Collects this node's readiness, load, faults and views of the addresses for the leader.
+    ///
+    /// `seq` numbers the reports of this process, so that the leader can ignore an overtaken one.
+    /// `with_rooms` asks for the list of rooms in use, which is long and goes only into some
+    /// reports.
     fn report(&self, state: &State, seq: u64, with_rooms: bool) -> NodeReport {
         let context = &self.context;
         let facts = self.host.facts(state);
@@ -128,16 +136,17 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
 
         let proxy = facts.proxy.unwrap_or_default();
 
-        // The leader needs the rooms in use only to keep their pins in the embedded session store.
+        // The embedded session store has the pins in the cluster's state, where the leader expires
+        // those of unused rooms. With an external store, the leader needs no list of rooms.
         let is_embedded = state
             .spec
             .as_ref()
             .is_none_or(|spec| spec.sessions.store == SessionStoreKind::Embedded);
-        let rooms_max = if is_embedded && with_rooms {
-            REPORT_ROOMS_MAX
-        } else {
-            0
-        };
+        let room_count = u32::try_from(proxy.rooms.len()).unwrap_or(u32::MAX);
+        let mut rooms_in_use = Vec::new();
+        if is_embedded && with_rooms {
+            rooms_in_use.extend(proxy.rooms.into_iter().take(REPORT_ROOMS_MAX));
+        }
 
         let peers_heard = context.peers_heard.lock().clone();
         let is_busy = self.paths.borrow().is_busy;
@@ -157,7 +166,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
                 .unwrap_or_default(),
             site_reachable: facts.is_site_reachable,
             load: LoadView {
-                rooms: u32::try_from(proxy.rooms.len()).unwrap_or(u32::MAX),
+                rooms: room_count,
                 tunnels: proxy.tunnels,
                 streams: proxy.streams,
                 stranded_tunnels: proxy.stranded_tunnels,
@@ -170,12 +179,14 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
             faults: context.faults.all(),
             redis: facts.redis,
             certificate: facts.certificate,
-            rooms_in_use: proxy.rooms.into_iter().take(rooms_max).collect(),
+            rooms_in_use,
             ..NodeReport::empty(context.me, context.incarnation, seq)
         };
 
         // Each meeting instance is listed with the media address that it announces, or as lacking a
-        // valid one.
+        // valid one. The token is a counter that grows with each change of any address's owner.
+        // `announced_token` is its value when this node last chose the address for the instances.
+        // So it shows which moves that choice has taken into account.
         let token = *context.announced_token.lock();
         for (upstream, seen) in facts.announced {
             match seen {
@@ -305,6 +316,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
             };
 
             let driver = self.context.ip_driver.of(&ip.name);
+            // Only a node that may own the address has a driver, and can have clients there.
             if let Some(driver) = &driver {
                 let seen = driver.observe();
                 let clients = self.host.clients(ip);
@@ -316,6 +328,8 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
                 view.last_traffic = clients.acknowledged;
             }
 
+            // The address moves through a provider's API. Only a host with credentials has a
+            // status.
             if ip.provider.needs_calls()
                 && let Some(status) = providers.remove(&ip.name)
             {
@@ -329,6 +343,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
             }
 
             let ports = self.prober.ports(&ip.name);
+            // `Unreached` marks a port that has never answered this node.
             view.observer.has_reached = ports
                 .states
                 .values()
@@ -336,7 +351,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
             view.observer.silent_for = ports.silent_since.map(|since| M::boot_now().since(since));
             view.observer.ports = ports.states;
 
-            // The holder cannot observe traffic from outside.
+            // The holder reaches the address locally, so its probes do not take the clients' way.
             if view.held.is_none() {
                 view.media = self.host.media(&ip.name);
             }

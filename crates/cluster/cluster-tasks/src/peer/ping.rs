@@ -1,4 +1,6 @@
 //! Pings the other nodes, to report which of them are reachable.
+//!
+//! An *edge node* proxies at its own addresses, and has no vote.
 
 use super::margins::Margins;
 use super::peers::PeerRpc;
@@ -66,6 +68,7 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
             () = stop.cancelled() => return,
             () = M::sleep(interval) => {}
         }
+        // A removed node is no longer pinged, so no failed ping would take it off the list.
         heard.lock().retain(|node| others.contains(node));
     }
 }

@@ -1,5 +1,8 @@
 //! Sends this node's observations to the leader: periodically, and immediately after a change that
 //! a failover waits for.
+//!
+//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
+//! returns its first argument.
 
 mod votes;
 
@@ -37,7 +40,8 @@ const QUIET_TIME_PER_TEN_ADDRESSES: Duration = Duration::from_millis(10);
 
 /// Source of a node's observations.
 pub trait ProbeSource: Send + 'static {
-    /// Builds a report from the current observations, without health votes.
+    /// Builds a report from the current observations, without health votes. `seq` is its number,
+    /// and `with_rooms` asks for the list of rooms in use.
     fn report(&self, state: &State, seq: u64, with_rooms: bool) -> NodeReport;
 
     /// Returns the upstreams whose votes changed, or were withdrawn, since the last call.
@@ -130,6 +134,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             let is_repeat_round = seq % REPEAT_EVERY == 0;
             let mut report = self.observations.report(&state, seq, is_repeat_round);
             *report.provider_requests = self.provider_statuses.requests::<M>();
+            // A leader cannot observe a time without a quorum, so each node reports its own.
             report.quorum_gap = self
                 .quorum
                 .gap::<M>(&timing, serves_without_quorum(&state, &report));
@@ -149,6 +154,8 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                     self.add_votes(&mut report, &mut tracker, state.format, repeats_votes);
                 let pause = PAUSE_PER_VOTE
                     .saturating_mul(u32::try_from(tracker.count()).unwrap_or(u32::MAX));
+                // In an older format, each report with votes has all of them, and needs the whole
+                // pause. Mere changes are small, so their pause is capped.
                 let is_complete_list = report.upstreams.is_some();
                 let pause = if is_complete_list {
                     pause
@@ -181,7 +188,9 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             self.quorum.refresh(&self.raft, &timing);
             record_task_progress();
 
-            // A change brings the next report forward. Further changes may delay it until `due`.
+            // A change brings the next report forward, but not before `earliest`. Changed votes go
+            // as soon as their pace allows. Any other change waits for `quiet_time`, which each
+            // further change restarts, but not beyond `due`.
             let quiet_time = QUIET_TIME_PER_TEN_ADDRESSES.saturating_mul(further_addresses / 10);
             let mut due = next_report_at;
             while M::boot_now() < next_report_at {
@@ -254,6 +263,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             return;
         }
 
+        // The node would not learn of an address assigned to it, so it must not count as ready.
         let not_ready = Some("it does not follow the leader".to_owned());
         let report = NodeReport {
             not_ready,
@@ -323,6 +333,8 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             if let Some(age) = response.quorum_age {
                 quorum.record_quorum::<M>(age);
             }
+            // The recipient may have lost the leadership. It then neither counts votes nor has
+            // findings.
             if response.leads {
                 votes.acknowledge();
                 adopt_routing(response.providers);

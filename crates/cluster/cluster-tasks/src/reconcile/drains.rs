@@ -1,4 +1,7 @@
 //! Starts and cancels the drains with which planned moves begin.
+//!
+//! A *token* numbers one ownership of an address, and grows with each change of owner. An
+//! *incarnation* is one run of a node's process.
 
 use crate::address::floating_ip_driver::FloatingIpHandle;
 use crate::clients::ClientTraffic;
@@ -31,6 +34,8 @@ impl Drains {
         let me = (context.me, context.incarnation);
         self.0.retain(|ip, (running, stop)| {
             let is_still_due = due_drain(state, ip, me) == Some(*running);
+            // The move has passed the address on, or was aborted. Its drain must neither hold
+            // clients off nor count for a later move.
             if !is_still_due {
                 stop.cancel();
                 traffic.connections.set_draining(ip, false);

@@ -1,5 +1,8 @@
 //! Finds the connections that a lost owner has left at this host's meeting instances. An instance
 //! that keeps them would take a returning participant for an intruder.
+//!
+//! A floating IP that `joins` another is a *second entrance* to the same service. Only *first
+//! entrances* carry media.
 
 use crate::address::arrivals::assignment;
 use std::collections::BTreeSet;
@@ -27,6 +30,7 @@ pub(super) fn stale_connections(
         return None;
     }
 
+    // This is the move that gave the address its present owner.
     let operation =
         assignment(state, ip).filter(|operation| operation.reason == Reason::OwnerSilent)?;
     let lost = spec.node(operation.from.as_ref()?.node)?;
@@ -45,6 +49,8 @@ pub(super) fn stale_connections(
                 .iter()
                 .any(|node| node.id != lost.id && node.peer.ip() == *host)
     };
+    // The lost node's proxy was the client of these connections, and the upstreams are their
+    // servers.
     let clients = lost
         .http
         .iter()

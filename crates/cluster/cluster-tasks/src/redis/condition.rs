@@ -4,6 +4,12 @@
 //! reading old bytes. So its progress is measured by offsets: this node records the primary's
 //! offset with its own clock, and compares the replica's offset with those records. The result
 //! survives the loss of the primary and the leader.
+//!
+//! A *token* numbers one appointment of a primary, and an *incarnation* is one run of a Redis
+//! server.
+//!
+//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
+//! returns its first argument.
 
 use super::control::RedisObservation;
 use std::collections::VecDeque;

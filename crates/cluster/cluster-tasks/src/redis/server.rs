@@ -69,9 +69,10 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             }
             record_task_progress();
 
-            // In a planned switch, primary and replica swap roles once the old primary is fenced.
-            // The applications' Redis commands wait until the leader has seen both new roles, so
-            // frequent inspections shorten that wait.
+            // In a planned switch, primary and replica swap roles once the old primary is fenced,
+            // which means that no endpoint uses it any more. Only a planned switch names its target
+            // in `to`. The applications' Redis commands wait until the leader has seen both new
+            // roles, so frequent inspections shorten that wait.
             let is_swapping = state
                 .redis
                 .switch

@@ -11,6 +11,9 @@
 //! | probed sockets send nothing | all |
 //! | clients were heard just before the move, and none has answered since | all |
 //! | clients at several addresses have stopped together, and stay silent | all, without blaming a host |
+//!
+//! A *keeper* is a process that still has the sockets of connections after their address has moved.
+//! The *forwarder* at the address's owner exchanges their packets with the keeper over a *link*.
 
 use super::packet::TcpHeader;
 use std::time::Duration;
@@ -321,6 +324,8 @@ impl PathDelivery {
         heard_addresses: impl FnOnce() -> usize,
     ) -> Option<Verdict> {
         let silence = self.silence(now);
+        // The silence is too short to show a fault. The way is proven, once, when clients still
+        // answer `PROOF_TIME` after they first acknowledged data.
         if silence < VERDICT_AFTER {
             let has_lasted = self
                 .delivered_at

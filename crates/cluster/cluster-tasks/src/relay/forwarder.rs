@@ -1,5 +1,11 @@
 //! The forwarder runs on every possible owner. It passes the clients' packets of kept connections
 //! to their keepers. It sends the replies only while this node may answer for the address.
+//!
+//! A *keeper* is a process that still has the sockets of connections (*flows*) after their address
+//! has moved. It lists them over its *link* to this forwarder. The kernel then *diverts* their
+//! packets to the relay, instead of resetting them. The *grants* limit a keeper to the addresses
+//! that it may own, and to their ports. An *orphan* is a connection that its keeper has lost, and
+//! whose client must be reset.
 
 use super::addresses::AddressRoles;
 use super::blockage::Blockage;
@@ -337,6 +343,7 @@ impl Forwarder {
                 FlowChange::Closed | FlowChange::Aborted => tuples.remove(&flow.tuple),
             };
 
+            // The connection stays in the list without effect, because its grant may still arrive.
             if !link.grants.allow_flow(link.keeper, *flow) {
                 continue;
             }
@@ -388,6 +395,7 @@ impl Forwarder {
     /// Updates the keepers, and resets the clients of lost connections at the addresses that this
     /// node holds.
     pub(super) fn tick(&mut self, now: BootTime) {
+        // A closed link is removed once its keeper has had the time to open another.
         let is_over = |link: &Link| link.closed_until.is_some_and(|until| now >= until);
         for id in self
             .links
@@ -399,7 +407,8 @@ impl Forwarder {
             self.remove(id, now);
         }
 
-        // After an error, the next message of a link repeats this, and closes the link.
+        // A status confirms that the kernel diverts the list, so none is sent after an error.
+        // `receive` runs the same two steps, and an error there closes the link.
         if self
             .follow_grants(now)
             .and_then(|()| self.prepare_addresses())

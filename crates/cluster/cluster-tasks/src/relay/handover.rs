@@ -8,6 +8,16 @@
 //!    only if all are bound.
 //! 4. The address stays until the next owner has confirmed the last connections too. Its kernel
 //!    would reset them.
+//!
+//! A *keeper* is a process that still has the sockets of connections after their address has moved.
+//! The *forwarder* at the address's owner exchanges their packets with the keeper over a *link*. A
+//! host *diverts* a connection if its kernel gives the packets to the forwarder. A *bound* socket
+//! sends and receives only through the relay. A *sweep* binds the sockets that are still unbound. A
+//! *routed* address stays bound at all its possible owners, and the network brings its packets to
+//! one of them. An *incarnation* is one run of a node's process.
+//!
+//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
+//! returns its first argument.
 
 use super::Relay;
 use super::keeper::{KeptSocket, Peer};
@@ -94,7 +104,8 @@ impl Relay {
             let may_be_routed_here =
                 handover.sweep.is_routed && arrivals.of(ip) != Arrival::Completed;
             let next = next_owner(state, ip, operation, may_be_routed_here);
-            // The address may return to this node while the provider still works on the move away.
+            // A later move may have changed the next owner. If that is this node again, the target
+            // stays, because the provider may still complete the move away.
             if let Some(node) = next.filter(|node| *node != self.0.me) {
                 handover.sweep.targets = vec![node];
             }
@@ -109,13 +120,16 @@ impl Relay {
                     .filter(|from| from.node == self.0.me && operation.target != from.node);
                 let is_planned = keeps_connections(operation.kind, operation.reason);
                 from.is_some_and(|from| match from.incarnation.cmp(&incarnation) {
+                    // The move takes the address from this very process.
                     Ordering::Equal => is_planned,
-                    // After a reload or a restart, this process accepts clients until the provider
-                    // has changed the route.
+                    // The move takes it from an earlier process of this node. After that reload or
+                    // restart, this process accepts clients until the provider has changed the
+                    // route.
                     Ordering::Less => {
                         ip.provider.is_routed()
                             && (is_planned || operation.reason == Reason::OwnerStopped)
                     }
+                    // A later process of this node was the owner.
                     Ordering::Greater => false,
                 })
             };

@@ -1,5 +1,10 @@
 //! The keeper has the sockets of kept connections. It lists them at every possible owner, and sends
 //! their replies through the one that serves the address.
+//!
+//! A *kept* connection (a *flow*) stays in this process after its address has moved. Each possible
+//! owner runs a *forwarder*, which exchanges the packets with this keeper over a *link*. A
+//! *handover* lists the sockets in repeated *sweeps* before the move. A forwarder *claims* an
+//! address by naming it as held in its status.
 
 mod watch;
 
@@ -397,16 +402,18 @@ impl Keeper {
         now: BootTime,
         timeout: Duration,
     ) -> Vec<Vec<u8>> {
-        // This process may have been frozen. The owner has then reset the clients, and the message
-        // is old.
+        // Timeouts come first, because this process may have been frozen. The owner has then reset
+        // the clients, and an old message must not revive their connections.
         self.abort_unserved(now, timeout);
         let Some(link) = self.links.get_mut(&id) else {
             return Vec::new();
         };
 
+        // The link within this process has no such time, and never counts as silent.
         if let Some(heard_at) = &mut link.heard_at {
             *heard_at = now;
         }
+        // This stays `None` for a message without a status, which makes no new claim.
         let mut held_before = None;
         if let Some(status) = message.status {
             let previous = link.status.replace(status);
@@ -415,10 +422,10 @@ impl Keeper {
 
         // Replies go through the forwarder that has most recently claimed their address.
         for (address, path) in &mut self.paths {
-            let was_not_held = held_before
+            let is_claim_new = held_before
                 .as_ref()
                 .is_some_and(|held| !held.contains(address));
-            if link.holds(*address) && (was_not_held || path.link().is_none()) {
+            if link.holds(*address) && (is_claim_new || path.link().is_none()) {
                 path.switch_to(id, link, now);
             } else if path.link() == Some(id) && (path.is_routed || link.holds(*address)) {
                 // A provider's route may differ from the agreed owner, so a routed address needs no

@@ -1,4 +1,8 @@
 //! A link between a keeper and a forwarder: its messages, and the outbox of each end.
+//!
+//! A *keeper* is a process that still has the sockets of connections after their address has moved.
+//! The *forwarder* at the address's owner exchanges their packets with the keeper over a *link*.
+//! The *window* limits the bytes that are sent and not yet acknowledged.
 
 mod queue;
 mod window;
@@ -236,6 +240,8 @@ impl Outbox {
             send(window, packet);
         }
 
+        // Each small packet has earned the large ones its size as credit. So a stream of small
+        // packets that fills the window cannot starve a download.
         while ((window.has_room(0) && large_bytes < MESSAGE_BYTES_MAX) || *large_credit > 0)
             && let Some((_, packet)) = queue.pop_large()
         {

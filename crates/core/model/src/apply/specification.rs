@@ -269,8 +269,10 @@ impl State {
             .lease_bound()
             .max_each(LeaseBound::of(&as_written.timing()));
 
-        // In `spec`, each dynamic upstream is expanded to one upstream for each resolved address.
+        // This precedes `set_spec`, because it compares with the outgoing specification.
         self.forget_outdated_dns_results(&as_written);
+
+        // In `spec`, each dynamic upstream is expanded to one upstream for each resolved address.
         let spec = self.set_spec(as_written);
 
         let upstreams = self.upstream_index.names(&spec);

@@ -1,5 +1,8 @@
 //! Records recent observations and decides when an incident report is due. No I/O; the caller
 //! passes the time.
+//!
+//! A *near failover* is an owner's silence that ended before its lease did. A *blocked* one is a
+//! needed move that a rule forbids, or for which every other node is `unfit`.
 
 use super::report;
 use std::collections::{BTreeMap, VecDeque};

@@ -1,4 +1,8 @@
 //! Builds the report of a real incident.
+//!
+//! A *drill* rehearses a scenario, such as a switchover, on the live cluster. A *token* numbers one
+//! ownership of an address, and grows with each change of owner. A move is *verified* once a probe
+//! has reached the address under its new token.
 
 use super::recorder::{IncidentSubject, LineKind, TimelineLine};
 use std::collections::BTreeMap;

@@ -93,6 +93,7 @@ impl IncidentWriter {
                 }
                 notice = notices.recv() => match notice {
                     Ok(notice) => IncidentObservation::Notice(notice),
+                    // The missed notices cannot be recovered, and the reports do without them.
                     Err(broadcast::error::RecvError::Lagged(_)) => continue,
                     Err(broadcast::error::RecvError::Closed) => return,
                 },

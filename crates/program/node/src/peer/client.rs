@@ -429,6 +429,8 @@ impl PeerClient {
         let mut connections = self.connections();
         let connection = connections.entry((to, priority)).or_default();
         let now = Instant::now();
+        // Urgent calls change to their other connection when a response is overdue, so that one
+        // stalled TCP connection costs no lease.
         let index = if priority == CallPriority::Urgent {
             connection.pair.choose(now)
         } else {
@@ -445,7 +447,8 @@ impl PeerClient {
             node: to,
         };
 
-        // A connection's task runs on the runtime in which the connection is created.
+        // A connection's task runs on the runtime in which the connection is created. Urgent ones
+        // use the reserved threads, where other work cannot delay them.
         let runtime = if priority == CallPriority::Urgent {
             urgent_runtime()
         } else {

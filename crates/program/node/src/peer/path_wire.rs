@@ -1,5 +1,8 @@
 //! Converts the reported paths and faults to and from protobuf. A newer node may send names that
 //! this version does not know.
+//!
+//! An *observer* is a node that probes a floating IP from another host. A *candidate* is a node
+//! that may own the address. *Routed* clients are those that came through a router.
 
 use super::pb;
 use super::wire::{LIST_MAX, MalformedMessage, bounded};

@@ -3,6 +3,8 @@
 //!
 //! After a planned move, the former owner of an address (the keeper) still serves its open
 //! connections. The relay passes their packets between the keeper and the new owner.
+//!
+//! A *link* is one such stream. [`RelayMessage`] describes the fields of its messages.
 
 use super::pb;
 use super::wire::{self, MalformedMessage};
@@ -47,7 +49,9 @@ pub(crate) fn channel(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> R
         };
         tracing::debug!(?ended, "relay link closed");
 
-        // The end of the channel alone would not show the relay that the link was reset.
+        // After a TCP reset the other process may still run, so the relay waits briefly for a new
+        // link before it gives connections up. A closed channel alone would not tell it of the
+        // reset.
         if let Err(error) = ended
             && matches!(
                 error.kind(),

@@ -4,6 +4,11 @@
 //! Some fields have other names on the wire. An `errand` is a call to a provider, and a `life` is
 //! the incarnation of a Redis server. A `stranger` is a foreign host that responds at a floating
 //! IP.
+//!
+//! A *vote* is a node's opinion of an upstream's health. A *token* numbers one ownership of an
+//! address, and grows with each change of owner. A meeting instance *announces* the address to
+//! which its participants must send their media. The *endpoint* is the proxy through which a host's
+//! applications reach the primary Redis.
 
 use super::path_wire::{
     clients, clients_to_pb, faults, faults_to_pb, paths_to_pb, port_number, with_paths,
@@ -70,7 +75,8 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         store: store.into(),
         store_detail,
         peers_heard: report.peers_heard.into_iter().map(|node| node.0).collect(),
-        // Protobuf cannot tell an omitted list of votes from an empty one.
+        // A complete list replaces all earlier votes, even if it is empty. Protobuf cannot tell an
+        // empty list from an omitted one, so this flag does.
         has_upstreams: report.upstreams.is_some(),
         upstreams: report.upstreams.into_iter().flatten().map(vote).collect(),
         changed_upstreams: votes.into_iter().map(vote).collect(),
@@ -173,6 +179,7 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
 /// Converts a node's view of the managed Redis: its host's endpoint and server, and its access to
 /// each server. Only a primary has a number of `replicas`.
 fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
+    // `Stopped` confirms that the endpoint no longer uses the primaries up to this token.
     let stopped = match view.endpoint {
         EndpointView::Stopped(token) => Some(token_to_pb(token)),
         EndpointView::None | EndpointView::InUse => None,
@@ -386,7 +393,8 @@ pub(super) fn report_ack(message: pb::ReportResponse) -> Result<ReportAck, Malfo
         providers.routes.insert(ip_name(ip)?, NodeId(node));
     }
 
-    // Each view names the node that queried the provider. Zero stands in if it does not.
+    // Each view names the node that queried the provider. A view without that field gets the
+    // placeholder id zero.
     for (ip, view) in message.routings {
         providers
             .views

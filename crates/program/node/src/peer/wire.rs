@@ -1,4 +1,8 @@
 //! Converts between domain types and protobuf. Incoming values are checked and bounded.
+//!
+//! A *room* is a meeting, and its *pin* records the upstream that hosts it. A *session command*
+//! changes pins. It carries a *token* that grows with each move, so that the state can reject a
+//! node that has missed one.
 
 use super::pb;
 use std::net::IpAddr;
@@ -475,6 +479,7 @@ pub(super) fn applied(
         Pb::Placed(pin) => {
             let upstream = upstream_name(pin.upstream)?;
             let token = required_token(pin.token)?;
+            // The response carries no events, so the event of a new pin is rebuilt here.
             if message.changed
                 && let Command::PinRoom { room, .. } = command
             {

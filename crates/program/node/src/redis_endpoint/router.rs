@@ -1,4 +1,7 @@
 //! Chooses the server for the endpoint's commands: by the settings, by Sentinels, or by permits.
+//!
+//! The *endpoint* is the proxy through which a host's applications reach the primary Redis. A
+//! *permit* is the endpoint's time-limited right to use one primary.
 
 use crate::peer::PeerClient;
 use crate::tasks::{redis_credentials, redis_server};
@@ -105,6 +108,7 @@ impl Router {
         loop {
             let source = self.settings.borrow().source.clone();
             if let PrimarySource::Sentinels { name, addresses } = &source {
+                // A failed setup is repeated, because a file that it needs may have been repaired.
                 if client_addresses != *addresses || sentinels.is_err() {
                     client_addresses.clone_from(addresses);
                     sentinels = addresses
@@ -122,6 +126,7 @@ impl Router {
                     // The settings have changed during the query, so its result is outdated.
                     _ if self.settings.borrow().source != source => {}
                     Ok((host, port)) => self.use_sentinel_primary(host, *port),
+                    // The last round has logged and handled the same problem.
                     Err(why) if last_problem.as_ref() == Some(why) => {}
                     Err(why) => {
                         tracing::warn!(%why, "no Sentinel reports the primary");

@@ -1,5 +1,8 @@
 //! This node's implementation of the public API, backed by its state, its controller and its
 //! consensus.
+//!
+//! The *controller* makes the cluster's decisions, and acts only on the leader. A *room* is a
+//! meeting, and its *pin* records the upstream that hosts it. A room with a pin is *placed*.
 
 pub(crate) mod callers;
 mod certificates;
@@ -452,8 +455,8 @@ impl ApiBackend for NodeBackend {
                 operation,
                 revision,
             } => (Some(operation), revision),
-            // The original request started a move, and a move's id is the revision at which it
-            // began.
+            // This is a retry. The original request started a move, and a move's id is the revision
+            // at which it began.
             OperatorAnswer::Repeated { revision } => (Some(OperationId(revision.0)), revision),
             OperatorAnswer::Done { revision } | OperatorAnswer::Unchanged { revision } => {
                 (None, revision)
@@ -653,6 +656,7 @@ impl ApiBackend for NodeBackend {
         }
 
         tracing::info!(%room, %from, %to, caller, "moving room");
+        // The room leaves only `from`. If it has moved elsewhere meanwhile, it stays there.
         let placed = self.shared.sessions.place(room, to, Some(from)).await;
         placed
             .map(|placed| placed.upstream)

@@ -2,6 +2,12 @@
 //!
 //! The node exits if a `vital` task ends, or if a `transient` one panics. It continues without an
 //! `optional` one.
+//!
+//! The *guardian* is a second process on the host, which kills a hung node and reports a crashed
+//! one. In a *reload*, a new process (the *successor*) replaces the node, while the former one
+//! keeps serving its open connections. A *witness* is a node that votes, and has no proxy. A
+//! meeting instance *announces* the address to which its participants must send their media. The
+//! *endpoint* is the proxy through which a host's applications reach the primary Redis.
 
 use super::address::connections;
 use super::address::guardian_handle::GuardianTimeouts;
@@ -104,7 +110,8 @@ pub(super) async fn run_until_stopped(
     service_manager::ready(&readiness.about);
     tasks.optional("the check of readiness", readiness.run());
 
-    // The control socket comes last, because a former process takes it as the sign of readiness.
+    // The control socket comes last. In a reload, the former process takes it as the sign that this
+    // one is ready.
     let failed = |source| NodeError::System {
         what: "listen on the control socket in the data directory",
         source,
@@ -204,6 +211,7 @@ impl Assembly {
             Arc::clone(outside),
             traffic,
         );
+        // It is transient, because it ends during the shutdown, before the other tasks.
         tokio::spawn(node.supervisor.transient(
             "the state reconciler",
             reconciler.run(self.releasing.clone()),
@@ -387,6 +395,7 @@ impl Assembly {
             tasks,
             ..
         } = self;
+        // Every node with a proxy has a relay, which holds the proxy's handle.
         let Some(host) = &shared.relay else { return };
 
         let proxy = &host.proxy;
@@ -445,12 +454,14 @@ impl Assembly {
     fn keep_guardian(&mut self) -> CancellationToken {
         let node = &self.shared.node;
         let unguarded = CancellationToken::new();
+        // A node that never holds an address has no guardian, so its token is never cancelled.
         let Some(guardian) = self.shared.guard.clone() else {
             return unguarded;
         };
 
-        // Without a guardian the node holds no address and extends no lease. It gives up its leases
-        // before they expire, and can then wait longer.
+        // Without a guardian the node holds no address and extends no lease. After `fit` it reports
+        // itself as draining, so that it gives its addresses up before their leases expire. It
+        // exits only after `alive`.
         let timeouts = GuardianTimeouts {
             fit: self.loaded.spec.timing().lease / 2,
             alive: GUARDIAN_TIMEOUT,
@@ -498,6 +509,7 @@ impl Assembly {
         // The reconciler releases the addresses as it ends. `shut_down` chooses the moment.
         let release = async {
             self.releasing.cancel();
+            // The caller may have awaited a finished task already, and a second poll would panic.
             if !reconciler.is_finished() {
                 drop(reconciler.await);
             }
@@ -512,7 +524,8 @@ impl Assembly {
 
         if tokio::time::timeout(timeout, end).await.is_err() {
             tracing::warn!("node shutdown took too long; the guardian reports the held addresses");
-            // Only the exit of this process releases them, so it must not stay for its connections.
+            // Only the exit of this process now releases the addresses. After a reload it would
+            // stay to serve its connections, so the reload must fail.
             if cause == ShutdownCause::Reload {
                 why = Err(NodeError::Reload(
                     "the node did not stop in time".to_owned(),

@@ -24,7 +24,8 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
         tokio::time::sleep(INTERVAL).await;
         let state = raft.state();
 
-        // Until it knows of a quorum, a starting node may have an older state than the files.
+        // Each revision of the specification is stored once, and only with a quorum. Before that, a
+        // starting node may have an older state than the files.
         if stored_revision == Some(state.spec_changed())
             || !quorum.is_known::<TokioRuntime>(&timing(&raft))
         {
@@ -41,7 +42,8 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
             EndpointSettings::store(EndpointSettings::of(&spec).as_ref(), &config.data)?;
             KnownSpec::store(&config, me, &spec)?;
 
-            // Whoever has edited `cluster.toml` may expect an effect, and is warned once.
+            // The agreed specification overrides this host's `cluster.toml`. Whoever has edited
+            // that file may expect an effect, and is warned once.
             if is_first && let Some(warning) = KnownSpec::ignored_file(&config) {
                 tracing::warn!("{warning}");
             }

@@ -1,4 +1,8 @@
 //! Starts a node: data directory, guardian, consensus and proxy.
+//!
+//! An *incarnation* is one run of a node's process. In a *reload*, a new process (the *successor*)
+//! replaces the node, while the former one keeps serving its open connections. A *token* grows with
+//! each move of an address, and its *generation* with each forced recovery or restore.
 
 use super::address::floating_ip_deps;
 use super::address::paths::KernelProbeSender;
@@ -116,8 +120,9 @@ async fn run_node(
     let recovery =
         read_recovery_note(&data)?.or_else(|| restore_note(loaded.node.first_generation));
 
-    // Without a database, the meeting instances' files may have the tokens of an earlier cluster,
-    // which could outrank this cluster's.
+    // Each meeting instance reads its media address from a file, which also records a token. On a
+    // node without a database, that token may be from an earlier cluster, and would block this
+    // cluster's lower ones.
     if !data.join(RedbDisk::FILE).exists() {
         let files = loaded
             .node
@@ -163,7 +168,7 @@ async fn run_node(
     let statuses = ProviderStatusMap::new(provider_clients.budgets.clone());
     let node = NodeContext::start(incarnation, raft.clone(), peers.clone(), statuses);
 
-    // The quorum watch learns for how long this host has been inactive.
+    // The time without a quorum, which this node reports, includes the time before this start.
     super::last_activity::load(&data, &node.quorum);
 
     // Peer calls and the consensus switch to new certificate files when those appear.

@@ -1,5 +1,9 @@
 //! A node's listeners other than the proxy's: for peers, the public API, Prometheus and local
 //! meeting instances.
+//!
+//! The node exits if a `vital` or `permanent` task ends. The *urgent runtime* has threads of its
+//! own, which clients' traffic cannot occupy. The *relay* carries the packets of connections that
+//! stay at a former owner, their *keeper*, after a move.
 
 pub(crate) mod incoming;
 pub(crate) mod renewal;
@@ -175,7 +179,8 @@ fn start_peer_server(
 
     let supervisor = &shared.node.supervisor;
     let stopped = shared.node.stop.clone().cancelled_owned();
-    // With one type for both streams, the program has only one copy of the large server.
+    // `boxed` gives this stream the same type as the API server's, so the large generic server is
+    // compiled only once.
     let serving = supervisor.permanent("the peer server", async move {
         if let Err(error) = peers
             .serve_with_incoming_shutdown(accepted.boxed(), stopped)

@@ -5,6 +5,10 @@
 //! the later changes, or a full snapshot if those are no longer kept. Lost messages are therefore
 //! sent again, and duplicate or late ones are ignored. Changes carry a checksum of all connections,
 //! and a replica with a different checksum is reset.
+//!
+//! The owner of a floating IP logs its clients' connections, so that the next owner can reset them
+//! after a failover. A *token* numbers one ownership of an address, and grows with each change of
+//! owner.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::Hasher;
@@ -306,6 +310,8 @@ impl ConnectionReplica {
                     });
                 }
 
+                // A part out of order, or of another snapshot, is ignored. The unchanged number in
+                // the last response then makes the sender start again.
                 let expects_this_part = |filling: &&mut PartialSnapshot| {
                     (filling.at, filling.next) == (snapshot_at, part_index)
                 };

@@ -3,6 +3,10 @@
 //! One node reads for the whole cluster, and its view reaches the others through the leader. Every
 //! other node waits a little longer than the one before it. So it reads only if all earlier ones
 //! have stopped, and then becomes the reader.
+//!
+//! A *call* asks the provider to move the address. A *view* is the result of one read: `after` is
+//! the last call that had ended before it, and `busy` means that a move was still running. A node's
+//! *rank* is its place in the order of readers.
 
 use std::time::Duration;
 use twinsite_controller::RoutingView;
@@ -53,7 +57,8 @@ impl PollSchedule {
 
         let is_awaited = self.is_awaited(view);
         if let Some((at, failures @ 1..)) = self.attempt {
-            // A failing node retries regardless of the others, so that its error clears.
+            // A failing node retries regardless of the others, so that its error clears. The pause
+            // doubles with each failure, up to a limit that is lower while the cluster waits.
             let back_off_max = if is_awaited {
                 awaited.max(idle / 2)
             } else {
@@ -74,7 +79,8 @@ impl PollSchedule {
             Some(view) if view.after < call => call_ended_at + awaited,
             Some(view) => {
                 let interval = if view.busy { awaited } else { idle };
-                // An overdue view has used up a part of the stagger.
+                // The rank's delay counts from the time at which the reader was due. If that time
+                // has passed, only the rest of the delay remains.
                 let overdue = view.age.saturating_sub(interval);
                 rank_delay = rank_delay.saturating_sub(overdue);
                 now + interval.saturating_sub(view.age)

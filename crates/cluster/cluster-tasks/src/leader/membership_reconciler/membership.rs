@@ -1,4 +1,10 @@
 //! Reconciles the Raft membership with the specification.
+//!
+//! Every node joins as a *learner*, which receives the log and has no vote. An *edge node* stays
+//! one.
+//!
+//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
+//! returns its first argument.
 
 use super::MembershipReconciler;
 use crate::leader::transfer_leadership::transfer_leadership;
@@ -63,6 +69,8 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                     self.raft.change_address(*id, &address).await
                 }
                 Some(member) if member.role == MemberRole::Learner && node.kind.votes() => {
+                    // `matched` is the last entry that the learner has. A lagging voter would count
+                    // towards the majority without helping to commit.
                     let last_log_index = status.last_log.map_or(0, |index| index.0);
                     let has_caught_up = member
                         .matched

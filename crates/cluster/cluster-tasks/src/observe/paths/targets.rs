@@ -1,4 +1,7 @@
 //! Chooses the paths that a node probes for one floating IP.
+//!
+//! A *candidate* is a node that may own the address. A *routed* address is one whose packets the
+//! network brings to one of the candidates.
 
 use crate::observe::sender::ProbeTarget;
 use std::collections::BTreeMap;
@@ -53,10 +56,13 @@ impl Targets {
             return targets;
         };
 
+        // An address without an owner cannot answer. The token makes each ownership a new target,
+        // which inherits no results.
         targets.address =
             owner.map(|owner| ProbeTarget::Floating((ip.address, port).into(), owner.token));
 
-        // With a gateway of its own, the address does not take the way of the hosts' addresses.
+        // With a gateway of its own, the floating IP takes another way than the hosts' addresses.
+        // Probes of those would say nothing about it.
         if ip.gateway.is_some() {
             return targets;
         }
@@ -67,7 +73,8 @@ impl Targets {
                 continue;
             };
 
-            // Without a listener, the host's refusal answers the probe.
+            // Prefer the port of the candidate's own HTTP listener. Without one, the floating IP's
+            // port serves too, because a refused connection also proves the path.
             let main_port = node
                 .http
                 .iter()

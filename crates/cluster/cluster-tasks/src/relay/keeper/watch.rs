@@ -1,4 +1,8 @@
 //! Watches a keeper's links and clients, and gives up the connections whose packets do not arrive.
+//!
+//! A *keeper* is a process that still has the sockets of connections after their address has moved.
+//! The *forwarder* at the address's owner exchanges their packets with the keeper over a *link*. A
+//! `Bound` connection is open and uses that way.
 
 use super::{FlowState, Keeper};
 use crate::relay::delivery::{RelayEnd, SAMPLE, Verdict};
@@ -65,8 +69,9 @@ impl Keeper {
                 self.report(address, RelayEnd::Owner, true);
             }
             Some(Verdict::Broken(end)) => {
-                // Connections that have ended meanwhile explain the silence. A wrong blame would
-                // stop the next handover.
+                // A host is blamed only while a connection is still open, because ended ones are
+                // silent anyway. A wrong blame would keep the next move from keeping its
+                // connections.
                 if let Some(end) = end
                     && self.has_open_connection(address)
                     && let Some(path) = self.paths.get_mut(&address)

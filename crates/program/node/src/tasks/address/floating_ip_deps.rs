@@ -1,5 +1,10 @@
 //! Dependencies for holding a floating IP: the provider that listens, the proxy that serves, and
 //! the guardian that watches.
+//!
+//! A *leased* address is on its owner's host only while the lease, a time-limited right, holds. A
+//! *routed* address stays bound at all its possible owners, and the network brings its packets to
+//! one of them. The *guardian* is a second process on the host, which kills a hung node and reports
+//! a crashed one.
 
 use super::connections;
 use super::guardian_handle::GuardianHandle;
@@ -48,7 +53,8 @@ pub(crate) fn leased_deps(
 
     let provider: Arc<dyn AddressProvider> = match &interface {
         Some(interface) => {
-            // It looks up the connections that were open at earlier owners, and are lost now.
+            // `earlier` looks up the connections that were open at earlier owners, and are lost
+            // now. The provider makes their clients reconnect when it takes the address.
             let earlier = connections::inherited_connections(spec, shared);
             Arc::new(Netlink::new(
                 &spec.name,
@@ -59,6 +65,7 @@ pub(crate) fn leased_deps(
                 earlier,
             ))
         }
+        // A loopback address needs no interface: listening on it is enough.
         None => Arc::new(Loopback::new(spec.address, &spec.ports, new_acceptor)),
     };
 
@@ -95,6 +102,7 @@ pub(crate) fn routed_deps(
 
     // No lease guards a routed address, so the quorum and the address's policy decide.
     let admission = move || {
+        // The node is stopping or reloading.
         if closing.is_cancelled() {
             return Admission::NothingNew;
         }

@@ -78,7 +78,8 @@ impl NetworkReconciler {
                 let is_new = configured != Some(inputs);
                 configured = Some(inputs);
                 if is_new && is_removed {
-                    // A removed node may never receive the specification without it.
+                    // A node that was removed from the cluster may never receive the specification
+                    // that omits it. So it ignores its own copy, and wants no address.
                     self.configure(std::iter::empty());
                 } else if is_new {
                     self.configure(eligible_ips(spec, shared.node.me));
@@ -88,6 +89,8 @@ impl NetworkReconciler {
                 // Other tasks of this process install rules too, and those must be removed one day.
                 self.managed.extend(installed_rules());
 
+                // A new specification may have dropped the last gateway. `has_work` would not show
+                // that its route must go.
                 let is_due = (is_new && !self.managed.is_empty()) || self.has_work();
                 if is_due {
                     // The blocking thread must own the reconciler, and hands it back.

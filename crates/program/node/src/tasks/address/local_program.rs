@@ -1,5 +1,9 @@
 //! Runs the commands of `[program]`, for another program that uses the floating IPs. See
 //! `docs/guides/tcp.md`.
+//!
+//! `check` tests the program's health. `on_change` tells it whether this node is the owner of an
+//! address, or stands by. In a *reload*, a new process (the *successor*) replaces the node, while
+//! the former one keeps serving its open connections.
 
 use crate::tasks::command::{self, CommandError};
 use crate::tasks::shared::NodeShared;
@@ -197,14 +201,16 @@ async fn deliver(
 
     while let Some(mut roles) = wanted() {
         for (address, (role, _)) in &last_calls {
-            // An address that is no longer listed must still be told that this node stands by.
+            // The program must also learn that this node stands by at an address that is no longer
+            // listed.
             roles.entry(address.clone()).or_insert(Role {
                 is_owner: false,
                 ..*role
             });
         }
 
-        // A changed role comes first, and then the oldest failure.
+        // A call is due if the role has changed, or if it failed `REPEAT_DELAY` ago. A changed role
+        // has no time, and `None` sorts first. The oldest failure comes next.
         let due = roles
             .into_iter()
             .filter_map(|(address, role)| match last_calls.get(&address) {

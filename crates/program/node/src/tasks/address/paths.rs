@@ -65,6 +65,8 @@ impl HostNetwork for KernelNetwork {
         }
 
         let addresses: BTreeSet<_> = networks.iter().map(|(address, _)| *address).collect();
+        // Clients' connections show that an address is reachable, and the cluster's own probes must
+        // not count as such. A segment is a network that this host reaches without a router.
         if let Some(proxy) = &self.shared.proxy {
             let of_node = |node: &NodeSpec| {
                 let named = node.http.iter().chain([&node.peer]).map(SocketAddr::ip);

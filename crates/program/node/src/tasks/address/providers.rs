@@ -1,6 +1,10 @@
 //! This host's access to the providers of routed addresses. The specification supplies the
 //! addresses and servers, and `node.toml` the credentials. The tasks run for the node's whole
 //! lifetime.
+//!
+//! A *provider* is the hosting company whose API routes an address to one server. A *runner* reads
+//! that route, and makes the calls that move it. The *request budget* keeps the cluster within the
+//! API's rate limit.
 
 use super::provider_clients::ProviderClients;
 use crate::tasks::shared::Context;
@@ -129,7 +133,8 @@ async fn check_periodically(
     loop {
         sleep(POLL_INTERVAL).await;
         if provider_api.changed.notified().now_or_never().is_some() {
-            // The findings concern other servers, and the budget may defer the next check.
+            // The provider or the servers have changed, so the last findings are obsolete. They are
+            // cleared now, because the request budget may defer the new check.
             due = Instant::now();
             if statuses.set_findings(&ip, Vec::new()) {
                 report_soon.notify_one();

@@ -1,5 +1,9 @@
 //! This process's relay of kept connections. It has its own thread, which outlives the node after a
 //! reload.
+//!
+//! A *kept* connection stays in this process, its *keeper*, after its floating IP has moved. The
+//! address's new owner passes the packets to and from the keeper over a *link*, a TLS connection
+//! between the two. Each relay plays both roles.
 
 mod calls;
 mod clients;
@@ -101,6 +105,8 @@ pub(in crate::tasks) fn closed_addresses(state: &State, me: NodeId) -> Vec<Float
 impl HostRelay {
     /// Starts the relay's tasks on `runtime`. The relay carries the packets of connections that
     /// stay at this host after their address has moved.
+    ///
+    /// The node exits if a `permanent` task ends, and continues without an `optional` one.
     pub(crate) fn start(
         loaded: &HostConfig,
         proxy: Proxy,
@@ -125,6 +131,8 @@ impl HostRelay {
             tracing::warn!(%why, "planned moves will close this host's connections");
         }
 
+        // A failed trial does not stop the node, which can still serve. The relay starts all the
+        // same, but stays idle: with an `obstacle`, `traffic` and `accept` give it no connections.
         let sockets = Arc::new(ProxySockets {
             proxy: proxy.clone(),
             kernel: Arc::clone(&kernel),
@@ -155,11 +163,16 @@ impl HostRelay {
             }),
         );
 
-        // Without its timers, kept connections would hang. The node's exit resets them.
+        // This task opens the links, and aborts the connections whose packets do not arrive.
+        // Without it their clients would hang, so the node exits instead. The exit closes the
+        // links, and the address's owner then resets those clients.
         runtime.spawn(supervisor.permanent(
             "the relay's timers",
             relay.clone().run::<TokioRuntime>(Arc::new(dialer)),
         ));
+
+        // The reader ends if the relay's network device is gone. That harms only kept connections,
+        // which their keepers' timers then abort. So the node goes on serving its other clients.
         runtime.spawn(supervisor.optional(
             "the relay's reader of packets",
             kernel.read_packets(relay.clone()),

@@ -70,8 +70,9 @@ impl NodeBackend {
             tracing::info!(by = caller, serial = %status.serial, "certificate installed");
             self.shared.node.report_soon.notify_one();
 
-            // The caller may withdraw the former certificate next, so the relay's links must stop
-            // using it first.
+            // The caller may withdraw the former certificate next, which closes every connection
+            // that still uses it. The relay's links between nodes carry clients' connections, so
+            // they must be replaced first.
             if let Some(host) = &self.shared.relay {
                 host.wait_for_renewed_links().await;
             }

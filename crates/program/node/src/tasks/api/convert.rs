@@ -1,4 +1,9 @@
 //! Converts the controller's explanations and plans to public API types.
+//!
+//! A *token* numbers one ownership of an address, and grows with each change of owner. A
+//! *candidate* is a node that may own the address. Its *grade* says how well it serves the address,
+//! or would. A *keeper* still carries connections from before a move. A *stranded* tunnel is a
+//! WebSocket whose participant's media would not follow a move.
 
 use std::time::Duration;
 use twinsite_api::convert::{kind_to_pb, owner_to_pb, reason_to_pb, step_to_pb};
@@ -16,7 +21,8 @@ pub fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
         floating_ip: explained.ip.to_string(),
         by_leader: explained.by_leader,
         owner: explained.owner.as_ref().and_then(|owner| {
-            // The owner's details come from the state, so both must mean the same ownership.
+            // The owner's details come from the state, and are omitted unless its token shows the
+            // same ownership as the explanation.
             let recorded = state
                 .owner(&explained.ip)
                 .filter(|recorded| recorded.token == owner.token)?;

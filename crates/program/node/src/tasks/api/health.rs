@@ -1,4 +1,8 @@
 //! Health in the public API: this node's view of the cluster, and the standard gRPC health service.
+//!
+//! The leader's *contact* with a node is `Heard` with a fresh report, `Awaited` just after an
+//! election, and otherwise `Silent`. The *headline* is the leader's one-line verdict on whether
+//! clients are served.
 
 use super::NodeBackend;
 use super::{headline, reported};
@@ -89,7 +93,7 @@ impl NodeBackend {
         };
 
         // Without a quorum, no leader can tell why the others refuse this node. So the node adds
-        // its own reason for not being ready.
+        // its own reason for not being ready. That reason is empty while the node starts or stops.
         let isolation = self
             .shared
             .readiness
@@ -98,6 +102,7 @@ impl NodeBackend {
             .filter(|why| !why.is_empty() && !self.has_quorum());
 
         let mut health = reported_health(&state, &contacts, summary.as_ref(), &alarms);
+        // The lost quorum replaces all other problems, because the findings behind those are stale.
         if !self.has_quorum() {
             let (headline, problem) =
                 quorum_loss_to_pb(&headline::quorum_loss(&self.shared, &state));

@@ -1,4 +1,7 @@
 //! Checks this host, and asks the other nodes about theirs.
+//!
+//! An *obstacle* is a reason why a host could not serve a floating IP. A *witness* is a node that
+//! votes, and has no proxy.
 
 use super::NodeBackend;
 use crate::tasks::address::preflight::{eligible_ips, taken_ports};
@@ -232,7 +235,8 @@ fn inspect(
             .chain(shared.node.faults.all().into_values())
             .collect(),
         obstacles: new_obstacles.into_iter().collect(),
-        // The file is read again, because the operator may have removed the key since the start.
+        // `bootstrap` lets a node found a cluster. `node.toml` is read again, because the operator
+        // may have removed that key since the start. An unreadable file counts as unchanged.
         bootstrap: config.bootstrap && read_node(&config.file).map_or(true, |file| file.bootstrap),
         margins: Some(margins(shared, spec)),
         ..v1::HostCheck::default()
@@ -327,7 +331,8 @@ fn obstacles(config: &NodeConfig, spec: &ClusterSpec, me: NodeId) -> BTreeMap<St
         });
     let unusable: Vec<_> = unusable.collect();
 
-    // One usable certificate serves some clients, and ACME can still order one.
+    // Certificates are an obstacle only if none is usable, and ACME cannot order one. A single
+    // usable certificate still serves some clients.
     let lacks_certificate = spec.acme.is_none() && unusable.len() == spec.certificates.len();
 
     let found = eligible_ips(spec, me).filter_map(|ip| {

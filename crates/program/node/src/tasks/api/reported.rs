@@ -1,4 +1,8 @@
 //! Converts the nodes' reports to public API types.
+//!
+//! A meeting instance *announces* the address to which its participants must send their media. A
+//! *token* numbers one ownership of an address, and grows with each change of owner. A *stranger*
+//! is a host outside the cluster that answers at a floating IP.
 
 use super::convert;
 use std::collections::{BTreeMap, BTreeSet};
@@ -234,7 +238,7 @@ pub(super) fn truths(
         let lacks_certificate = has_tls && summary.is_some_and(|summary| summary.lacks_certificate);
 
         // Probes from the address's own segment do not show that clients beyond the router reach
-        // it.
+        // it. The flag warns of that gap, unless a configured `probe_target` tests the way out.
         let probers = || views().filter(|(_, view)| view.outside.is_some());
         let segment_only = ip_spec.is_none_or(|ip| ip.probe_target.is_none())
             && probers().next().is_some()

@@ -1,6 +1,9 @@
 //! Runs a drill on this node: parses the scenario, checks the guards and registers the drill with
 //! the leader. The drill then continues even if the caller disconnects, but not if the caller loses
 //! its access.
+//!
+//! A *drill* rehearses a scenario, such as a switchover, on the live cluster. A *guard* is one of
+//! its preconditions. The *preview* lists its steps, its guards and the expected outage.
 
 use super::coordinator::{DrillCoordinator, DrillLeaderClient};
 use crate::peer::{DrillStartRequest, EndedDrill};
@@ -145,13 +148,14 @@ impl DrillRunner {
             return Err(ApiError::new(ErrorReason::RuleForbids, why));
         }
 
+        // The preview lists the leader's consent as one more guard that holds.
         prepared.preview.guards.push(cluster_allows(&Ok(None)));
         let begun = to_leader.begin(&start, false, BEGIN_TIMEOUT).await?;
         let drill = begun.ok_or_else(|| {
             ApiError::new(ErrorReason::Unavailable, "the leader returned no drill id")
         })?;
 
-        // The leader gives a retried request the same id.
+        // The leader gives a retried request the same id, and that drill must not run twice.
         let before = self.newest.lock().replace(drill);
         if before == Some(drill) {
             return Err(already_started(ErrorReason::DrillRunning, drill));
@@ -402,7 +406,8 @@ async fn execute_drill(
     let probes = HttpProbes::start(dial.resolve(SocketAddr::new(ip.address, port)));
     let drill_context = DrillContext {
         drill,
-        // By these author names, the drill recognises its own pause. An older leader writes the id.
+        // A drill may pause automatic moves, and tells its own pause from an operator's by the
+        // author. The leader records this node's name as the author, and an older leader its id.
         me: [shared.name.to_string(), shared.node.me.to_string()]
             .map(|me| format!("node {me}"))
             .into(),

@@ -1,5 +1,10 @@
 //! Metrics of this node's view of the cluster. They are read at scrape time, so that they are never
 //! stale.
+//!
+//! The *headline* is the leader's one-line verdict on whether clients are served. A *verdict* on an
+//! upstream is the health that the nodes agree on. *Carried* connections are those that this host
+//! still serves from before a move or a reload. The *endpoint* is the proxy through which a host's
+//! applications reach the primary Redis.
 
 use crate::tasks::address::relay::HostRelay;
 use crate::tasks::shared::NodeShared;
@@ -121,7 +126,8 @@ fn write_floating_ips(page: &mut MetricsPage, shared: &NodeShared, state: &State
 fn write_upstreams(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
     page.begin("twinsite_upstream_verdict", "gauge");
     for upstream in state.spec.iter().flat_map(|spec| &spec.upstreams) {
-        // A replica has none of these verdicts, so that it raises no alert.
+        // In a route that uses only a primary server, the replicas normally count as unhealthy. All
+        // their series are zero, so that they raise no alert.
         let is_replica = state.is_not_primary(&upstream.name);
         let agreed = state.verdict(&upstream.name);
         for verdict in [

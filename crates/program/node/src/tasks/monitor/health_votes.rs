@@ -1,4 +1,7 @@
 //! Follows this node's probe results for the reports, at a cost that depends only on their changes.
+//!
+//! An upstream is *gone* if its last probes could not reach it at all. One that responds with
+//! errors is only unhealthy.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,6 +53,8 @@ impl VoteSource {
                 .is_none_or(|known| !Arc::ptr_eq(known, spec))
         };
 
+        // Only a new specification rebuilds both sets. Otherwise the loop below updates
+        // `local_gone`.
         if let Some(spec) = state.spec.as_ref().filter(is_new) {
             let site = spec.node(self.me).map(|node| &node.site);
             let local = spec

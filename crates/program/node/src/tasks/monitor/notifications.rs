@@ -1,5 +1,10 @@
 //! The leader sends notifications to the targets of all voters (`[notify]` in `node.toml`), and
 //! heartbeats to an external monitor.
+//!
+//! A *notice* comes from the leader's controller, and an *event* from a committed change. An alarm
+//! is *open* until its end has been reported. The *headline* is the leader's one-line verdict on
+//! whether clients are served. A *trial* watches a new specification, and undoes it if the service
+//! fails.
 
 mod alarm_tracker;
 mod begun_moves;
@@ -124,6 +129,7 @@ impl Notifier {
                 }
                 notice = notices.recv() => match notice {
                     Ok(Notice::AlarmRaised(alarm)) => raised.push(alarm),
+                    // The comparison finds an alarm's end by its absence.
                     Ok(Notice::AlarmCleared(_)) => {}
                     // A leader repeats a decision until it commits. Only the first is reported.
                     Ok(Notice::Decided(decision)) if !moves.begin(&decision) => {}
@@ -184,15 +190,16 @@ impl Notifier {
 
         let mut tracker = alarm_tracker.lock();
 
-        // After a change of leadership, a queued message could arrive after a newer leader's.
+        // After a change of leadership, a queued message could arrive after a newer leader's, so
+        // the queued alarms are dropped.
         if tracker.set_term(term, now) {
             self.dispatcher.withdraw_alarms();
         }
 
         // The findings of a leader without a quorum may be wrong, and a successor may know better.
         if !self.has_quorum() {
-            // Its alarms also outlast the return of the others, until their reports and new probes
-            // have arrived.
+            // The silence lasts beyond the quorum's return. The wrong alarms clear only when the
+            // other nodes' reports and new probes have arrived.
             *quiet_until = now + (2 * timing.lease).max(Duration::from_secs(2));
         }
         if now < *quiet_until {
@@ -282,6 +289,8 @@ impl Notifier {
                 continue;
             }
 
+            // A former leader has nothing to hand over until `compare_alarms` has noticed the end
+            // of its term.
             let Some(handover) = alarm_tracker.lock().handover(term) else {
                 continue;
             };

@@ -4,6 +4,9 @@
 //! * a TLS handshake checks clocks and certificates;
 //! * a ping checks that the cluster knows this node;
 //! * the consensus handshake checks that its disk is the one that the peers know.
+//!
+//! A *history* is the log that began with one founding of the cluster. A forced recovery starts a
+//! new *generation*.
 
 use super::tls_probe::{TlsProbe, TlsProbeError};
 use crate::peer::PeerError;
@@ -89,7 +92,7 @@ pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
         Err(problem) => Some(problem),
     };
     let certificate_problem = certificate_problem.map(|problem| match problem {
-        // A clock that is years ahead looks the same.
+        // A valid certificate also looks expired to a clock that is far ahead, so name the date.
         CertificateProblem::Ended(_) => {
             format!("{problem}; the clock of this host is at {}", day(now))
         }
@@ -139,7 +142,8 @@ impl PeerProber<'_> {
             }
             // A peer with another history responds without a body.
             Ok(response) if response.body.is_none() => PeerProbeResult::OtherHistory,
-            // The consensus detects a newer generation on its own, and stops.
+            // This includes a peer of a newer generation. That case needs no diagnosis, because
+            // this node's consensus detects it and stops.
             _ => PeerProbeResult::Accepted,
         }
     }

@@ -116,6 +116,8 @@ impl ReadinessMonitor {
                 unable_to_serve(&state, self.shared.node.me, &obstacles)
             };
             let removed = is_removed(&self.shared).then(|| REMOVED.to_owned());
+            // The incarnation counts this node's starts, in its data directory. If the cluster
+            // knows a higher one, that directory is an old copy.
             let recorded_incarnation = state
                 .nodes
                 .get(&self.shared.node.me)

@@ -115,7 +115,8 @@ impl TlsProbe {
                 .with_client_auth_cert(chain.clone(), key.clone_key())?;
             config.alpn_protocols = vec![b"h2".to_vec()];
 
-            // As for the consensus, the voters' time replaces a host clock that they contradict.
+            // The probe must judge certificates as the consensus connections do. So it uses the
+            // voters' time if they contradict this host's clock.
             config.time_provider = Arc::new(CertificateClock);
             Ok(TlsConnector::from(Arc::new(config)))
         };

@@ -1,5 +1,9 @@
 //! The remainder of a node after a reload: the proxy and the relay, until their last connection has
 //! ended.
+//!
+//! In a *reload*, a new process (the *successor*) replaces the node, while the former one keeps
+//! serving its open connections. A *tunnel* is a client's long-lived connection through the proxy,
+//! such as a WebSocket. Its *place* is its upstream and its room.
 
 use super::protocol::{ControlStream, Request, Response};
 use super::server::ReloadOrder;
@@ -242,6 +246,7 @@ impl Predecessor {
         };
 
         let places = match node.call(&request).await.ok()? {
+            // The short response comes from an older node, or from one without a quorum.
             Response::Close(places) => places,
             Response::Review {
                 close,

@@ -1,5 +1,10 @@
 //! The running node's side of the control socket: admits a reload, lists the tasks, and adopts the
 //! tunnels of earlier processes.
+//!
+//! In a *reload*, a new process (the *successor*) replaces the node, while the former one keeps
+//! serving its open connections. A *tunnel* is a client's long-lived connection through the proxy,
+//! such as a WebSocket. The successor *adopts* it by counting it as its own, and tells the former
+//! process when to close it.
 
 use super::container;
 use super::protocol::{ControlStream, Place, Request, Response, socket_path};
@@ -87,6 +92,7 @@ async fn respond(
                             }));
                         }
                         Err(why) => {
+                            // A refused reload has changed nothing, so a later one may try again.
                             *orders = Some(sender);
                             Response::Failed(why)
                         }

@@ -27,7 +27,8 @@ pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io:
         .arg(program)
         .args(std::env::args_os().skip(1));
 
-    // A stand-in stays to pass signals on, and its successors must know its PID.
+    // Without a service manager, this process may stay as a stand-in, which passes signals on to
+    // the running node. Later processes get its PID, so that they start no second stand-in.
     shell.envs(is_stand_in.then(|| (STAND_IN_VARIABLE, std::process::id().to_string())));
 
     // `WATCHDOG_PID` names this process, so with it the successor would not ping systemd.

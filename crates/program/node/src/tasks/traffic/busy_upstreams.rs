@@ -10,7 +10,7 @@ use twinsite_model::UpstreamName;
 use twinsite_model::state::shared_map::changed_keys;
 use twinsite_proxy::Proxy;
 
-/// The age of an acknowledgement that needs no second connection as a witness.
+/// An acknowledgement younger than this is evidence enough, so no further connection is read.
 const FRESH_ACK_AGE: Duration = Duration::from_secs(1);
 
 /// The upstreams whose probes cannot connect.
@@ -38,7 +38,8 @@ impl Doubts {
             }
         }
 
-        // A doubt makes the open connections send keep-alives. The call returns a few of them.
+        // A doubt makes the upstream's open connections send keep-alives, which a living host
+        // acknowledges. `doubt_upstream` returns a few of those connections.
         let watched = self
             .upstreams
             .iter()

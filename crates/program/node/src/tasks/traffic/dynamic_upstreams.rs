@@ -1,6 +1,8 @@
 //! Resolves the host names of dynamic upstreams, and commits their addresses. One node at the
 //! upstream's site does that, because a name may exist only there, or have other addresses
 //! elsewhere.
+//!
+//! A *dynamic* upstream is one host name that stands for a server at each of its addresses.
 
 use crate::tasks::proposer;
 use crate::tasks::shared::NodeShared;

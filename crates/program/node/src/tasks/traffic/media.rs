@@ -1,5 +1,9 @@
 //! Media sent to a floating IP. Forwards it to the instance that owns the port, probes it from
 //! outside, and reconnects rooms whose instance announces a new address.
+//!
+//! A meeting instance *announces* the address to which its participants must send their media. A
+//! site *floats* if its instances announce a floating IP. A *room* is a meeting. A *tunnel* is a
+//! client's long-lived connection through the proxy, such as a WebSocket.
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -100,6 +104,7 @@ impl MediaForwarder {
     pub(crate) fn choose_targets(&self, state: &State) {
         let Some(spec) = &state.spec else { return };
         let floats = |site: &SiteSpec| site.announce == AnnounceMode::Floating;
+        // No media goes to a floating IP, so there is nothing to probe.
         if !spec.media.forward && !spec.sites.iter().any(floats) {
             return self.probes.configure(Vec::new());
         }
@@ -107,7 +112,7 @@ impl MediaForwarder {
         let plan = MediaPlan::of(spec).unwrap_or_default();
         let mut targets = Vec::new();
 
-        // A floating IP that joins another carries no media.
+        // `first_entrances` omits the further addresses of a service, which carry no media.
         for ip in spec
             .first_entrances()
             .filter(|ip| ip.provider != ProviderKind::Loopback)
@@ -351,7 +356,8 @@ impl RoomReconnector {
         address: IpAddr,
         proxy: Option<&Proxy>,
     ) {
-        // This needs the former address, which the next call overwrites.
+        // If a provider is still moving the former address, this signals the end of that move. It
+        // is read first, because the next call overwrites the former address.
         let move_ended = self
             .announced
             .get(upstream)
@@ -380,8 +386,8 @@ impl RoomReconnector {
 
         tokio::spawn(
             async move {
-                // The former address works until the route changes, and that closes its tunnels
-                // anyway.
+                // Media at the former address works until the provider changes the route.
+                // Participants who reconnected earlier could be interrupted again by that change.
                 if let Some(move_ended) = move_ended {
                     move_ended.cancelled().await;
                 }

@@ -1,5 +1,7 @@
 //! Restarts instances that read their announced address only at start-up: one per site at a time,
 //! empty ones first.
+//!
+//! A meeting instance *announces* the address to which its participants must send their media.
 
 use crate::tasks::Raft;
 use crate::tasks::command::{self, CommandError};
@@ -116,6 +118,8 @@ impl InstanceRestarter {
 
             record_task_progress();
             let next = self.next(&self.raft.state(), &outdated, &passed_over);
+            // Another instance is next, so its wait begins. Once none is left, the skipped ones get
+            // a new chance.
             if turn.as_ref().map(|(upstream, _)| upstream) != next.as_ref() {
                 turn = next.map(|upstream| (upstream, Instant::now()));
                 if turn.is_none() {
@@ -213,6 +217,7 @@ impl InstanceRestarter {
             .filter(|spec| !spec.policy.observe_only)?;
         let site = &spec.node(self.me)?.site;
         let expected = state.expected_announcement(site);
+        // The verdicts have the cluster's time, which may be ahead of this host's clock.
         let now = TokioRuntime::wall_now().max(state.wall);
         let connections = self.sessions.connections();
 

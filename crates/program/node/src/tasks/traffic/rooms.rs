@@ -1,4 +1,7 @@
 //! Connects session placement to this node's store, peers and proxy.
+//!
+//! A *room* is a meeting, and its *pin* records the upstream that hosts it. The *embedded* session
+//! store keeps the pins in the cluster's replicated state.
 
 use crate::error::NodeError;
 use crate::peer::PeerClient;

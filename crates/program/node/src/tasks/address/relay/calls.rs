@@ -1,4 +1,9 @@
 //! Reconnects the participants whose forwarded media has not followed their floating IP.
+//!
+//! With `media.forward`, the owner of a floating IP passes media on to the meeting instance that
+//! has the port. A meeting instance *announces* the address to which its participants must send
+//! their media. A *tunnel* is a client's long-lived connection through the proxy, such as a
+//! WebSocket. It is *stranded* if it survives a move, and its participant's media does not.
 
 use super::HostRelay;
 use std::collections::BTreeMap;
@@ -15,6 +20,7 @@ impl HostRelay {
     /// it rejoin.
     pub(crate) fn stranded_tunnels(&self, moves: impl Fn(IpAddr) -> bool) -> Vec<RoomTunnel> {
         let spec = self.spec.load();
+        // Without forwarding, no media passes the owner on its way to another host.
         if !spec.media.forward {
             return Vec::new();
         }

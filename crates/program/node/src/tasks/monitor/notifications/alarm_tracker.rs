@@ -6,6 +6,8 @@
 //!
 //! A message whose `part_of` is set goes only to programs. People get the message that it names,
 //! which covers it.
+//!
+//! A *subject* identifies one problem, while the title of its alarm may change with the details.
 
 #[cfg(test)]
 mod tests;
@@ -130,7 +132,8 @@ impl AlarmTracker {
         // Three leases outlast the gap in which the controller clears and raises a changed alarm.
         let absence_min = ABSENCE_MIN.max(3 * lease);
         // The message about a cause covers its consequences for a while after its end, because
-        // those end later.
+        // those end later. `observed` is still set if the cause has ended since the last
+        // comparison.
         let ending_causes = self.records.iter().filter(|(subject, record)| {
             record.part_of.is_none()
                 && !active.contains_key(*subject)
@@ -144,6 +147,7 @@ impl AlarmTracker {
         for (subject, record) in &mut self.records {
             let alarm = active.get(subject);
             record.observe(alarm.map(|alarm| &alarm.title), now);
+            // An inherited alarm may be absent only because this leader has no evidence yet.
             let is_too_early = record.last == LastMessage::Unknown
                 && now < elected + NEW_LEADER_FACTOR * absence_min;
             let message = match alarm {

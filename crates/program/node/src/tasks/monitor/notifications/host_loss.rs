@@ -1,4 +1,7 @@
 //! Merges the message about a move into that about its lost owner. Programs still get both.
+//!
+//! A message that is `part_of` another goes only to programs, and not to people. A problem's `lead`
+//! is the alarm whose message describes the whole problem.
 
 use super::notification_text::{self, Notification};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,7 @@
 //! Selects and words notifications.
+//!
+//! A *notice* tells of a decision or an alarm of the leader. A move is *verified* once a probe from
+//! outside has reached the new owner.
 
 use twinsite_api::convert::outage_to_pb;
 use twinsite_api::view::outage_length;
@@ -199,7 +202,8 @@ pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<N
         .as_ref()
         .map_or_else(|| "no node".to_owned(), |owner| name(owner.node));
 
-    // The title names the outage only if one was recorded.
+    // The title names the outage only if one was recorded and has ended. With zero as the present
+    // time, `length_ms` gives zero for a running outage.
     let outage = match state
         .outage_of(operation)
         .map(|outage| outage_to_pb(&outage))

@@ -29,7 +29,8 @@ pub fn of_alarms(
             return alone;
         };
 
-        // The leading alarm describes the whole problem, and covers the others.
+        // The leading alarm describes the whole problem, and covers the others. Until it is raised,
+        // the most important alarm takes its place.
         match problem.lead.as_ref().or(problem.conditions.first()) {
             Some(lead) if lead != alarm => alone.part_of(Some(lead.as_str())),
             _ => of_problem(
@@ -51,7 +52,8 @@ pub fn of_alarms(
         .map(|alarm| (notification_text::subject(alarm), message(alarm)))
         .collect();
 
-    // Of two alarms with one subject, the one for people comes last, and stays.
+    // Of two alarms with one subject, the map keeps the last. So the message for people is sorted
+    // last.
     messages.sort_by_key(|(_, message)| message.part_of.is_none());
     messages.into_iter().collect()
 }

@@ -61,8 +61,9 @@ impl QuorumAlarm {
                 ..notification_text::cleared(NO_QUORUM, &title)
             };
 
-            // `End` skips a target that still awaits the last message. After an update, that target
-            // may have got the first one, so all targets get the end.
+            // `End` skips each target to which the last message was not delivered. If that message
+            // was an update, such a target may still have got the original alarm. `Send` then tells
+            // all targets.
             return Some(if self.is_update {
                 QuorumMessage::Send(over)
             } else {

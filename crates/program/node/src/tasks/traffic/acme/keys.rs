@@ -1,5 +1,7 @@
 //! Copies private keys between the serving nodes. A new key is sent before its record is committed,
 //! and a node that missed it fetches it.
+//!
+//! The *serving* nodes are those with a proxy. The others, the *witnesses*, store no keys.
 
 use crate::peer::on_store;
 use crate::tasks::proposer;
@@ -82,6 +84,7 @@ pub(super) async fn find(shared: &NodeShared, id: &KeyId, wait: Duration) -> Opt
             return Some(key);
         }
 
+        // A retry can help only if a node has not responded, and may have the key.
         if all_responded || Instant::now() >= deadline {
             return None;
         }

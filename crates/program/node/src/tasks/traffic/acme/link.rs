@@ -1,4 +1,9 @@
 //! The cluster as the certificate issuer uses it.
+//!
+//! A *challenge* is the request by which a certificate authority checks that the cluster serves a
+//! host name. Its response is in the state, and a node serves it once its proxy has `published`
+//! that revision. A *second entrance* is a further address of the same service. While it is
+//! *closed*, it refuses clients, so that they use the first.
 
 use super::keys::{self, CALL_TIMEOUT, serving_nodes};
 use crate::peer::{CertificateStatus, PeerError};
@@ -76,6 +81,8 @@ impl NodeLink {
                 .flat_map(|spec| &spec.floating_ips)
                 .filter(|ip| state.closure(&ip.name).is_none());
             let (ready, waiting): (Vec<_>, Vec<_>) = open.partition(is_ready);
+            // The other responding nodes must have the challenges too, because the authority may
+            // reach them at their own addresses or after a move.
             if waiting.is_empty() && statuses.values().all(|status| status.published >= revision) {
                 return Ok(());
             }

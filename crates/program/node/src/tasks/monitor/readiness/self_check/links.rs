@@ -35,6 +35,7 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
         let Some(spec) = shared.node.raft.state().spec.clone() else {
             continue;
         };
+        // Edge nodes have no vote and may be many, so they skip rounds.
         if !round.is_multiple_of(period(&spec, shared.node.me)) {
             continue;
         }
