@@ -54,7 +54,7 @@ pub(super) async fn probe(
 
     let connector = Connector::new(dial.clone());
     let others = wanted.nodes.iter().filter(|node| node.id != shared.node.me);
-    // Only present members are probed at their new addresses. A node that is being added may not run yet.
+    // Only present members are probed at their new addresses. A joining node may not run yet.
     let moved = others.filter(|node| {
         current
             .node(node.id)
