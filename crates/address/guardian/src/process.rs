@@ -1,5 +1,9 @@
 //! The guardian's side: watches the node process, kills it in time if it hangs, and reports the
 //! tokens that ended with it.
+//!
+//! An *incarnation* is one run of the node process. A *token* identifies one ownership of a
+//! floating IP, and a *lease* is the owner's time-limited right to answer for it. To *release* an
+//! address is to remove it from this host and report it as free.
 
 use super::exit::Process;
 use super::last_packets::{connections_closed, refuse_clients};

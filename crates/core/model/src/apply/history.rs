@@ -1,4 +1,8 @@
 //! Retention of finished moves.
+//!
+//! The *format* is the version of the replicated data that the cluster has agreed to use. Under an
+//! older format the older rules apply, because members with older programs must compute the same
+//! state.
 
 use crate::format::Format;
 use crate::ids::FloatingIpName;

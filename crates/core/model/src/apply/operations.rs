@@ -1,5 +1,14 @@
 //! Transitions of the move journal. Each checks the order of steps, so that even a faulty leader
 //! cannot issue a token before the old owner is fenced.
+//!
+//! An *operation* is one move of a floating IP, and its *journal* records the steps. The owner may
+//! answer for the address only under a time-limited *lease*. The *fence* is the step that makes
+//! sure that the old owner is silent. A *token* identifies one ownership, and grows with each
+//! change of owner. An *incarnation* is one run of a node.
+//!
+//! The *format* is the version of the replicated data that the cluster has agreed to use. Under an
+//! older format the older rules apply, because members with older programs must compute the same
+//! state.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};

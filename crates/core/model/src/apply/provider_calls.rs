@@ -1,5 +1,10 @@
 //! The journal of provider calls. Each address has at most one call in progress, and no call starts
 //! under a token older than the owner's.
+//!
+//! A *call* asks the hosting provider to route a floating IP to a node. The last call wins there,
+//! even a stale one. A call without a reported outcome is therefore *recalled*, so that it can no
+//! longer start, and then *waited out* until its timeout. A *token* identifies one ownership of the
+//! address, and an *incarnation* one run of a node.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};

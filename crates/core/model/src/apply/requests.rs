@@ -1,5 +1,9 @@
 //! Checks that precede every command, and the records behind them: request ids and the revisions of
 //! objects.
+//!
+//! The *format* is the version of the replicated data that the cluster has agreed to use. Under an
+//! older format the older rules apply, because members with older programs must compute the same
+//! state.
 
 use super::Admission;
 use super::refusal::Refusal;
@@ -64,6 +68,8 @@ impl State {
         // are known.
         let is_first_spec =
             self.spec.is_none() && matches!(proposal.command, Command::ApplySpec { .. });
+        // A command that raises the format may itself require the new format. Without this
+        // exemption, the cluster could never reach that format.
         let raises_to_required =
             matches!(proposal.command, Command::RaiseFormat { format } if format == required);
         if required > self.format && !is_first_spec && !raises_to_required {

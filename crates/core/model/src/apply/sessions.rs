@@ -1,4 +1,8 @@
 //! Session placement in the replicated state. It follows the same rules as the Redis scripts.
+//!
+//! A *room* is a meeting, and its *pin* records the upstream that hosts it. A writer presents the
+//! session *token* that it knows. The token grows when a floating IP moves, so a writer that has
+//! missed a move is rejected.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};

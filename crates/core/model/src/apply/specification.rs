@@ -1,4 +1,12 @@
 //! Changes to the specification, and the rules that keep them safe on a running cluster.
+//!
+//! The *wanted* specification is the one last applied. The one *in force* differs from it while a
+//! change to a held address is postponed. An address may be *held* until its owner is *fenced*,
+//! that is, known to be silent. A *token* identifies one ownership of an address.
+//!
+//! The *format* is the version of the replicated data that the cluster has agreed to use. Under an
+//! older format the older rules apply, because members with older programs must compute the same
+//! state.
 
 use super::HandlerResult;
 use super::refusal::Refusal;

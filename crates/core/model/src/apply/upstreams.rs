@@ -1,4 +1,7 @@
 //! Commands about upstreams: verdicts, drains, resolved and announced addresses.
+//!
+//! A *verdict* is the health of an upstream that the nodes agree on. During a *drain*, an upstream
+//! gets no new work while its present work ends.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};

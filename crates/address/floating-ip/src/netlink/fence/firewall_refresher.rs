@@ -9,6 +9,10 @@
 //!
 //! Between two commands, the thread leaves the refreshes to the group of all addresses
 //! (`refresh_group.rs`).
+//!
+//! A *lease* is the node's time-limited right to answer for the address. The address is *blocked*
+//! while the firewall rules drop its traffic. It is *protected* while those rules are known to be
+//! in place, whether or not they let traffic pass.
 
 use super::firewall::{Firewall, UnblockError};
 use super::layers::Layers;

@@ -5,6 +5,14 @@
 //! The frames are built here. The firewall rules drop them like any other traffic while the address
 //! is blocked. For IPv4 that happens at the interface, since Linux 5.16; IPv6 frames pass through
 //! the kernel.
+//!
+//! An address is *blocked* while this host's firewall drops its traffic. It is unblocked only under
+//! a *lease*, the node's time-limited right to answer for the address.
+//!
+//! *Orphans* are the TCP connections that clients still have to an earlier owner of the address. A
+//! *tickle ACK* provokes such a client into a reply, which this kernel answers with a reset. The
+//! client can then reconnect instead of waiting. A *conflict probe* asks the local network whether
+//! another host also answers for the address.
 
 use super::arp_socket::ArpSubscription;
 use super::conflict::ConflictDetector;
@@ -121,11 +129,17 @@ impl AddressAnnouncer {
         }
     }
 
-    /// Announces the address, often at first and then periodically. Starts again when the link
+    /// Draws the address's traffic to this host for the duration of one lease, on its own thread.
+    /// Each pass sends the announcement, tickle ACKs and conflict probe that are due, then sleeps.
+    ///
+    /// Announcements are frequent at first and then periodic. They start again when the link
     /// returns or changes, because switches and neighbours may have lost the address or know an old
-    /// hardware address. Pauses while `is_unblocked` returns `Some(false)`, and stops at `None`.
-    /// `orphans` lists the connections of earlier owners. `report_conflict` receives the
-    /// conflicting host, or `None` if there is none.
+    /// hardware address.
+    ///
+    /// `is_unblocked` returns `Some(false)` while the address is blocked under a valid lease, as
+    /// during a repair of the firewall rules. Sending then pauses. `None` means that the lease has
+    /// ended, and stops the loop. `orphans` lists the connections to tickle. `report_conflict`
+    /// receives the other host that answers for the address, or `None` if there is none.
     pub(crate) fn run(
         mut self,
         is_unblocked: impl Fn() -> Option<bool>,
@@ -184,7 +198,9 @@ impl AddressAnnouncer {
                 tracing::warn!(ip = %self.address, %error, "sending tickle ACKs failed");
             }
 
-            // The first announcements leave the network to the clients, so they carry no probe.
+            // A probe accompanies each scheduled announcement, except the first two. At that time
+            // the returning clients have priority. Probes can wait, because a takeover never
+            // depends on their result.
             let is_probe_due = is_due && schedule_start.elapsed() >= FIRST_PROBE_DELAY;
             if unblocked
                 && let Some(detector) = &mut detector
@@ -203,6 +219,10 @@ impl AddressAnnouncer {
                     .and_then(ConflictDetector::conflicting_host),
             );
 
+            // The schedules below do not cover three cases, which need frequent polling. A blocked
+            // address may be unblocked at any moment, and that does not wake this thread. A round
+            // of tickle ACKs sends only one batch per pass. A suspected conflict needs a further
+            // probe to confirm it.
             let is_busy = !unblocked
                 || tickling.is_sending()
                 || detector.as_ref().is_some_and(ConflictDetector::has_suspect);
