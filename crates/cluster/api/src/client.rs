@@ -102,8 +102,11 @@ impl ClientOptions {
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let authority = twinsite_pki::CertificateAuthority::new(&"meet".parse()?)?;
 /// # let person = authority.person(twinsite_model::Role::Viewer, &"ada".parse()?)?;
-/// # let (ca, cert, key) = (authority.pem().into(), person.certificate.into(), person.key.into());
-/// # let (endpoints, domain) = (vec!["127.0.0.1:1".parse()?], "meet.example".to_owned());
+/// # let ca = authority.pem().into();
+/// # let cert = person.certificate.into();
+/// # let key = person.key.into();
+/// # let endpoints = vec!["127.0.0.1:1".parse()?];
+/// # let domain = "meet.example".to_owned();
 /// // A person's `client.toml` names the endpoints and the three PEM files.
 /// let options = ClientOptions::new(endpoints, ClientTls { ca, cert, key }, domain);
 /// let client = Client::new(ClientOptions { timeout: Duration::from_millis(100), ..options })?;

@@ -13,7 +13,10 @@ use twinsite_model::NodeId;
 pub const DOMAIN: &str = "twinsite";
 
 macro_rules! reasons {
-    ($($(#[doc = $doc:literal])+ $name:ident = $text:literal, $code:ident, $retryable:literal;)+) => {
+    ($(
+        $(#[doc = $doc:literal])+
+        $name:ident = $text:literal, $code:ident, $retryable:literal;
+    )+) => {
         /// Why a call failed.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum ErrorReason { $($(#[doc = $doc])+ $name,)+ }

@@ -407,7 +407,13 @@ impl Scenario {
     /// and truncated responses.
     pub fn shape(&self) -> ClusterShape {
         let breaks_bodies = self.steps.iter().any(|step| {
-            matches!(&step.get_ref().action, Action::Upstream(upstream) if matches!(upstream.answer, ResponseMode::Wrong | ResponseMode::Truncated))
+            let Action::Upstream(upstream) = &step.get_ref().action else {
+                return false;
+            };
+            matches!(
+                upstream.answer,
+                ResponseMode::Wrong | ResponseMode::Truncated
+            )
         });
         let probe = if breaks_bodies {
             ProbeKind::Http

@@ -275,7 +275,8 @@ fn describe(block: AddressBlock, call_context: &CallContext<'_>) -> Value {
         "ip": block,
         "type": "failover",
         "version": if block.base().is_ipv4() { 4 } else { 6 },
-        "routedTo": call_context.world.routed_to(block).map(|server| json!({ "serviceName": server })),
+        "routedTo": call_context.world.routed_to(block)
+            .map(|server| json!({ "serviceName": server })),
         "canBeTerminated": true,
         "country": "fr",
         "description": null,

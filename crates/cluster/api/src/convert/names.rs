@@ -9,7 +9,11 @@ use twinsite_model::{
 };
 
 macro_rules! mirror {
-    ($(#[$meta:meta])* $to:ident, $from:ident, $model:ident, $wire:ident, { $($here:ident = $there:ident),+ $(,)? }) => {
+    (
+        $(#[$meta:meta])*
+        $to:ident, $from:ident, $model:ident, $wire:ident,
+        { $($here:ident = $there:ident),+ $(,)? }
+    ) => {
         $(#[$meta])*
         pub const fn $to(value: $model) -> v1::$wire {
             match value { $($model::$here => v1::$wire::$there,)+ }
@@ -28,21 +32,40 @@ macro_rules! mirror {
 mirror! {
     /// Converts a verdict.
     verdict_to_pb, verdict, Verdict, Verdict,
-    { Unknown = Unknown, Healthy = Healthy, Unhealthy = Unhealthy, Draining = Draining }
+    {
+        Unknown = Unknown,
+        Healthy = Healthy,
+        Unhealthy = Unhealthy,
+        Draining = Draining,
+    }
 }
 mirror! {
     /// Converts the kind of a move.
     kind_to_pb, kind, OperationKind, OperationKind,
-    { Placement = Placement, Failover = Failover, Switchover = Switchover, Failback = Failback, Forced = Forced }
+    {
+        Placement = Placement,
+        Failover = Failover,
+        Switchover = Switchover,
+        Failback = Failback,
+        Forced = Forced,
+    }
 }
 mirror! {
     /// Converts the reason for a move.
     reason_to_pb, reason, Reason, MoveReason,
     {
-        NoOwner = NoOwner, OwnerReleased = OwnerReleased, OwnerSilent = OwnerSilent,
-        OwnerRestarted = OwnerRestarted, SiteUnhealthy = SiteUnhealthy, OwnerIneligible = OwnerIneligible,
-        Operator = Operator, Preference = Preference, Recovery = Recovery,
-        OwnerStopped = OwnerStopped, Reconfigured = Reconfigured, Unreachable = Unreachable,
+        NoOwner = NoOwner,
+        OwnerReleased = OwnerReleased,
+        OwnerSilent = OwnerSilent,
+        OwnerRestarted = OwnerRestarted,
+        SiteUnhealthy = SiteUnhealthy,
+        OwnerIneligible = OwnerIneligible,
+        Operator = Operator,
+        Preference = Preference,
+        Recovery = Recovery,
+        OwnerStopped = OwnerStopped,
+        Reconfigured = Reconfigured,
+        Unreachable = Unreachable,
         OperatorClose = OperatorClose,
     }
 }
@@ -50,14 +73,24 @@ mirror! {
     /// Converts a step.
     step_to_pb, step, Step, Step,
     {
-        Decide = Decide, Drain = Drain, Fence = Fence, Move = Move, Observe = Observe, Announce = Announce,
+        Decide = Decide,
+        Drain = Drain,
+        Fence = Fence,
+        Move = Move,
+        Observe = Observe,
+        Announce = Announce,
         Verify = Verify,
     }
 }
 mirror! {
     /// Converts the trigger of a move.
     way_to_pb, way, MoveTrigger, MoveWay,
-    { Planned = Planned, Released = Released, Silent = Silent, Attested = Attested }
+    {
+        Planned = Planned,
+        Released = Released,
+        Silent = Silent,
+        Attested = Attested,
+    }
 }
 mirror! {
     /// Converts the result of a step.
@@ -67,22 +100,39 @@ mirror! {
     /// Converts the outcome of a provider call.
     provider_call_outcome_to_pb, provider_call_outcome, ProviderCallOutcome, ErrandEnd,
     {
-        Accepted = Accepted, Refused = Refused, Unanswered = Unanswered, NotMade = NotMade,
+        Accepted = Accepted,
+        Refused = Refused,
+        Unanswered = Unanswered,
+        NotMade = NotMade,
         WaitedOut = WaitedOut,
     }
 }
 mirror! {
     /// Converts the outcome of a drill.
     drill_outcome_to_pb, drill_outcome, DrillOutcome, DrillOutcome,
-    { Passed = Passed, Failed = Failed, Aborted = Aborted, Abandoned = Abandoned }
+    {
+        Passed = Passed,
+        Failed = Failed,
+        Aborted = Aborted,
+        Abandoned = Abandoned,
+    }
 }
 mirror! {
     /// Converts the way in which an owner was fenced.
     fence_to_pb, fence, Fence, Fence,
-    { NoOwner = NoOwner, Released = Released, LeaseEnded = Waited, Attested = Attested }
+    {
+        NoOwner = NoOwner,
+        Released = Released,
+        LeaseEnded = Waited,
+        Attested = Attested,
+    }
 }
 mirror! {
     /// Converts the outcome of a move.
     outcome_to_pb, outcome, Outcome, Outcome,
-    { Verified = Verified, Unverified = Unverified, Aborted = Aborted }
+    {
+        Verified = Verified,
+        Unverified = Unverified,
+        Aborted = Aborted,
+    }
 }

@@ -261,9 +261,9 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         )
     }
 
-    /// Reads the routing after the call `after`. Returns whether the provider failed. The result
-    /// goes into the status for this node's reports. `is_awaited` means that the cluster waits for
-    /// the result of a move.
+    /// Reads the routing after the call `after`. Returns whether the read gave no result, because
+    /// the provider failed or the request budget deferred the read. The result goes into the status
+    /// for this node's reports. `is_awaited` means that the cluster waits for the result of a move.
     async fn poll_routing(&self, after: ProviderCallId, is_awaited: bool) -> bool {
         let timeout = timing(&self.raft).provider_call;
         let started = M::boot_now();
@@ -289,18 +289,19 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                 // `None` means that the move still runs. The address then stays at its last known
                 // server.
                 let last = status.routing.as_ref().and_then(|view| view.to);
-                let (to, busy) = routing
-                    .as_ref()
-                    .map_or((last, true), |routing| (routing.to, routing.busy));
+                let to = routing.as_ref().map_or(last, |routing| routing.to);
+                let is_moving = routing.as_ref().is_none_or(|routing| routing.busy);
+
                 let view = RoutingView {
                     to,
-                    busy,
+                    busy: is_moving,
                     after,
                     by: self.me,
                     age: Duration::ZERO,
                     lifetime,
                 };
                 status.routing = Some(view);
+                // The provider may have answered from its state at the start of the request.
                 status.routing_at = started;
                 status.read_error = None;
             }

@@ -5,6 +5,10 @@
 //! identifies this assignment. A *holder* reports that it really has the address. A *drift* is a
 //! difference between the state and such observations. The *breaker* is the limit on automatic
 //! failovers, and is open once that is reached.
+//!
+//! A second *entrance* is a further address of the same service, at the other site. While it is
+//! *closed*, it refuses connections, so that clients take the first address. A *provider* is a
+//! hosting company whose API routes an address to a host.
 
 use super::notice::{Alarm, Drift, Obstacle};
 use crate::evidence::grade::{self, Evidence, Impact, Outside};
@@ -92,8 +96,8 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     alarms
 }
 
-/// Adds the alarm conditions of one address. `misannounced` is the number of instances with a wrong
-/// `announcedIp`.
+/// Adds the alarm conditions of one address. `misannounced` is the cluster's number of meeting
+/// servers that give clients a wrong address for media.
 fn add_address_conditions(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -112,9 +116,11 @@ fn add_address_conditions(
 
     let owner = view.owner(&ip.name).map(|owner| owner.node);
 
+    let is_moving = view.operation(&ip.name).is_some();
+
     // A fixed address is a host's own and never moves, so it needs no standby.
     let mut others = view.spec.nodes.iter().filter(|node| Some(node.id) != owner);
-    if !ip.is_fixed() && !others.any(|node| rules::unfit(view, ip, node).is_none()) {
+    if !ip.is_fixed() && others.all(|node| rules::unfit(view, ip, node).is_some()) {
         alarms.insert(Alarm::NoStandby {
             ip: ip.name.clone(),
         });
@@ -150,16 +156,15 @@ fn add_address_conditions(
 
     // The provider's routing is `pending` while it does not lead to the owner. That is normal
     // during a move, as long as some node can call the provider.
-    let is_stuck =
-        view.operation(&ip.name).is_none() || provider_calls::no_caller_reason(view, ip).is_some();
-    if is_stuck && provider_calls::pending(view, ip).is_some() {
+    let may_be_pending = is_moving && provider_calls::no_caller_reason(view, ip).is_none();
+    if !may_be_pending && provider_calls::pending(view, ip).is_some() {
         alarms.insert(Alarm::FailoverPending {
             ip: ip.name.clone(),
         });
     }
 
     let upstreams = without_media(view, ip);
-    if !upstreams.is_empty() && view.operation(&ip.name).is_none() {
+    if !is_moving && !upstreams.is_empty() {
         alarms.insert(Alarm::MediaLost {
             ip: ip.name.clone(),
             upstreams,
@@ -174,9 +179,7 @@ fn add_address_conditions(
     }
 
     // During a move, the holder and the probes are expected to differ from the committed owner.
-    if view.operation(&ip.name).is_none()
-        && let Some(owner) = owner
-    {
+    if !is_moving && let Some(owner) = owner {
         alarms.extend(owner_alarms(view, ip, owner));
         for what in drifts(view, ip, misannounced) {
             alarms.insert(Alarm::Drift {

@@ -7,7 +7,12 @@ use std::fmt;
 use twinsite_model::{NodeName, SiteName, UpstreamName};
 
 macro_rules! target {
-    ($(#[$doc:meta])* $name:ident($names:ty) { $($(#[$variant_doc:meta])* $variant:ident = $word:literal,)* }) => {
+    (
+        $(#[$doc:meta])*
+        $name:ident($names:ty) {
+            $($(#[$variant_doc:meta])* $variant:ident = $word:literal,)*
+        }
+    ) => {
         $(#[$doc])*
         #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
         #[serde(try_from = "String")]

@@ -96,7 +96,9 @@ impl Participant {
                 message = socket.next() => {
                     heard = Instant::now();
                     match message {
-                        Some(Ok(Message::Text(text))) => self.instance.rooms.broadcast(&self.room, &self.wrap(&text)),
+                        Some(Ok(Message::Text(text))) => {
+                            self.instance.rooms.broadcast(&self.room, &self.wrap(&text));
+                        }
                         Some(Ok(Message::Close(_))) | None => return Ok(()),
                         Some(Ok(_)) => {}
                         Some(Err(error)) => return Err(error),

@@ -67,7 +67,9 @@ pub(crate) fn preview_json(preview: &v1::DrillPreview) -> Value {
         "runner": preview.runner,
         "owner": preview.owner,
         "owner_site": preview.owner_site,
-        "steps": preview.steps.iter().map(|step| json!({ "what": step.what, "moves": step.moves })).collect::<Vec<_>>(),
+        "steps": preview.steps.iter()
+            .map(|step| json!({ "what": step.what, "moves": step.moves }))
+            .collect::<Vec<_>>(),
         "guards": preview.guards.iter().map(|guard| json!({
             "name": guard.name,
             "holds": guard.holds,

@@ -178,8 +178,12 @@ impl<'a> StatusScreen<'a> {
                 "severity": alarm.severity().name(),
                 "title": alarm.title,
             })).collect::<Vec<_>>(),
-            "problems": self.health.problems.iter().map(problem_text::problem_json).collect::<Vec<_>>(),
-            "outages": self.state.outages.iter().map(super::events::outage_json).collect::<Vec<_>>(),
+            "problems": self.health.problems.iter()
+                .map(problem_text::problem_json)
+                .collect::<Vec<_>>(),
+            "outages": self.state.outages.iter()
+                .map(super::events::outage_json)
+                .collect::<Vec<_>>(),
             "trial": self.state.trial.as_ref().map(problem_text::trial_json),
             "revision": self.view.newest.revision,
             "generation": self.state.generation,
@@ -196,7 +200,9 @@ impl<'a> StatusScreen<'a> {
             "drill": self.state.drill.as_ref().map(live_text::drill_json),
             "redis": self.state.redis.as_ref().map(crate::commands::operate::redis::redis_json),
             "last_drill": self.state.last_drill.as_ref().map(live_text::drill_json),
-            "floating_ips": self.state.floating_ips.iter().map(|ip| self.ip_json(ip)).collect::<Vec<_>>(),
+            "floating_ips": self.state.floating_ips.iter()
+                .map(|ip| self.ip_json(ip))
+                .collect::<Vec<_>>(),
             "nodes": self.state.nodes.iter().map(|node| self.node_json(node)).collect::<Vec<_>>(),
             "upstreams": self.state.upstreams.iter().map(upstream_json).collect::<Vec<_>>(),
         })
@@ -212,7 +218,11 @@ impl<'a> StatusScreen<'a> {
             "ports": ip.ports,
             "joins": (!ip.joins.is_empty()).then_some(&ip.joins),
             "fixed": ip.fixed,
-            "closure": ip.closure.as_ref().map(|closure| json!({ "since_ms": closure.since_ms, "why": closure.why, "manual": closure.manual })),
+            "closure": ip.closure.as_ref().map(|closure| json!({
+                "since_ms": closure.since_ms,
+                "why": closure.why,
+                "manual": closure.manual,
+            })),
             "availability": ip.availability.as_ref().map(problem_text::availability_json),
             "owner": ip.owner.as_ref().map(|owner| json!({
                 "node": owner.node_name,

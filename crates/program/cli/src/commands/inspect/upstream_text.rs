@@ -96,7 +96,8 @@ pub(crate) fn upstream_json(upstream: &v1::UpstreamState) -> Value {
         "invalid_announcement": upstream.invalid_announcement,
         "drain": upstream.drain.is_some(),
         "announced": (!upstream.announced_ip.is_empty()).then_some(&upstream.announced_ip),
-        "announced_since_ms": (upstream.announced_since_ms > 0).then_some(upstream.announced_since_ms),
+        "announced_since_ms": (upstream.announced_since_ms > 0)
+            .then_some(upstream.announced_since_ms),
         "should_announce": (!upstream.expected_ip.is_empty()).then_some(&upstream.expected_ip),
     })
 }

@@ -118,11 +118,16 @@ impl RenderInput {
 
     /// Returns the name of this host's node.
     pub(super) fn local_name(&self) -> Result<&str, CliError> {
-        self.local_node.as_ref().map(|config| config.node.as_str()).ok_or_else(|| {
-            CliError::Usage(
-                "this host has no readable node.toml: name a node or an upstream, or use --config".to_owned(),
-            )
-        })
+        self.local_node
+            .as_ref()
+            .map(|config| config.node.as_str())
+            .ok_or_else(|| {
+                CliError::Usage(
+                    "this host has no readable node.toml: name a node or an upstream, or use \
+ --config"
+                        .to_owned(),
+                )
+            })
     }
 
     fn upstream_names(&self) -> Vec<String> {
