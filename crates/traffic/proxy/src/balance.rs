@@ -1,4 +1,12 @@
 //! Load balancing: chooses the upstream for a request.
+//!
+//! A *tier* is a route's upstreams with the same health at one site. The table lists the best tier
+//! first, and a later one is used only if no earlier one has a candidate. A *slot* is a place
+//! within an upstream's `connections_max`. A *room* is a meeting, whose clients all need the same
+//! upstream.
+//!
+//! A node *ejects* an upstream for a while after several failures in a row. A recovered upstream is
+//! in *slow start* while its weight grows back.
 
 pub(crate) mod live_rooms;
 pub(crate) mod loss;
@@ -30,8 +38,9 @@ impl RoundRobin {
 /// Chooses an upstream for a connection, or for a request without a room, skipping those already
 /// `tried`.
 ///
-/// An upstream that this node has ejected is chosen only if no other is left. `client` is the
-/// client's address as text.
+/// An upstream that this node has ejected is chosen only if no other is left. `client` is the key
+/// for `ip_hash`: the client's address as text, or the route's `hash_key`. `ip` is the floating IP
+/// that the client used, which determines the order of the sites.
 pub(crate) fn choose<'a>(
     table: &'a RoutingTable,
     selection: &'a Selection,
@@ -48,7 +57,8 @@ pub(crate) fn choose<'a>(
                 .filter(|upstream| !tried.contains(&upstream.name) && is_eligible(upstream));
             let chosen = by_policy(candidates.clone(), selection, client, turns)?;
 
-            // A hash promises the same upstream, so its requests wait.
+            // `ip_hash` promises a client the same upstream each time. So its request waits for a
+            // slot there, while other policies look for a free upstream.
             if has_free_slot(chosen) || selection.balance == Balance::IpHash {
                 return Some(chosen);
             }
@@ -101,7 +111,8 @@ fn by_policy<'a>(
         }
         Balance::RoundRobin => by_weighted_turn(candidates, turns.next()),
         Balance::LeastConn => {
-            // The fewest connections relative to weight. Cross-multiplication avoids a division.
+            // The fewest connections relative to weight. The new request counts too, so that
+            // weights also decide among idle upstreams. Cross-multiplication avoids a division.
             let load =
                 |upstream: &Upstream| f64::from(upstream.load.open.load(Ordering::Relaxed) + 1);
             candidates.min_by(|one, other| {

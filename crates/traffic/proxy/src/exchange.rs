@@ -1,5 +1,15 @@
 //! The exchange with upstreams: chooses an upstream and a connection, retries, and handles the
 //! response.
+//!
+//! A *room* is a meeting. All its clients must reach the same upstream, whereas *affinity* is only
+//! one client's preference. A *tunnel* copies bytes after an upgrade, usually to WebSocket.
+//!
+//! The *verdict* is an upstream's health as the nodes agree on it. An unhealthy upstream is *lost*
+//! once this node finds it gone or hung. It is *given up* if its routes also have alternatives: its
+//! tunnels close, and its rooms move. Apart from that, this node *ejects* an upstream from
+//! balancing after several failures in a row.
+//!
+//! *Outcomes* count served and failed requests, for the alarm about failing clients.
 
 pub(crate) mod headers;
 pub(crate) mod http1;
@@ -133,6 +143,9 @@ impl Exchange {
             has_ended: false,
         };
         let mut answered = guard.exchange.try_upstreams(&table).await;
+
+        // If the room's upstream was given up meanwhile, the request gets one more round. That
+        // needs the current table, because the request's own may not have the new verdict.
         if answered.is_err()
             && let Some(newer) = guard.exchange.table_for_retry()
         {
@@ -167,8 +180,8 @@ impl Exchange {
                 response
             }
             Err(problem) => {
-                // The key is taken, so that `finish` does not count the request again by its
-                // status.
+                // The error tells better than its status who is at fault, and a client's fault does
+                // not count at all. Taking the key keeps `finish` from counting the request again.
                 if let Some(key) = finish.outcome_key.take()
                     && let Some(outcome) = Outcome::of_error(&problem)
                 {
@@ -176,6 +189,8 @@ impl Exchange {
                 }
                 guards.log_error(&problem);
 
+                // A browser gets an HTML page that reloads itself after a server's error. The
+                // route's own error page, if there is one, replaces either form.
                 let error = if is_page_view {
                     error_page::built_in(&problem)
                 } else {
@@ -228,11 +243,13 @@ impl Exchange {
             (None, None) => None,
         };
 
-        // Each request earns a part of a retry, so that retries cannot multiply the load.
+        // Each request adds a fraction of a retry to the core's budget, and each retry withdraws a
+        // whole one. So retries cannot multiply the load during an outage.
         core.retries.deposit(table.limits.retry_percent, self.began);
 
         let mut tried: Vec<UpstreamName> = Vec::new();
-        // The room lookup does not count towards the upstream's time.
+        // The response timeout and the upstream's latency count from `asked_at`. The lookup above
+        // and the wait for a slot are not the upstream's delay, so each restarts that time.
         let mut asked_at = if pinned.is_some() {
             Instant::now()
         } else {
@@ -282,7 +299,9 @@ impl Exchange {
                         pinned = Some(Box::pin(self.upstream_of_room(table, route, room)).await?);
                     }
                 },
-                // Ports are used up for one address at a time, so another upstream may work.
+                // Both errors allow a retry. Even a shortage of local ports concerns only one
+                // upstream's address. But a shortage is this host's fault, so it does not count
+                // towards an ejection.
                 Err(error @ (AttemptError::Unreached | AttemptError::Shortage(_))) => {
                     match error {
                         AttemptError::Shortage(LocalShortage::Ports) => {
@@ -458,7 +477,9 @@ impl Exchange {
         let core = Rc::clone(&self.finish.core);
         let pool = &core.pool;
 
-        // A tunnel keeps its connection, and a PROXY header ties a connection to one client.
+        // Two cases bypass the pool: a tunnel never returns its connection, and a PROXY header ties
+        // a connection to one client. The loop repeats at most once, after a stale pooled
+        // connection.
         let mut needs_new_connection =
             self.request.client_upgrade.is_some() || upstream.target.proxy_protocol.is_some();
         loop {
@@ -500,7 +521,7 @@ impl Exchange {
                 }
             };
 
-            // The time to connect does not count towards the upstream's time either.
+            // Connecting has its own timeout, so the response timeout starts after it.
             let asked_at = if reused { asked_at } else { Instant::now() };
             let answered = match sender {
                 Sender::Http1(connection) => {
@@ -514,6 +535,8 @@ impl Exchange {
             };
 
             match error {
+                // Nothing was sent, so any request can be retried with its body. After a pooled
+                // connection, the same upstream gets another try.
                 UpstreamError::Unsent(body) => {
                     self.request.body = body;
                     if !reused {
@@ -525,6 +548,8 @@ impl Exchange {
                 UpstreamError::Body(problem) => return Err(AttemptError::Client(problem)),
                 UpstreamError::Late(_) => return Err(AttemptError::Lost(RequestError::Late)),
                 UpstreamError::Malformed(violation) => {
+                    // The upstream may no longer speak the HTTP version that the pool has cached
+                    // for it.
                     pool.forget_protocol(&upstream.target);
                     return Err(AttemptError::Lost(reject_response(upstream, violation)));
                 }
@@ -534,7 +559,7 @@ impl Exchange {
 
                     // The kernel accepts connections for a dying process, and then resets them. An
                     // orderly close is not retried, because a request that crashes its upstream
-                    // would crash the next one too.
+                    // would crash the next one too. A room's request has no other upstream to try.
                     let is_reset = matches!(
                         error.kind(),
                         io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
@@ -575,8 +600,9 @@ impl Exchange {
         let now = Instant::now();
         let duration = now.saturating_duration_since(asked_at);
 
-        // Failures in a row eject the upstream. An attempt that has counted as overdue must not end
-        // that row.
+        // The route's rule can count a status or a slow response as a failure. A success resets the
+        // count of failures in a row. So an attempt that has already failed by being overdue must
+        // not count as one.
         if let Some(rule) = &route.failure_rule
             && rule.matches(status, self.waited(asked_at, now))
         {
@@ -620,6 +646,9 @@ impl Exchange {
             route.tunnel_idle_timeout,
             kind,
         );
+
+        // The room has moved if the directory now names another upstream. The handshake can be
+        // repeated there only without a body, because this attempt has consumed that.
         if let Some(room) = self.request.room
             && !self.request.has_body
             && core
@@ -631,6 +660,8 @@ impl Exchange {
             return Ok(UpstreamResult::RoomMoved(room));
         }
 
+        // The tunnel takes the request's place within the upstream's `connections_max`. It starts
+        // copying once hyper has sent the 101 response that is returned here.
         tunnel.inherit_slot(self.guards.upstream.as_mut());
         tokio::task::spawn_local(tunnel.run(client, connection));
         headers::prepare_response(response.headers_mut(), true);

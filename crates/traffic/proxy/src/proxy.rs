@@ -1,4 +1,8 @@
 //! The proxy of a node: its cores, its table, its connections.
+//!
+//! A *core* is a worker thread with its own runtime. The node's *own* addresses always belong to
+//! it. A floating IP belongs to it only under a lease, whose *token* changes with each change of
+//! owner. A *group* holds connections that are drained and closed together.
 
 mod faults;
 mod floating;
@@ -88,6 +92,9 @@ struct FloatingGroups {
 
 impl Proxy {
     /// Starts the threads and listeners. No request is routed until a state is published.
+    ///
+    /// It listens only at the node's own addresses. Connections to floating IPs arrive through
+    /// [`Self::accept_floating`]. `rooms` tells which upstream hosts each meeting.
     pub fn start(
         mut options: ProxyOptions,
         rooms: Arc<dyn RoomDirectory>,
@@ -114,13 +121,16 @@ impl Proxy {
         };
         let access_log = options.access_log.as_ref().map(start_log).transpose()?;
 
-        // Static files are compared with these paths after their links are resolved.
+        // The node's private files must never be served. A requested file is compared by its real
+        // path, so the symbolic links in these paths must be resolved too.
         options.private_paths = crate::respond::files::real_paths(&options.private_paths);
 
         let options = Arc::new(options);
         let passwords = Arc::default();
         let table = Arc::new(ArcSwap::from_pointee(RoutingTable::empty()));
         let (failures, _) = broadcast::channel(FAILURES_KEPT);
+
+        // The group of the node's own addresses needs no lease.
         let own = Group::new(None);
         let live = Arc::new(LiveRooms::default());
         let sids = Arc::<SidTable>::default();
@@ -130,6 +140,8 @@ impl Proxy {
         let open = TaskTracker::new();
         let stop = CancellationToken::new();
 
+        // Each core has a channel on which it receives the connections that other threads accept
+        // for it.
         let (cores, receivers) = Cores::new(core_count);
         for (number, handed_over) in receivers.into_iter().enumerate() {
             let config = WorkerConfig {

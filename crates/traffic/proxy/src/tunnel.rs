@@ -1,5 +1,10 @@
 //! Tunnels for WebSockets, other upgrades and TCP routes. A tunnel copies bytes in both directions
 //! until both sides have closed, both are idle, or this node must close it.
+//!
+//! A tunnel's *group* holds the connections of its address, and the group's *phase* tells them to
+//! drain or close. An upstream is *given up* when its tunnels must close: it is dead and has
+//! alternatives, was removed, or is no longer the primary. A *room* is a meeting. Its tunnels are
+//! asked to close when it moves, so that its clients meet again.
 
 mod copy;
 mod frames;
@@ -236,8 +241,9 @@ impl Tunnel {
         }
 
         if self.opened_in_drain {
-            // The drain may have disconnected this client already, so it stays until the group
-            // closes.
+            // This client may be reconnecting because the drain has closed its previous tunnel. The
+            // new one stays until the group closes, so that the client is not disconnected again
+            // and again.
             leave_at = None;
         }
         if *self.given_up.borrow_and_update() {
@@ -284,8 +290,8 @@ impl Tunnel {
                 Event::Upstream if *self.given_up.borrow_and_update() => {
                     return EndReason::UpstreamLost;
                 }
-                // While probes doubt the upstream, keep-alives on this socket show whether it
-                // lives.
+                // The channel also signals when health probes begin or cease to fail at connecting.
+                // Meanwhile, TCP keep-alives on this socket tell a busy upstream from a dead one.
                 Event::Upstream => copy.load.loss.follow_doubt(&copy.upstream),
                 Event::Ended(ended) => return ended,
                 // Traffic does not reset the timer, so both deadlines are checked again.

@@ -1,5 +1,9 @@
 //! Serves one client, usually a meeting server. A Redis failure never closes its connection. A Node
 //! process without an error listener on its Redis client would exit, and end all its meetings.
+//!
+//! The [`Dispatcher`] answers or forwards each command, and the [`Outbox`] returns the replies in
+//! the order of the commands. A command that may switch the server connection is *held* until all
+//! earlier ones are answered, so that it cannot overtake them.
 
 use crate::commands::{CommandClass, classify};
 use crate::dispatch::Dispatcher;
@@ -76,7 +80,8 @@ impl Client {
                 return Poll::Ready(());
             }
 
-            // The held command is held again if earlier replies are still missing.
+            // Retry the held command. `take` holds it again if earlier replies are still missing.
+            // Otherwise the commands that were buffered behind it can follow.
             if let Some((message, class)) = self.held.take() {
                 self.take(message, class, Instant::now());
                 if self.held.is_none() {
@@ -151,10 +156,15 @@ impl Client {
     }
 
     /// Processes the next command. Returns false if it is incomplete.
+    ///
+    /// A repeatable command only extends `batch`, and stays in the input until the batch is
+    /// submitted. Any other command submits the batch first, which keeps the order.
     fn take_next(&mut self, batch: &mut CommandBatch) -> Result<bool, RespError> {
         let rest = &self.input[batch.bytes..];
 
-        // Libraries send arrays, which begin with `*`. Any other command is a line of words.
+        // Libraries send arrays, which begin with `*`. Any other command is a line of words. The
+        // first byte counts only at the start of a command, and not within one that is partly
+        // scanned or discarded.
         let is_inline = !self.too_large
             && self.scanner.is_new()
             && rest.first().is_some_and(|first| *first != b'*');
@@ -186,8 +196,9 @@ impl Client {
             return Ok(true);
         }
 
-        // A batch may be resent, so it has only repeatable commands. Any other command ends it,
-        // which keeps the order.
+        // A batch may be resent after a disconnect, so it has only repeatable commands. It also
+        // bypasses the dispatcher, which must see each command of a transaction or of subscriber
+        // mode.
         let class = classify(CommandArguments::of(&rest[..length]));
         if class == CommandClass::Repeatable && self.dispatcher.forwards_directly() {
             batch.bytes += length;
@@ -234,6 +245,8 @@ impl Client {
         };
 
         let text = self.input.split_to(end + 1);
+
+        // Redis would join quoted words, so the split at spaces below would change the command.
         if text.contains(&b'"') || text.contains(&b'\'') {
             return Err(RespError(
                 "quotes in inline commands are not supported; send an array",

@@ -6,6 +6,8 @@ use crate::subscriptions::ChannelKind;
 use std::time::Duration;
 
 /// How the endpoint handles a command.
+///
+/// The field `once` means that the command must not be resent after a disconnect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommandClass {
     /// Concerns the client's own connection, so the endpoint answers it.
@@ -94,7 +96,8 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         | b"OBJECT" | b"LASTSAVE" | b"PUBSUB" | b"ZREVRANGEBYSCORE" | b"SINTER" | b"SUNION"
         | b"SDIFF" | b"SINTERCARD" | b"SRANDMEMBER" | b"HRANDFIELD" | b"LPOS" | b"SORT_RO"
         | b"LCS" | b"SUBSTR" => CommandClass::Repeatable,
-        // Some options change the reply or the effect of a repetition.
+        // A condition such as `NX` makes a repetition reply or act differently. For the `EXPIRE`
+        // family, any argument after the key and the time is such a condition.
         b"SET" => classify_set(arguments),
         b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" if arguments.clone().count() > 2 => {
             CommandClass::Once
@@ -103,7 +106,8 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"SETEX" | b"PSETEX" | b"MSET" | b"DEL" | b"UNLINK" | b"TOUCH" | b"PERSIST" | b"EXPIRE"
         | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"HSET" | b"HMSET" | b"HDEL"
         | b"ZREMRANGEBYSCORE" | b"SETRANGE" => CommandClass::Repeatable,
-        // Programs claim work by the replies of these, and a repetition would change the reply.
+        // Programs claim work by these replies, which say whether the command changed anything. A
+        // repetition would report no change, and the winner would think that it had lost.
         b"SADD" | b"SREM" | b"ZREM" | b"SETBIT" => CommandClass::Once,
         b"EVAL" | b"EVAL_RO" => CommandClass::DefinesScript { at: 1, once: true },
         b"EVALSHA" | b"EVALSHA_RO" => CommandClass::CallsScript,
@@ -135,6 +139,7 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"UNSUBSCRIBE" => CommandClass::Unsubscribe(ChannelKind::Channel),
         b"PUNSUBSCRIBE" => CommandClass::Unsubscribe(ChannelKind::Pattern),
         b"SUNSUBSCRIBE" => CommandClass::Unsubscribe(ChannelKind::Shard),
+        // The timeout is in seconds. It is the last argument here, and the first in the next arm.
         b"BLPOP" | b"BRPOP" | b"BLMOVE" | b"BRPOPLPUSH" | b"BZPOPMIN" | b"BZPOPMAX" => {
             CommandClass::Blocking {
                 time: blocking_time(arguments.last(), 1.0),
@@ -150,7 +155,9 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"WAIT" | b"WAITAOF" => {
             CommandClass::Refused("it counts the writes of one connection to one server")
         }
+        // A web page can make a browser send HTTP to this port, with commands in the body.
         b"POST" | b"HOST:" => CommandClass::Refused("this is not HTTP"),
+        // These commands administer one server, or change the mode of the shared connection.
         b"ACL" | b"BGREWRITEAOF" | b"BGSAVE" | b"CLUSTER" | b"CONFIG" | b"DEBUG" | b"FAILOVER"
         | b"FLUSHALL" | b"FLUSHDB" | b"FUNCTION" | b"LATENCY" | b"MIGRATE" | b"MODULE"
         | b"MONITOR" | b"PSYNC" | b"READONLY" | b"READWRITE" | b"REPLCONF" | b"REPLICAOF"

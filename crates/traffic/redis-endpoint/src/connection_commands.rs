@@ -30,6 +30,9 @@ impl ClientSession {
     }
 
     /// Returns the reply to a local command.
+    ///
+    /// `SELECT`, `HELLO`, `RESET` and `QUIT` only change this session. The dispatcher then switches
+    /// to the matching server connection, or the client's task closes the connection.
     pub(crate) fn answer(
         &mut self,
         command: LocalCommand,
@@ -93,6 +96,7 @@ impl ClientSession {
     /// Handles `HELLO [version [AUTH user password] [SETNAME name]]`: switches the protocol, and
     /// describes the endpoint as a standalone primary.
     fn hello(&mut self, options: &[&[u8]]) -> Vec<u8> {
+        // Without arguments, `HELLO` keeps the protocol and only asks for the description.
         if let [version, options @ ..] = options {
             if !version.iter().all(u8::is_ascii_digit) || version.is_empty() {
                 return b"-ERR Protocol version is not an integer or out of range\r\n".to_vec();

@@ -1,5 +1,9 @@
 //! Handles a client's commands according to the state of its connection: database, protocol,
 //! transaction and subscriptions.
+//!
+//! Clients normally share one server connection. A client gets a *dedicated* one for `WATCH` and
+//! blocking commands, because Redis ties those to a connection. A transaction is collected here,
+//! and sent as one block at `EXEC`.
 
 use crate::commands::{CommandClass, LocalCommand, TransactionCommand};
 use crate::connection_commands::ClientSession;
@@ -121,6 +125,8 @@ impl Dispatcher {
         match (class, &mut self.transaction) {
             (Nothing, _) => {}
             // The endpoint keeps each script, so that it can load it into the next server.
+            // `remember` fails if the store is full. The current number of lost servers is then
+            // noted, so that the next arm can tell when the script is gone.
             (DefinesScript { at, once }, _) => {
                 if let Some(text) = CommandArguments::of(&message).nth(at)
                     && !self.servers.scripts.remember(text)
@@ -144,12 +150,14 @@ impl Dispatcher {
                 self.session.must_close = true;
             }
 
+            // Both are ordinary commands from here on: the server has the client's scripts, and
             // Redis does not block within a transaction.
             (CallsScript, _) | (Blocking { .. }, Some(_)) => self.take(message, Once, received_at),
             (Refused(why), _) => self.reject(&format!(
                 "twinsite: '{}' does not go through this endpoint: {why}",
                 name()
             )),
+            // As in Redis, these two act at once, even in a transaction or in subscriber mode.
             (Local(command @ (LocalCommand::Quit | LocalCommand::Reset)), _) => {
                 self.take_local(command, &message);
             }
@@ -160,6 +168,8 @@ impl Dispatcher {
                 let reply = transaction.queue(&message);
                 self.answer(reply);
             }
+            // Inside the block, these would change the state of the server connection, which other
+            // clients may share.
             (Local(_) | Subscribe(_) | Unsubscribe(_), Some(_)) => {
                 self.reject(&format!(
                     "twinsite: '{}' is not supported in a transaction; send it before MULTI",
@@ -168,6 +178,7 @@ impl Dispatcher {
             }
             (Subscribe(kind), None) => self.subscriber().subscribe(kind, &message),
             (Unsubscribe(kind), None) => self.subscriber().unsubscribe(kind, &message),
+            // In subscriber mode, Redis answers `PING` with an array.
             (Local(LocalCommand::Ping), None) if is_subscribed => {
                 let text = bulk(CommandArguments::of(&message).nth(1).unwrap_or_default());
                 self.answer(&[&b"*2\r\n$4\r\npong\r\n"[..], &text].concat());
@@ -262,10 +273,13 @@ impl Dispatcher {
                 self.transaction = Some(Transaction::new());
                 self.answer(b"+OK\r\n");
             }
+            // Redis queues `UNWATCH` like any other command, so the watch lasts until `EXEC`.
             (TransactionCommand::Unwatch, Some(transaction)) => {
                 let reply = transaction.queue(&message);
                 self.answer(reply);
             }
+            // Only `UNWATCH` outside a transaction and `DISCARD` inside one get here. Both end the
+            // watch.
             (TransactionCommand::Unwatch | TransactionCommand::Discard, _) => {
                 self.discard(b"+OK\r\n", received_at);
             }

@@ -111,6 +111,7 @@ impl Scanner {
     /// only adds its entries to the remaining elements.
     pub(crate) fn scan(&mut self, bytes: &[u8]) -> Result<Option<usize>, RespError> {
         loop {
+            // A value may contain any bytes, so it is skipped by the length that its header stated.
             let skipped = self.value_bytes_left.min((bytes.len() - self.at) as u64);
             self.at += skipped as usize;
             self.value_bytes_left -= skipped;
@@ -118,8 +119,8 @@ impl Scanner {
                 return Ok(None);
             }
 
-            // The end of a value is still in the buffer, unless the message is being discarded
-            // piece by piece.
+            // A value that has just ended must end in CR LF. With `at` below 2, the CR cannot be
+            // checked: the caller has dropped it while discarding an oversized message.
             if skipped > 0 && self.at >= 2 && !bytes[..self.at].ends_with(b"\r\n") {
                 return Err(RespError("a value does not end where it should"));
             }

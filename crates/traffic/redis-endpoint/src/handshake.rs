@@ -7,6 +7,9 @@ use twinsite_rooms::{RedisServer, RedisStream, StoreDownReason};
 
 /// Authenticates, selects the protocol and the database, and checks that the server responds. With
 /// `must_be_primary`, it also checks that the server is a primary. Then it loads the scripts.
+///
+/// `scripts` are the Lua scripts that clients have sent earlier. Redis does not replicate them, but
+/// clients go on calling them by digest after a change of server.
 pub(crate) async fn handshake(
     stream: &mut RedisStream,
     server: &RedisServer,
@@ -26,6 +29,8 @@ pub(crate) async fn handshake(
         (None, Some(password)) => commands.push(vec![b"AUTH", password.as_bytes()]),
         (_, None) => {}
     }
+
+    // A new connection starts with version 2 and database 0, so those need no command.
     if protocol == Protocol::Resp3 {
         commands.push(vec![b"HELLO", b"3"]);
     }
@@ -49,6 +54,7 @@ pub(crate) async fn handshake(
         .map_err(|_| StoreDownReason::Closed)?;
     stream.flush().await.map_err(|_| StoreDownReason::Closed)?;
 
+    // Replies come in the order of the commands. The meaning of an error depends on its command.
     let mut input = BytesMut::new();
     let mut scanner = Scanner::of_answers();
     for words in &commands {

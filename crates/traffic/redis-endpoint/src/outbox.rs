@@ -1,4 +1,7 @@
 //! The replies to one client, in the order of its commands.
+//!
+//! Replies can be ready out of order, because the endpoint answers some commands itself while
+//! earlier ones still wait for a server. So each command gets a sequence number.
 
 use crate::listener::ClientWriter;
 use bytes::{Buf, BytesMut};
@@ -37,7 +40,7 @@ struct Inner {
     /// The client's task, which writes the bytes that could not be written immediately.
     task: Option<Waker>,
     /// Whether the task is waiting for replies to drain.
-    is_full: bool,
+    awaits_replies: bool,
     /// Whether the client has disconnected.
     has_left: bool,
 }
@@ -60,7 +63,7 @@ impl Inner {
     }
 
     fn wake(&mut self) {
-        if (self.is_full || !self.out.is_empty())
+        if (self.awaits_replies || !self.out.is_empty())
             && let Some(task) = self.task.take()
         {
             task.wake();
@@ -94,7 +97,8 @@ impl Outbox {
             return;
         }
 
-        // The server connection is shared, so it cannot wait for this client.
+        // A client that does not read is disconnected. Pausing the shared server connection instead
+        // would stall all other clients.
         if inner.out.len() + inner.early_bytes + answers.len() > UNREAD_BYTES_MAX {
             tracing::warn!(
                 "connection closed: its unread replies exceed {} MiB; let it send fewer \
@@ -118,8 +122,11 @@ impl Outbox {
         if number != inner.oldest {
             inner.early_bytes += answers.len();
             inner.early.insert(number, (answers.into(), commands));
+
+            // An earlier call with `more` may have left replies in `out`. The batch ends here, so
+            // they must not wait any longer.
             if !more {
-                inner.flush(); // flush the replies that were held back for these
+                inner.flush();
             }
             return;
         }
@@ -141,6 +148,8 @@ impl Outbox {
             inner.oldest += commands as u64;
         }
 
+        // After a direct write, the client's task sends any rest. Otherwise one write serves the
+        // whole batch, unless too much has collected.
         if writes_directly {
             inner.wake();
         } else if !more || inner.out.len() >= FLUSH_BYTES {
@@ -189,11 +198,11 @@ impl Outbox {
         Ok(())
     }
 
-    /// Registers the client's task. It is woken when there is data to write and, if `is_full`, when
-    /// the backlog shrinks.
-    pub(crate) fn register_waker(&self, task: &Waker, is_full: bool) {
+    /// Registers the client's task. It is woken when there is data to write and, if
+    /// `awaits_replies`, when the backlog shrinks.
+    pub(crate) fn register_waker(&self, task: &Waker, awaits_replies: bool) {
         let mut inner = self.0.borrow_mut();
-        inner.is_full = is_full;
+        inner.awaits_replies = awaits_replies;
         if inner
             .task
             .as_ref()

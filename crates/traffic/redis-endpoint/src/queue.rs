@@ -1,4 +1,7 @@
 //! The queue of unanswered commands, kept so that they can be resent to another server.
+//!
+//! The sent requests are at the front. Redis replies in order, so each reply belongs to the first
+//! of them, the *awaited* request. A client's *outbox* writes the replies to that client.
 
 use crate::frame::{Protocol, Scanner};
 use crate::outbox::Outbox;
@@ -268,8 +271,9 @@ impl Queue {
             return;
         }
 
-        // The replies to one read of a client are written together, but none may wait for that of a
-        // blocking command.
+        // Commands that a client sent together get their replies in one write: `more` makes the
+        // outbox hold these replies back. That must not happen before a blocking command, whose
+        // reply may take very long.
         let follows = |next: &Request| {
             next.is_same_read(&self.requests[0]) && !matches!(next.kind, RequestKind::Blocking(_))
         };
@@ -278,7 +282,8 @@ impl Queue {
             return;
         };
 
-        // The endpoint has already answered `MULTI` and the queued commands itself.
+        // The client got its replies to `MULTI` and the queued commands from the endpoint. So the
+        // server's `hidden` replies to them are dropped, and only that to `EXEC` is delivered.
         if let RequestKind::Transaction {
             hidden, skipped, ..
         } = &mut request.kind
@@ -300,12 +305,13 @@ impl Queue {
     /// Handles a lost connection. Requeues the sent requests, and returns those that must not be
     /// resent. `refused` means that the oldest was certainly not executed.
     pub(crate) fn requeue_after_disconnect(&mut self, refused: bool) -> Vec<Request> {
+        // The outbox may hold replies back for the rest of their batch, which is now delayed.
         if let Some((outbox, _)) = self
             .requests
             .front()
             .and_then(|request| request.reply_to.as_ref())
         {
-            outbox.flush(); // flush the replies that were held back for later ones
+            outbox.flush();
         }
 
         let in_flight = std::mem::take(&mut self.sent);
@@ -330,7 +336,9 @@ impl Queue {
             }
         }
 
-        // The watch has ended with the connection, so a waiting transaction must report a conflict.
+        // Redis forgets `WATCH` with the connection, so a watched key may change unnoticed. A
+        // waiting transaction therefore gets the null reply of a conflict, and its client can
+        // retry.
         for request in std::mem::take(&mut self.requests) {
             match request.kind {
                 RequestKind::Transaction {

@@ -1,5 +1,10 @@
 //! The connection to the server: one per database and protocol, shared by all clients. That costs
 //! the server less than one connection per client, and clients do not notice when it is lost.
+//!
+//! The [`Route`] names the current server. If the cluster chooses the primary, the route has a
+//! *permit*: the right to use that server until an expiry time, after which another may be primary.
+//! An *outage* is the time without a connection. Commands wait in the queue meanwhile, or get
+//! *stale* replies from an optional cache of earlier values.
 
 use crate::counts::{CommandCounters, RedisEndpointStats, add};
 use crate::frame::{Protocol, Scanner};
@@ -121,6 +126,7 @@ impl ServerConnection {
             options: Cell::new(options),
             queue: RefCell::default(),
             timeout_started: Notify::new(),
+            // The time until the first connection counts as an outage too.
             outage: RefCell::new(Some((
                 Instant::now(),
                 StoreDownReason::Starting.to_string(),
@@ -132,6 +138,8 @@ impl ServerConnection {
             disconnects: Cell::new(0),
         });
 
+        // Stale replies and timeouts have tasks of their own, because they must go on while `run`
+        // waits for a server.
         let tasks = [
             tokio::task::spawn_local(Rc::clone(&connection).serve_stale_replies()),
             tokio::task::spawn_local(Rc::clone(&connection).run(route)),
@@ -209,7 +217,8 @@ impl ServerConnection {
     /// Queues a request, or answers it immediately during a long outage.
     pub(crate) fn submit(&self, request: Request) {
         // The cache forgets the keys that this request may change, so that a logout takes effect
-        // even if it never reaches the server. A single `SET` counts only once it is confirmed.
+        // even if it never reaches the server. The value of a single `SET` enters the cache only
+        // when the server has confirmed it.
         if let Some(cache) = &mut *self.cache.borrow_mut() {
             if request.is_single() {
                 cache.sent(&request.message);
@@ -235,11 +244,11 @@ impl ServerConnection {
 
         let mut queue = self.queue.borrow_mut();
 
-        // The expiry task sleeps while no timeout runs, and must then be woken. The queue need not
-        // be empty for that, because expired commands may stay in it.
-        let is_first = queue.oldest().is_none();
+        // The `expire` task sleeps while no timeout runs, so the first timeout must wake it. A test
+        // for an empty queue would miss cases: sent commands stay queued after they time out.
+        let starts_first_timeout = queue.oldest().is_none();
         match queue.push(request, self.options.get().waiting_bytes_max) {
-            Ok(()) if is_first => self.timeout_started.notify_one(),
+            Ok(()) if starts_first_timeout => self.timeout_started.notify_one(),
             Ok(()) => {}
             Err(request) => {
                 drop(queue);
@@ -285,7 +294,8 @@ impl ServerConnection {
         loop {
             let to = route.borrow_and_update().clone();
 
-            // A route permits itself if it names a server, and its permit has not expired.
+            // `permits` compares the current route with that of a connection. Given the same route
+            // twice, it only tests that a server is named and that no permit has expired.
             let is_usable = to.permits(&to, self.options.get().clock);
             if !is_usable {
                 self.handle_disconnect(&ServerDisconnect::Nowhere(to.unavailable_reason()));
@@ -305,7 +315,8 @@ impl ServerConnection {
                     let begun = Instant::now();
                     let lost = self.drive_connection(stream, &to, &mut route).await;
 
-                    // Only a connection that has lasted resets the back-off.
+                    // Only a connection that has lasted resets the back-off. A server that accepts
+                    // and then refuses at once must not be retried at full speed.
                     if begun.elapsed() > PAUSE_MAX {
                         pause = PAUSE_MIN;
                     }
@@ -339,8 +350,9 @@ impl ServerConnection {
 
         let mut stream = server.connect().await.map_err(ServerDisconnect::Failed)?;
 
-        // The handshake loads the clients' scripts, because a new server lacks them. Only a first
-        // attempt skips that, if another connection has loaded them.
+        // The handshake loads the clients' Lua scripts, because Redis does not replicate them.
+        // After any disconnect, the server may be a new one. So only this connection's first
+        // attempt can rely on another connection having loaded them.
         let has_scripts = self.scripts.are_loaded.get() && self.disconnects.get() == 0;
         let scripts = if has_scripts {
             Vec::new()
@@ -424,6 +436,8 @@ impl ServerConnection {
 
         // The next server may lack the clients' scripts, so they must be loaded again.
         self.scripts.record_loss();
+
+        // The time spent at or behind a blocking command must not count as waiting for a server.
         self.end_blocking();
 
         {
@@ -442,6 +456,8 @@ impl ServerConnection {
             *outage = Some((since, text));
         }
 
+        // A refusal proves that the oldest command was not executed. Any other sent command may
+        // have been, so the queue returns those that are unsafe to repeat.
         let in_flight = self.queue.borrow().in_flight();
         let maybe_executed = self
             .queue
@@ -473,7 +489,9 @@ impl ServerConnection {
             return Ok(());
         }
 
-        // A refusal that lasts tells the client more than the timeout that would follow.
+        // Retrying ends when the oldest command is about to time out, because the server's reason
+        // is more useful than a timeout. For a while, later refusals then reach their clients at
+        // once.
         let now = Instant::now();
         let oldest = self.queue.borrow().oldest();
         let is_near_timeout = oldest.is_some_and(|received_at| {
@@ -650,6 +668,9 @@ impl ActiveConnection<'_> {
     }
 
     /// Delivers all buffered replies.
+    ///
+    /// The replies to one request, which may be a batch of commands, are delivered together. An
+    /// error makes the caller drop the connection.
     fn deliver_replies(&mut self) -> Result<(), ServerDisconnect> {
         let mut end = 0;
         let mut commands = 0;
@@ -658,6 +679,8 @@ impl ActiveConnection<'_> {
         let result = loop {
             let length = match self.scanner.scan(&self.input[end..]) {
                 Ok(Some(length)) if length <= ANSWER_BYTES_MAX => length,
+                // The reply is incomplete or too large. The size check after the loop handles the
+                // latter.
                 Ok(_) => break Ok(()),
                 Err(_) => break Err(ServerDisconnect::Failed(StoreDownReason::Protocol)),
             };

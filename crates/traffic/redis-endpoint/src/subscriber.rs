@@ -3,6 +3,11 @@
 //!
 //! The connection always uses protocol version 2, and needs no permit. A former primary that has
 //! become a replica still relays messages, so it stays in use until the next server is connected.
+//!
+//! A *permit* is the time-limited right to use a server as the primary. The endpoint builds the
+//! client's *confirmations* of subscriptions itself, and drops those of the server. A confirmation
+//! waits at its *place*, a sequence number in the client's outbox, until a `PING` sent after the
+//! subscription is answered.
 
 use crate::frame::{CommandArguments, Protocol, Scanner, command};
 use crate::handshake::handshake;
@@ -260,7 +265,8 @@ impl SubscriberState {
         let mut ticks = interval(POLL_INTERVAL);
         let mut last_read = Instant::now();
 
-        // The first pong sets this, and shows that the server has processed the restoring commands.
+        // The first pong sets this flag. An error before it concerns the restoring commands, and
+        // must not be taken for the rejection of a pending subscription.
         let mut is_restored = false;
 
         loop {
@@ -275,6 +281,8 @@ impl SubscriberState {
                 return StoreDownReason::Closed;
             }
 
+            // The server is not read while the client lags. Each message takes a place in the
+            // outbox, so those that wait behind an earlier reply count as unanswered commands.
             let has_room = self.outbox.unwritten_bytes() < BACKLOG_BYTES_MAX
                 && self.outbox.unanswered_commands() < BACKLOG_MESSAGES_MAX;
             input.reserve(READ_BYTES);
@@ -319,6 +327,8 @@ impl SubscriberState {
                 ServerReply::Message(kind, name)
                     if self.subscriptions.borrow().contains(kind, name) =>
                 {
+                    // The server sends an array, but a client of version 3 expects the push type.
+                    // Only the first byte differs.
                     reply[0] = self.protocol.get().push();
                     self.outbox
                         .answer(self.outbox.reserve_places(1), reply, 1, true);
@@ -327,6 +337,7 @@ impl SubscriberState {
                     *is_restored = true;
                     self.confirm_while(|pending| pending.number < number);
                 }
+                // The failure causes a reconnect, which sends all subscriptions again.
                 ServerReply::Error if is_temporary_refusal(reply) => {
                     return Err(StoreDownReason::Refusing);
                 }
@@ -336,6 +347,7 @@ impl SubscriberState {
             input.advance(length);
         }
 
+        // The rest is one incomplete reply, which must not grow without limit.
         if input.len() > ANSWER_BYTES_MAX {
             Err(StoreDownReason::Protocol)
         } else {
@@ -375,6 +387,8 @@ pub(crate) enum ServerReply<'a> {
     Confirmation,
 }
 
+/// Classifies one complete reply in protocol version 2. A pong without a readable number gets zero,
+/// which releases no confirmation.
 pub(crate) fn parse(reply: &[u8]) -> ServerReply<'_> {
     let pong = |text: &[u8]| {
         ServerReply::Pong(

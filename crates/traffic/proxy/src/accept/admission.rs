@@ -1,5 +1,9 @@
 //! Admission control: limits connections by the configured maximum and the available descriptors.
 //! Some rejected clients get an overload response.
+//!
+//! A *permit* counts one connection or HTTP/2 request against a limit until it is dropped. At a
+//! full node, a newcomer may get a *provisional* permit from a small reserve. Its first request
+//! then closes a connection of a client that has many more.
 
 use super::fair_share::{Applicant, ClientKey, FairShare, SharePermit};
 use crate::observe::overload::{Limit, OverloadRecord};
@@ -76,13 +80,16 @@ impl Admission {
         })
     }
 
-    /// Acquires a permit for a new connection. At the limit, it is provisional, for a node or for a
-    /// client with few connections.
+    /// Acquires a permit for a new connection. At the limit, a host of the cluster or a client with
+    /// few connections gets a provisional permit.
     ///
-    /// For any other, the permit is only for an overload response, if `allows_overload_response` is
-    /// set. `None` means that the connection must be closed without a response.
+    /// Any other client then gets a permit only for an overload response, if
+    /// `allows_overload_response` is set. `None` means that the connection must be closed without a
+    /// response.
     ///
     /// A provisional permit serves no request until [`Self::confirm`] has made room for it.
+    ///
+    /// `core_connections` is the connection count of the core that will serve the client.
     pub(crate) fn acquire(
         self: &Arc<Self>,
         core_connections: &Arc<AtomicU32>,
@@ -113,6 +120,9 @@ impl Admission {
         }
         if taken.is_none() {
             self.record_full(&self.connections, by_specification);
+
+            // The permit keeps this limit for its confirmation. Without spare descriptors the limit
+            // is zero, so that the node counts as full even with few connections.
             taken = self.take_provisional(peer, limits, if leaves_reserve { max } else { 0 });
         }
 

@@ -63,6 +63,9 @@ pub(crate) async fn read(
 }
 
 /// Feeds the input to the parser of rustls until the `ClientHello` is complete.
+///
+/// `read_ahead` returns only new bytes, and keeps all of them for the TLS handshake or the upstream
+/// that follows.
 async fn parse(io: &mut ClientIo) -> Result<Hello, HelloError> {
     let mut acceptor = Acceptor::default();
     let mut total = 0;
@@ -96,8 +99,9 @@ async fn parse(io: &mut ClientIo) -> Result<Hello, HelloError> {
                         protocols,
                     });
                 }
-                // An upstream may understand it. Otherwise the handshake fails with the right
-                // alert.
+                // rustls rejects this `ClientHello`, but the upstream of a TCP route may understand
+                // it. So routing goes on without a name. If this node terminates TLS, its handshake
+                // then sends the right alert.
                 Err(_) => return Ok(Hello::default()),
             }
         }

@@ -1,4 +1,11 @@
 //! One client connection, from its first byte to its end.
+//!
+//! A *group* holds the connections of one address. Its *phase* tells them to serve, to drain, to
+//! close, or that they are *kept*: they finish their work after the address has moved or the node
+//! has reloaded. Only the group of a floating IP has a lease.
+//!
+//! A connection's *permit* counts it against the node's limit. A full node revokes permits to make
+//! room for other clients.
 
 use super::admission::Admission;
 use super::client_body::ClientBody;
@@ -81,7 +88,8 @@ async fn serve_admitted(
         stall_min,
     );
 
-    // A planned move of a floating IP hands over the sockets of its group.
+    // A planned move of a floating IP keeps its connections alive through the next owner. For that,
+    // the group must know each socket.
     if group.lease.is_some() {
         group.register(FloatingSocket {
             socket: io.socket.clone(),
@@ -174,8 +182,8 @@ async fn serve_admitted(
         let buffer_bytes = (limits.head_bytes_max as usize).max(8 * 1024);
         let io = Http1ClientIo::new(stream, Arc::clone(&timeouts), buffer_bytes);
         let connection = http1::Builder::new()
-            // The watchdog distinguishes a slow head from an idle connection, and needs no timer
-            // per request.
+            // `drive` enforces the head timeout instead of hyper. It tells a slow head from an idle
+            // connection, and needs no timer per request.
             .header_read_timeout(None)
             .max_buf_size(buffer_bytes)
             .serve_connection(TokioIo::new(io), service)
@@ -191,6 +199,9 @@ async fn serve_admitted(
             &mut phases,
         )
         .await;
+
+        // A request that hyper cannot parse never reaches `answer`, so it is counted and logged
+        // here.
         if let Some(Err(error)) = ended {
             rejections::record_http1(&core, &context, &error);
         }
@@ -229,6 +240,10 @@ async fn drive<C: Future>(
     phases: &mut watch::Receiver<Phase>,
 ) -> Option<C::Output> {
     tokio::pin!(connection);
+
+    // HTTP/2 announces a shutdown with GOAWAY, which loses no request and so is safe at any time.
+    let sends_goaway = policy == ShutdownPolicy::WhenDraining;
+
     loop {
         // Traffic wakes this task often. `poll_on_wake` polls the rare events only when one of them
         // has caused the wake-up.
@@ -252,7 +267,7 @@ async fn drive<C: Future>(
         match event {
             Event::Phase(Phase::Open) => {}
             Event::Phase(Phase::Draining(_)) => {
-                if policy == ShutdownPolicy::WhenDraining {
+                if sends_goaway {
                     shut_down(connection.as_mut());
                 }
             }
@@ -260,21 +275,21 @@ async fn drive<C: Future>(
                 // The connection outlives its address or its node, and must get no further request.
                 // An HTTP/1.1 request that still awaits its response is left alone: that response
                 // asks for the close itself, and hyper's shutdown would spoil an upgrade.
-                if policy == ShutdownPolicy::WhenDraining
-                    || timeouts.is_idle()
-                    || timeouts.is_responding()
-                {
+                if sends_goaway || timeouts.is_idle() || timeouts.is_responding() {
                     shut_down(connection.as_mut());
                 }
             }
             Event::Phase(Phase::Closed(CloseMode::Planned)) => {
-                // Let a new connection send its first request. hyper would close it immediately.
-                if policy == ShutdownPolicy::WhenDraining || timeouts.is_idle() {
+                // HTTP/1.1 is shut down only between requests. A new connection does not count as
+                // idle: its first request may be in transit, and hyper would close it immediately.
+                if sends_goaway || timeouts.is_idle() {
                     shut_down(connection.as_mut());
                 }
                 finish_gracefully(connection.as_mut(), phases).await;
                 break;
             }
+            // There is no grace period: the node may send no more bytes, or needs the resources
+            // now.
             Event::Phase(Phase::Closed(CloseMode::Involuntary)) | Event::Revoked => break,
             Event::Timer => {
                 // When the node is nearly full, close idle connections to make room for new
@@ -282,7 +297,7 @@ async fn drive<C: Future>(
                 let must_make_room =
                     admission.is_nearly_full() && timeouts.is_idle_for(NEARLY_FULL_IDLE_TIMEOUT);
                 if must_make_room || timeouts.has_expired() {
-                    if policy == ShutdownPolicy::WhenDraining {
+                    if sends_goaway {
                         shut_down(connection.as_mut());
                         finish_gracefully(connection.as_mut(), phases).await;
                     }

@@ -1,5 +1,9 @@
 //! The first steps on a connection: the PROXY protocol header from a load balancer, the choice of a
 //! TCP route, and TLS.
+//!
+//! A *TCP route* passes a whole connection to an upstream, without HTTP. A port's *role* follows
+//! from whether it has TLS and TCP routes: `Http` has neither, `Https` and `Tcp` have one, and
+//! `SharedTls` has both.
 
 use super::client_hello::{self, Hello, HelloError};
 use super::client_io::{ClientIo, ClientTimeouts};
@@ -66,6 +70,9 @@ pub(crate) enum HandshakeError {
 
 /// Reads the PROXY protocol header if the peer is a load balancer, then does what the port's role
 /// needs.
+///
+/// The caller enforces `deadline`. It is passed here only so that a late `ClientHello` gets its own
+/// log line.
 pub(crate) async fn handshake(
     core: &Core,
     mut io: ClientIo,
@@ -85,6 +92,8 @@ pub(crate) async fn handshake(
         let named = proxy_protocol::read(&mut io)
             .await
             .inspect_err(|_| count_failure("proxy_protocol"))?;
+
+        // The header of a balancer's own health check names no client.
         client = named.unwrap_or(peer);
     }
 
@@ -111,6 +120,7 @@ pub(crate) async fn handshake(
         PortRole::Tcp if core.admission.is_node(peer.ip()) && closes_at_once(&mut io).await => {
             return Err(HandshakeError::Probe);
         }
+        // Without TLS, there is no server name, so the port alone chooses the route.
         PortRole::Tcp => Some(Hello::default()),
         PortRole::SharedTls => Some(client_hello::read(&mut io, client, deadline).await?),
     };
@@ -142,6 +152,8 @@ pub(crate) async fn handshake(
                 Protocol::Tcp(route.name.clone()),
             )
         }
+        // Any TLS passes through to the upstream. `Left` is the raw stream, and `Right` is a
+        // decrypted one.
         Some(route) => (ClientStream::Left(io), Protocol::Tcp(route.name.clone())),
     };
 
@@ -160,6 +172,9 @@ async fn closes_at_once(io: &mut ClientIo) -> bool {
 }
 
 /// Runs the TLS handshake, and counts its outcome.
+///
+/// `outcomes` feeds the alarm about failing clients, which compares stalled handshakes with
+/// completed ones.
 async fn accept_tls(
     io: ClientIo,
     client: SocketAddr,
@@ -194,6 +209,8 @@ async fn accept_tls(
         HandshakeError::Tls(error)
     })?;
     let session = stream.get_ref().1;
+
+    // A certificate authority only wanted to see the challenge certificate, and sends no request.
     if session.alpn_protocol() == Some(ACME_TLS) {
         return Err(HandshakeError::Challenge);
     }

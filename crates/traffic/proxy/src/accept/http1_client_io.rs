@@ -1,5 +1,8 @@
 //! The stream on which hyper serves HTTP/1.1. It adds what hyper lacks: lenient request targets,
 //! interim responses, and notice of a completed flush.
+//!
+//! A *charge* is the estimated size of a buffer, which counts towards its client's memory limit.
+//! hyper does not reveal the size of its buffer, so this stream estimates it from the reads.
 
 use super::client_io::ClientTimeouts;
 use super::client_stream::ClientStream;
@@ -101,6 +104,7 @@ impl AsyncRead for Http1ClientIo {
             this.input_charge.set(this.connection_peak);
         }
 
+        // This must be read before `encode` moves the encoder past the new bytes.
         let is_body = this.encoder.is_within_body();
         if this.unread.is_empty() {
             // A client that holds much memory is read in small steps.
@@ -117,8 +121,8 @@ impl AsyncRead for Http1ClientIo {
                 }))?,
             }
 
-            // The encoded bytes may not fit into `buf`, so they replace the read by way of
-            // `unread`.
+            // Encoding makes the bytes longer, so they may not fit into `buf`. The read is undone,
+            // and the encoded bytes are delivered from `unread` instead.
             if let Some(encoded) = this.encoder.encode(&buf.filled()[before..]) {
                 this.unread = encoded.into();
                 buf.set_filled(before);
@@ -129,7 +133,8 @@ impl AsyncRead for Http1ClientIo {
             buf.put_slice(&this.unread.split_to(this.unread.len().min(buf.remaining())));
         }
 
-        // A head collects in the buffer, and a body passes through it.
+        // hyper keeps a head until it is complete, so its reads add up. It passes a body on, so
+        // only the largest read counts.
         let count = buf.filled().len() - before;
         let buffered = if is_body {
             this.request_peak.max(count)

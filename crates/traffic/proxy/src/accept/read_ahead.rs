@@ -40,8 +40,8 @@ pub(crate) fn read_and<R: AsyncRead + Unpin, T>(
 }
 
 /// Reads once and appends to `received`. Returns the number of bytes, which is zero at end of
-/// stream. `expected` is the remaining length, if known. `limit` is that of a client that is slowed
-/// down.
+/// stream. `expected` is the remaining length, if known. `limit` caps the size of the read, and is
+/// set only for a client that holds too much memory.
 pub(crate) fn read_some<R: AsyncRead + Unpin>(
     cx: &mut Context<'_>,
     reader: &mut R,
@@ -49,7 +49,7 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
     expected: Option<u64>,
     limit: Option<usize>,
 ) -> Poll<io::Result<usize>> {
-    // A client that is slowed down holds much memory already, so it gets an exact copy.
+    // Such a client gets a copy of the exact size, so that it holds no unused capacity.
     if limit.is_some() {
         return read_and(cx, reader, limit, |_, more| {
             *received = [received, more].concat().into();
@@ -77,6 +77,8 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
         return Poll::Ready(Ok(count));
     }
 
+    // Any other read uses the core's spare buffer. If the read nearly fills that buffer, it is
+    // passed on without a copy, and the next call allocates another.
     SPARE_BUFFER.with_borrow_mut(|spare| {
         spare.clear();
         spare.reserve(READ_BYTES);

@@ -68,6 +68,7 @@ impl TargetEncoder {
                         copied = at;
                     }
                 }
+                // Body bytes are only counted, to find the start of the next request.
                 Position::Body(left) | Position::Chunk(left) => {
                     let count =
                         usize::try_from(left).map_or(rest.len(), |left| left.min(rest.len()));
@@ -79,6 +80,7 @@ impl TargetEncoder {
                         (_, left) => Position::Chunk(left),
                     };
                 }
+                // These lines stay unchanged too, but they determine the length of the body.
                 Position::Version | Position::Header | Position::ChunkSize | Position::Trailer => {
                     at += self.take_line(rest);
                 }

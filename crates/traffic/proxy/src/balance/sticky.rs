@@ -3,6 +3,10 @@
 //!
 //! Affinity is a preference. A request that names a room goes to the room. A request whose
 //! preferred upstream is unusable is balanced like any other.
+//!
+//! A *room* is a meeting, which lives on one upstream. A *sid* is the id of a Socket.IO session,
+//! which only the upstream that issued it knows. An upstream is *lost* if it is unhealthy, and this
+//! node also finds it gone or hung.
 
 mod cookie;
 mod sid;
@@ -63,7 +67,8 @@ impl Affinity {
         table: &'t RoutingTable,
         route: &Route,
     ) -> Option<&'t Upstream> {
-        // One cookie serves all tabs, so it cannot know the instance of each session.
+        // The issuer of a session takes precedence in every mode. A browser's tabs share one
+        // cookie, but their sessions may be on different upstreams.
         let follows_sid = self.is_socket_io || self.mode == Sticky::Sid;
         if follows_sid
             && let Some(sid) = self.sid
@@ -74,15 +79,19 @@ impl Affinity {
             return Some(issuer);
         }
 
+        // This mode has no cookie to fall back on.
         if self.mode == Sticky::Sid {
             return None;
         }
 
+        // The cookie also has entries for the host's other routes, which do not resolve here.
         let mut entries = self.cookie.entries();
         let (entry, upstream) =
             entries.find_map(|entry| Some((entry, resolve(core, table, route, entry)?)))?;
 
-        // An open session exists on no other upstream.
+        // `keeps_rooms` is false if the upstream is unhealthy and the route has a better one. A
+        // client with an open session then stays until the upstream is lost, because no other
+        // upstream has that session. For a room, a tunnel on this node shows such a session.
         let has_session = || match entry {
             Entry::Room(room) => core.live.upstream_of(room).is_some(),
             Entry::Upstream(_) => self.sid.is_some(),

@@ -178,6 +178,8 @@ impl Http1Connection {
                     Poll::Ready(Ok(())) | Poll::Pending => {}
                 }
 
+                // New bytes may complete the head, so they are parsed before any timeout is
+                // checked.
                 if self.poll_receive(cx)?.is_ready() {
                     continue;
                 }

@@ -169,7 +169,8 @@ impl Pool {
         head_bytes_max: u32,
     ) -> Result<Connection, ConnectError> {
         if self.connector.may_speak_http2(target) {
-            // One connection is opened for all waiting requests.
+            // One HTTP/2 connection can serve many requests. So they take turns: the first
+            // connects, and the others then find its connection in the pool.
             let connect_lock = Rc::clone(
                 self.connect_lock
                     .borrow_mut()
@@ -191,6 +192,7 @@ impl Pool {
                 });
             }
 
+            // The wait for the turn counts towards the connect timeout.
             let left = timeout.saturating_sub(begun.elapsed());
             return self
                 .fresh(None, target, Purpose::Requests, left, head_bytes_max)
@@ -202,6 +204,10 @@ impl Pool {
     }
 
     /// Opens a new connection. One whose PROXY header names a client is never shared.
+    ///
+    /// `client` has the addresses for that header, if the target wants one. `Purpose::Upgrade`
+    /// forces HTTP/1.1. An HTTP/2 connection enters the pool at once, and an HTTP/1.1 connection
+    /// only after its response.
     pub(crate) async fn fresh(
         &self,
         client: Option<ClientEndpoints>,
@@ -228,7 +234,8 @@ impl Pool {
 
                 let handshake = builder.handshake(TokioIo::new(stream)).await;
 
-                // The connector caches each target's protocol, and a failure puts that in doubt.
+                // The connector remembers that this target speaks HTTP/2. After a failed handshake,
+                // it must find that out again.
                 let (sender, connection) =
                     handshake.inspect_err(|_| self.connector.invalidate(target))?;
 

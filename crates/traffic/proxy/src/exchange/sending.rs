@@ -1,4 +1,8 @@
 //! Sends a request on a connection to an upstream, and waits for the response head.
+//!
+//! A request is *overdue* after the route's `overdue_after`. It can then count as a failure, for
+//! the alarm or against its upstream, but waits on until `response_timeout`. An upstream is *lost*
+//! if it is unhealthy, and this node also finds it gone or hung.
 
 use super::headers;
 use super::http1::{self, HeadLimits, Http1Connection, ProtocolViolation, UpstreamError};
@@ -25,7 +29,8 @@ impl Exchange {
         upstream: &Upstream,
         asked_at: Instant,
     ) -> Result<UpstreamResponse, UpstreamError> {
-        // A pooled connection still has the limits of its previous request.
+        // A pooled connection still has the limits of its previous request. A read limit is set
+        // only if the present client holds much memory.
         connection.idle_max = upstream.idle_max;
         connection.read_limit = self.guards.timeouts.memory.read_limit();
         let body = self.request.body.take();
@@ -92,18 +97,25 @@ impl Exchange {
         let mut request = self.for_http2();
         let is_grpc = is_grpc(request.headers());
         if is_grpc {
+            // A streaming call may pause between messages, so the minimum upload rate must not
+            // apply.
             request.body_mut().mark_grpc_stream();
         }
 
+        // This handle follows the body's progress. Its timeouts leave out the time spent waiting
+        // for the client.
         let upload = request.body().upload();
 
         // Completes when the request has waited too long for the response head.
         let unanswered = async {
             let begun = Instant::now();
 
-            // A gRPC server sends its head with the first message, and a call has its own deadline.
-            // So it waits until its upstream is lost, unless the operator has changed the timeout.
+            // A gRPC server sends its head only with the first message, and a call has its own
+            // deadline. So the request waits until its upstream is lost, unless the operator has
+            // changed the timeout.
             if is_grpc && route.response_timeout == DEFAULT_TIMEOUT {
+                // A long wait is normal here, so the call is overdue only if the route sets
+                // `eject_latency`.
                 if let Some(rule) = &route.failure_rule
                     && rule.latency.is_some()
                 {

@@ -218,6 +218,8 @@ impl Body for RequestBody {
             return Poll::Ready(None);
         };
 
+        // Only the side that causes a wait may time out. Without a frame, the client's idle timeout
+        // runs. With one, the upstream's response timeout starts again.
         let Poll::Ready(frame) = Pin::new(client_body).poll_frame(cx) else {
             this.set_state(UploadState::AwaitingClient);
             if this.may_be_quiet() {

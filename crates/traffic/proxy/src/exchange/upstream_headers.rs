@@ -143,6 +143,7 @@ impl ForwardedInfo {
             }
 
             match source_of(name) {
+                // HTTP/2 may split the cookies over several lines, which are joined after the loop.
                 HeaderSource::Cookie if self.version == Version::HTTP_2 => cookies += 1,
                 HeaderSource::EndToEnd | HeaderSource::Cookie => emit(name, value),
                 HeaderSource::Te => {
@@ -160,7 +161,9 @@ impl ForwardedInfo {
 
         if takes_trailers {
             emit(&header::TE, &HeaderValue::from_static("trailers"));
-            // RFC 9110 section 10.1.4. An HTTP/2 connection drops this header.
+            // A sender of `TE` must list it in `Connection` (RFC 9110 section 10.1.4). An upgrade
+            // does so in its own `Connection` line below. For an HTTP/2 upstream, `Connection` is
+            // removed later.
             if self.upgrade.is_none() {
                 emit(&header::CONNECTION, &HeaderValue::from_static("TE"));
             }
@@ -175,6 +178,9 @@ impl ForwardedInfo {
                     "upgrade"
                 }),
             );
+
+            // `Opaque` is any other protocol than WebSocket that the route allows, so only the
+            // client's header has its name.
             if kind == UpgradeKind::Opaque
                 && let Some(protocol) = headers.get(header::UPGRADE)
             {
@@ -191,7 +197,8 @@ impl ForwardedInfo {
             &HeaderValue::from_static(scheme_name(self.origin.scheme)),
         );
 
-        // A trusted proxy's value is used only if it is single and valid.
+        // Any client can forge the forwarded host and port. So they are passed on only from one of
+        // the `trusted_proxies`, and only if they are single and valid.
         let is_trusted = |value: &HeaderValue, name: HeaderName| {
             self.origin.is_trusted
                 && !value.is_empty()

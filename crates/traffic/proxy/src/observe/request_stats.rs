@@ -198,6 +198,8 @@ impl StatsRegistry {
 
             let sum = Duration::from_micros(stats.sum(|slot| &slot.microseconds)).as_secs_f64();
             page.line(&format!("{name}_sum"), &[(kind, label)], sum);
+
+            // The buckets are cumulative, so the last one has the total.
             page.line(
                 &format!("{name}_count"),
                 &[(kind, label)],

@@ -1,4 +1,9 @@
 //! Accepts, drains and closes the connections of floating IPs.
+//!
+//! The *lease* is this node's time-limited right to answer for an address. Its *token* changes with
+//! each change of owner. A *group* holds connections that are drained and closed together. In a
+//! planned move, a *handover* keeps connections alive by relaying their packets through the next
+//! owner.
 
 use super::Proxy;
 use crate::accept::group::{CloseMode, ConnectionCounts, CountGuard, CounterKind, Group, Phase};
@@ -62,6 +67,8 @@ impl Proxy {
 
         let ends = Endpoints { client, server };
         let role = table.port_role(table.scheme_at(lease.ip(), server.port()), server.port());
+
+        // Even a client that is rejected below shows that this port is reachable.
         self.inner
             .clients
             .record_connection(lease.ip(), server.port(), client.ip());
@@ -78,7 +85,9 @@ impl Proxy {
             return;
         };
 
-        // Another host cannot reach a client on this one, so a handover cannot keep its connection.
+        // A handover relays through another host, which cannot reach a client on this host or in
+        // its containers (`is_inner`). A rejected client only gets its overload response, so it is
+        // not kept either.
         let is_remote = server.ip() != client.ip() && !self.inner.clients.is_inner(client.ip());
         let (group, counted) = self.join_group(lease, is_remote && !permit.is_for_rejection());
 
@@ -101,8 +110,8 @@ impl Proxy {
     /// Adds a new connection to a group of its address, through which it is drained and closed. A
     /// new token gets new groups.
     ///
-    /// It counts the connection under the lock, so that it cannot join a group that a handover is
-    /// detaching from its lease.
+    /// It counts the connection under the lock that a handover takes too. Otherwise the connection
+    /// could join a group just as that group stops checking the lease.
     fn join_group(
         &self,
         lease: &Arc<dyn LeaseCheck>,
@@ -128,7 +137,8 @@ impl Proxy {
                 return join(groups);
             }
 
-            // The groups are replaced below, so their connections must end now.
+            // These groups are closed, or belong to another token. Once replaced, they cannot be
+            // reached for a close, so their connections must end now.
             groups.set_phase(Phase::Closed(CloseMode::Involuntary));
         }
 
@@ -137,6 +147,8 @@ impl Proxy {
             keepable,
             transient,
         };
+
+        // A drain may have begun before the address had any group. `None` leaves its tunnels open.
         if floating.drains.contains(lease.ip()) {
             groups.set_phase(Phase::Draining(None));
         }

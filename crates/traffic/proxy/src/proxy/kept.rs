@@ -1,5 +1,9 @@
 //! Connections that outlive their floating IP or their node: after a planned move, and after a
 //! reload.
+//!
+//! A node may answer for a floating IP only while it has the *lease*. Before a planned move, the
+//! *handover* binds each socket to the *relay*, which passes its packets through the next owner. A
+//! *group* holds connections that are drained and closed together.
 
 use super::Proxy;
 use super::floating::{CLOSE_TIMEOUT, close_groups};
@@ -63,6 +67,7 @@ impl Proxy {
             .get_mut(ip)
             .map(|groups| &mut groups.keepable)
         else {
+            // The address has no connections, so none can be lost.
             return true;
         };
 
@@ -78,8 +83,9 @@ impl Proxy {
         let ip = Some(ip.clone());
         let since = Instant::now();
 
-        // Idle connections stay for now. Their close would wait for the next owner, and cross
-        // requests on its way.
+        // `Phase::Kept` would close idle connections, so `close_kept_idle` sets it only later. A
+        // close cannot reach its client until the next owner relays it, and a request sent
+        // meanwhile would fail.
         group.set_phase(Phase::Draining(None));
 
         // Connections from earlier moves of this address also count their time from this move.

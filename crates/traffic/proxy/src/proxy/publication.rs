@@ -1,4 +1,8 @@
 //! Activates routing tables, and gives up lost upstreams.
+//!
+//! The *verdict* is an upstream's health as the nodes agree on it. An unhealthy upstream is *lost*
+//! once this node finds it gone or hung. A lost upstream is *given up* if each of its routes has an
+//! alternative. Its tunnels watch that flag, and close.
 
 use super::Proxy;
 use crate::balance::loss::Reachability;
@@ -42,6 +46,8 @@ impl Proxy {
             self.inner.tls.follow(&table);
         }
 
+        // An upstream is affected if its verdict or its alternatives may have changed. One that has
+        // recovered is no longer lost, and regains its share of requests gradually.
         let affected_upstreams = || affected.iter().map(|index| &table.upstreams[*index]);
         for upstream in affected_upstreams() {
             upstream
@@ -49,7 +55,8 @@ impl Proxy {
                 .apply_verdict(state.verdict(&upstream.name), table.health.slow_start.0);
         }
 
-        // The table comes first, so that the clients of closed tunnels reconnect by the new one.
+        // The table is stored before any tunnel closes, so that reconnecting clients are routed by
+        // the new one.
         self.inner.table.store(Arc::new(table.clone()));
         for upstream in affected_upstreams() {
             upstream.load.set_given_up(table.gives_up(upstream));
@@ -101,6 +108,8 @@ impl Proxy {
         let mut due = std::mem::take(&mut reviews.changed);
         due.extend(probed.filter_map(|name| Some(table.upstream(name)?.index)));
 
+        // A hung upstream becomes lost without any event. So each call also checks a limited number
+        // of the unhealthy ones, and continues where the last call stopped.
         let in_turn = table
             .unhealthy
             .range(reviews.next..)

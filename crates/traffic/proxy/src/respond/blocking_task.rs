@@ -1,4 +1,7 @@
 //! A request that waits for a blocking thread: for files, or for the check of its password.
+//!
+//! Routing never waits. It returns the work that it needs, and runs again in a new *round* when
+//! that is done. The request's *memo* carries the results from round to round.
 
 use super::body::{ResponseBody, ResponseGuards, UpstreamBody};
 use super::direct_response::RequestError;
@@ -76,6 +79,7 @@ impl BlockingTask {
                         return forward::dispatch(request, memo, table, began, guards, finish);
                     }
                     Err(error) => {
+                        // No route is known yet, so no route's error page applies.
                         failure(&error, &mut guards).map(|text| ResponseBody::own(text, guards))
                     }
                 }
@@ -89,7 +93,7 @@ impl BlockingTask {
                     memo.captures.take();
                     return forward::dispatch(request, memo, table, began, guards, finish);
                 }
-                // The check has waited too long behind other checks.
+                // No result means that the check has waited too long behind other checks.
                 error_response(&RequestError::TooManyPasswords, guards)
             }
             BlockingWork::ErrorPage(route, error) => {

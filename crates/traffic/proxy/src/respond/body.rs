@@ -1,4 +1,9 @@
 //! The response body that is sent to a client, and the statistics recorded when it ends.
+//!
+//! The *idle timeout* limits the silence of the source, and the *stall timeout* the time for which
+//! a client does not read. A *quiet* stream, such as gRPC or server-sent events, may be silent
+//! until its upstream is *lost*: unhealthy, and found gone or hung. The *backlog* is the data
+//! buffered at the source, which a *charge* counts towards the client's memory limit.
 
 use super::compress::Encoder;
 use super::files::FileBody;
@@ -367,8 +372,9 @@ impl ResponseBody {
                     if !matches!(from, UpstreamBody::File(_)) {
                         *backlog = None;
                     }
-                    // While probes doubt the upstream, the watcher has keep-alives sent on this
-                    // socket.
+                    // If health probes cannot connect, the upstream may be dead or only busy. The
+                    // watcher then turns on TCP keep-alives on this socket, whose acknowledgements
+                    // tell the two apart.
                     if let (Some(quiet), UpstreamBody::Http1(Some((connection, _)))) =
                         (&mut *quiet, &*from)
                     {
@@ -391,6 +397,8 @@ impl ResponseBody {
                 match frame {
                     Some(Err(error)) => return self.fail(cx, error),
                     Some(Ok(ref frame)) => {
+                        // The body of a Socket.IO handshake has the session's id. It is recorded
+                        // before the client sees it, so that the next request finds this upstream.
                         if let Some(recorder) = &mut self.guards.sid
                             && let Some(data) = frame.data_ref()
                         {
@@ -408,6 +416,8 @@ impl ResponseBody {
                 Poll::Ready(frame)
             }
             Source::Failed(error) => {
+                // hyper discards its buffer on an error, so the earlier data must reach the socket
+                // first.
                 ready!(self.guards.timeouts.outbox.poll_flushed());
                 Poll::Ready(error.take().map(Err))
             }
@@ -434,6 +444,7 @@ impl ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
         loop {
+            // `finish` removes the encoder with the last data. Only saved trailers can follow.
             let is_over = self
                 .encoding
                 .as_ref()
@@ -467,6 +478,8 @@ impl ResponseBody {
                         Some(out) => out,
                         None => continue,
                     },
+                    // Trailers end the body, but the encoder's remaining output must be sent before
+                    // them.
                     Err(trailers) => {
                         encoding.trailers = Some(trailers);
                         encoding.finish()?
@@ -499,8 +512,8 @@ impl Body for ResponseBody {
     ) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
         let this = &mut *self;
 
-        // HTTP/2 polls only after the client has made room, so its stall timeout runs between
-        // polls.
+        // Only HTTP/2 has a `stream`. It polls the body again only after the client has made room.
+        // So the stall timeout runs from each frame until the next poll.
         if let Some(stream) = &this.guards.stream {
             stream.stop_stall_timeout();
         }
@@ -520,6 +533,7 @@ impl Body for ResponseBody {
                 stream.start_stall_timeout();
             } else {
                 // With HTTP/1.1, these bytes wait in hyper's buffer until its next flush.
+                // `poll_read_limit` uses the count to pause a client that holds much memory.
                 this.guards
                     .timeouts
                     .unflushed

@@ -59,6 +59,8 @@ impl EncodingPreference {
                 .append(header::VARY, HeaderValue::from_static("accept-encoding"));
         }
 
+        // A response to `HEAD` has no body to compress, and keeps the headers of the uncompressed
+        // form.
         if self.is_head {
             return Ok(None);
         }

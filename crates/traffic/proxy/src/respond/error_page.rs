@@ -35,6 +35,9 @@ pub(crate) fn built_in(problem: &RequestError) -> Response<Bytes> {
 }
 
 /// Replaces an error with the route's page for it. Without a usable page the error stays.
+///
+/// The page is a file or a text, and may override the status and add headers. `guards` go into the
+/// body, so that the request counts as running until the page is sent.
 pub(crate) async fn respond(
     core: &Core,
     route: &Route,
@@ -91,7 +94,8 @@ pub(crate) async fn respond(
         ResponseBody::own(fill(&page.body).into(), guards)
     };
 
-    head.headers.remove(header::CACHE_CONTROL); // that of the built-in page
+    // The built-in page may have set `no-store`. For a route's page, the operator's headers decide.
+    head.headers.remove(header::CACHE_CONTROL);
     head.status = page
         .status
         .and_then(|status| StatusCode::from_u16(status).ok())

@@ -2,6 +2,10 @@
 //! requests.
 //!
 //! All disk access runs on the runtime's blocking threads.
+//!
+//! A file is *hidden* if the route's `hide` matches it, and then counts as absent. It is *public*
+//! if all users may read it, and it is none of the node's own files. A *copy* is a precompressed
+//! file beside the original, such as `app.js.gz`.
 
 mod body;
 mod lookup;
@@ -178,7 +182,8 @@ impl FileServer {
             (path.to_owned(), entry)
         };
 
-        // A hidden copy still stands for its visible file.
+        // `hide` is not applied to copies. A pattern such as `*.gz` stops direct requests for them,
+        // but they may still be sent for their visible original.
         let find_copy = |encoding| {
             find_public(&format!("{name}.{}", names_of(encoding).1))
                 .ok()
@@ -228,6 +233,7 @@ impl FileRequest {
         };
         let (this, selection) = tokio::task::spawn_blocking(select).await??;
 
+        // The method is checked after the lookup, so a missing file gets 404 with any method.
         if !matches!(this.method, Method::GET | Method::HEAD) {
             return Ok(without_body(
                 StatusCode::METHOD_NOT_ALLOWED,
@@ -262,6 +268,8 @@ impl FileRequest {
             // A 304 with an entity tag needs no other validator (RFC 9110 section 15.4.5).
             head.headers.remove(header::LAST_MODIFIED);
         }
+
+        // The uncompressed form needs `Vary` too, so that a cache does not mix up the forms.
         if !this.server.spec.precompressed.is_empty() {
             head.headers
                 .insert(header::VARY, HeaderValue::from_static("accept-encoding"));
@@ -359,15 +367,17 @@ impl FileRequest {
             _ => drop(request.headers_mut().remove(header::RANGE)),
         }
 
+        // `If-Range` names the version of which the client has a part. Only the response shows the
+        // current version, so the comparison follows the call.
         let response = service.try_call(request.clone()).await?;
         let is_current = |validator| {
             [header::ETAG, header::LAST_MODIFIED]
                 .iter()
                 .any(|name| response.headers().get(name) == Some(validator))
         };
-        if !response.headers().contains_key(header::CONTENT_RANGE)
-            || self.headers.get(header::IF_RANGE).is_none_or(is_current)
-        {
+        let is_whole_or_current = !response.headers().contains_key(header::CONTENT_RANGE)
+            || self.headers.get(header::IF_RANGE).is_none_or(is_current);
+        if is_whole_or_current {
             return Ok(response);
         }
 

@@ -1,4 +1,8 @@
 //! Completes a response: headers, compression, counters and the access log.
+//!
+//! A response is counted for its route's statistics, for the node's metrics, and as an *outcome*
+//! for the alarm about failing clients. The connection's *group* is *leaving* while its address is
+//! drained or closed, or after the address has moved.
 
 use super::body::{ResponseBody, ResponseGuards};
 use super::compress::EncodingPreference;
@@ -89,9 +93,12 @@ impl ResponseFinalizer {
         }
         self.record(Outcome::of_status(status));
 
+        // An upgrade has no body, and its connection lives on as a tunnel. It gets no edits, no
+        // compression and no `Connection: close`.
         let is_upgrade = status == StatusCode::SWITCHING_PROTOCOLS;
         if !is_upgrade {
-            // After this head, the response can no longer ask the client to reconnect.
+            // After this head, the response can no longer ask the client to reconnect. The
+            // connection's task must know that, to shut the connection down itself after a move.
             self.context.timeouts.begin_response();
             if let Some((route_index, values)) = self.edits
                 && let Some(edits) = &table.routes[route_index].response_edits
@@ -130,6 +137,8 @@ impl ResponseFinalizer {
                 .insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
 
+        // The trace headers show which node has answered. At a floating IP they add the lease's
+        // token, which changes with each change of owner.
         if self.is_traced {
             response
                 .headers_mut()

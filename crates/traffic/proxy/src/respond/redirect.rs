@@ -44,6 +44,7 @@ pub(crate) fn location(template: &Template, input: &MatchInput<'_>) -> Option<He
 
 /// Encodes a value for its place after the text `before`.
 fn encode(variable: &Variable, value: String, before: &str) -> String {
+    // In the fragment or the query, a value can no longer change the host.
     if before.contains('#') {
         return in_path(variable, &value);
     }
@@ -73,9 +74,11 @@ fn encode(variable: &Variable, value: String, before: &str) -> String {
         Some((_, host)) if host.is_empty() || host.ends_with(['.', '-', ':']) => {
             utf8_percent_encode(&value, NOT_IN_HOST).to_string()
         }
+        // The slash ends the host, so that `.evil.example` cannot be appended to its name.
         Some(_) if !value.starts_with('/') => format!("/{}", in_path(variable, &value)),
-        // A colon would end a scheme. A link cannot set a header, so `{header.Origin}/a` keeps its
-        // meaning.
+        // Before the first slash, a colon would turn the value into a scheme, as in
+        // `https://evil.example`. Headers are exempt, so that `{header.Origin}/a` works: a crafted
+        // link cannot set them.
         None if !before.contains('/') && !matches!(variable, Variable::Header(_)) => {
             in_path(variable, &value).replace(':', "%3A")
         }

@@ -1,4 +1,9 @@
 //! Evaluates the `match` of a route.
+//!
+//! Each request has a *budget* of bytes that conditions may search, so that long input cannot
+//! occupy a core. `may_search` charges it for a regular expression, and `may_scan` for a cheaper
+//! search for fixed text. Beyond the budget both return false, and the router rejects the request.
+//! *Folded* text is in lower case.
 
 use super::match_input::{FREE_BYTES, MatchInput};
 use super::rewrite;
@@ -75,6 +80,8 @@ impl MatchInput<'_> {
     /// Whether each header condition holds for some line. Searches count towards the request's
     /// budget, and fail beyond it.
     fn has_headers(&self, wanted: &MatchSpec) -> bool {
+        // Only a pattern like `*text*` searches the whole line. Others compare its start or end,
+        // and need no budget.
         let has_text = |(name, pattern): (&String, &Pattern)| match pattern.searched_text() {
             Some(text) => {
                 let text = text.to_ascii_lowercase();
@@ -103,8 +110,9 @@ impl MatchInput<'_> {
                     return true;
                 }
 
-                // The budget ignores the first `FREE_BYTES` of a search. Later lines pay for them
-                // too, or many short lines would cost nothing.
+                // The budget ignores the first `FREE_BYTES` of each search. The surcharge cancels
+                // that allowance after the first search, because many short lines would otherwise
+                // cost nothing.
                 surcharge = FREE_BYTES;
             }
             false

@@ -78,6 +78,9 @@ impl Edits {
     }
 
     /// Applies the edits, using the values evaluated from the request.
+    ///
+    /// `set` overwrites a header, `add` appends a line, `default` fills in a missing header, and
+    /// `replace` edits the text of the resulting lines.
     pub(crate) fn apply(&self, values: Values, headers: &mut HeaderMap) {
         for name in &self.remove {
             headers.remove(name);
@@ -95,8 +98,8 @@ impl Edits {
         };
 
         for (name, of) in &self.set {
-            // An empty value removes the header, so that a value from the sender does not pass
-            // through.
+            // A template with an empty or invalid result removes the header. Otherwise the sender's
+            // own value would pass for one that the proxy has set.
             match value(of) {
                 Some(value) => drop(headers.insert(name, value)),
                 None => drop(headers.remove(name)),

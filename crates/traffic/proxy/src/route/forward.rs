@@ -1,4 +1,11 @@
 //! Routes one request and produces its response. The exchange with upstreams is in `exchange.rs`.
+//!
+//! A request's *origin* is its real client, scheme and port, which a trusted proxy may report. Its
+//! *guards* count it as running, and write its statistics and log entry when they are dropped. A
+//! *room* is a meeting, whose clients must all reach one upstream.
+//!
+//! The *lease* is the node's time-limited right to answer for a floating IP. Its *token* changes
+//! with each change of owner.
 
 use super::basic_auth::{BasicAuth, Login};
 use super::client_address::Origin;
@@ -127,7 +134,8 @@ pub(crate) fn dispatch(
         ..
     } = &mut finish;
 
-    // The identity page and ACME challenges come first, so that no route can hide them.
+    // The identity page tells probes which node answers at an address. That page and ACME
+    // challenges come first, so that no route can hide them.
     let routed = if request.uri().path() == IDENTITY_PATH {
         let ip_and_token = context
             .group
@@ -303,7 +311,8 @@ impl Router<'_> {
             Err(problem) => return Err(self.log_unrouted(&request, origin, problem)),
         };
 
-        // All later steps see the rewritten target. The cached spellings are those of the old one.
+        // All later steps see the rewritten target. `spellings` caches the decoded path and query
+        // of the old target, so it is reset.
         if let Some(uri) = &rewritten {
             input.uri = uri;
             input.spellings = PathSpellings::default();
@@ -408,8 +417,9 @@ impl Router<'_> {
         memo.searched_bytes.set(0);
         let route_index = self.table.route(input);
 
-        // An upstream that resolves `.` or `..` could serve a path of another route. The cheap test
-        // comes first, because most paths have no dot, however it is written.
+        // An upstream that resolves `.` or `..` could serve a path of another route. Such a path is
+        // rejected, unless `passes_dots` finds that no route can be bypassed. The cheap test comes
+        // first: most paths have neither a dot nor a `%`, which could encode one.
         let path = input.uri.path();
         let may_have_dot = path.bytes().any(|byte| matches!(byte, b'.' | b'%'));
         let has_dot_segment = may_have_dot && has_segment(path, &[".", ".."]);
@@ -428,14 +438,16 @@ impl Router<'_> {
             return Err(RequestError::TooCostly);
         }
 
-        // An unknown file was taken for absent. An invalid target may follow from that guess, so
-        // the next round must not inherit the flag.
+        // A condition or rewrite took a file for absent, because it has not been looked up yet.
+        // That guess may have caused an invalid target, so the next round must not inherit the
+        // flag.
         if memo.files.has_guessed() {
             memo.has_invalid_target.set(false);
             return Ok(RouteMatch::NeedsFiles);
         }
 
-        // A rewrite, or another reading of the path, gave no valid target.
+        // A rewrite gave no valid target, or another spelling of the path was too long to test
+        // against the routes that deny access.
         if memo.has_invalid_target.get() {
             return Err(RequestError::Unanswerable);
         }
@@ -486,6 +498,7 @@ impl Router<'_> {
             .sticky
             .map(|mode| Box::new(Affinity::of(mode, cluster, origin.scheme, uri, headers)));
 
+        // `client_upgrade` yields the client's connection after a 101 response, for the tunnel.
         let upgrade = UpgradeKind::of(&request, &route.upgrades);
         let client_upgrade = upgrade.map(|_| hyper::upgrade::on(&mut request));
         let (head, body) = request.into_parts();
@@ -554,6 +567,8 @@ impl Router<'_> {
             record.status = problem.status().as_u16();
             record.error = Some(problem.to_string());
 
+            // The entry is written before the response, so it takes the size that the error's body
+            // will have.
             if request.method() != Method::HEAD {
                 record.bytes_out = problem.answer().body().len() as u64;
             }
@@ -579,6 +594,7 @@ impl Router<'_> {
             stats: Arc::clone(&route.stats),
             core: self.core.number,
             began: self.began,
+            // Zero stands for no response, until the finalizer sets the status.
             status: 0,
             upload: None,
             bytes_out: 0,
@@ -612,6 +628,7 @@ impl Router<'_> {
             client: origin.client,
         });
 
+        // The request is gone when the response arrives, so its values are taken now.
         *self.edits = route
             .response_edits
             .as_ref()

@@ -55,6 +55,8 @@ impl Host {
         let mut headers = request.headers().get_all(header::HOST).iter();
         let host_header = headers.next();
         let second = headers.next();
+
+        // With two `Host` headers, the route and the upstream could each take another one.
         if second.is_some() {
             return None;
         }
@@ -68,6 +70,9 @@ impl Host {
         if host_header.is_none() && request.version() != Version::HTTP_10 {
             return None;
         }
+
+        // An absolute target overrides the header. `false` makes the upstream get this host instead
+        // of the client's header.
         if let Some(authority) = request.uri().authority() {
             let authority = match authority.as_str().rsplit_once('@') {
                 None => authority.clone(),
@@ -78,6 +83,7 @@ impl Host {
             return Some(Self::new(Some(authority), false));
         }
 
+        // An empty header is valid, and so is none in HTTP/1.0. The host name is then empty.
         let Some(host_header) = host_header.filter(|host_header| !host_header.is_empty()) else {
             return Some(Self::new(None, host_header.is_some()));
         };

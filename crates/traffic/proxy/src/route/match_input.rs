@@ -236,13 +236,16 @@ impl MatchInput<'_> {
                 );
             }
 
-            // Header edits insert it once an upstream is chosen.
+            // No upstream is chosen yet. Header edits insert its address later.
             Variable::Upstream => {}
             Variable::Method => *text += self.method.as_str(),
             Variable::Scheme => *text += scheme_name(self.origin.scheme),
             Variable::Port => drop(write!(text, "{}", self.origin.port)),
+            // Behind a trusted proxy, the client is the address that it reports, and the remote
+            // address is the proxy's own.
             Variable::ClientIp => drop(write!(text, "{}", self.origin.client)),
             Variable::RemoteIp => drop(write!(text, "{}", self.connection.to_canonical())),
+            // The id is generated once, so that all templates of a request get the same one.
             Variable::RequestId => {
                 *text += self
                     .memo

@@ -31,8 +31,11 @@ pub(crate) fn other_targets(input: &MatchInput<'_>, rewrites: &[RewriteSpec]) ->
         .and_then(|rewrite| rewrite.strip_prefix.as_deref());
     let mut paths = spellings(input.uri.path(), input.normal_path());
 
-    // A URL parser may find a host at the start of the path, also after the prefix is stripped.
+    // An upstream's URL parser takes `x` in `//x/a` or `/\x/a` for a host, and serves `/a`.
     let mut hostless = Vec::from_iter(without_host(input.uri.path()).map(str::to_owned));
+
+    // Stripping `/app` from `/app/\x/a` creates such a path, so the request may stand for `/app/a`.
+    // Only a backslash can do that, because the rewrite merges repeated slashes first.
     if let Some(prefix) = prefix
         && input.uri.path().contains('\\')
     {
@@ -50,6 +53,7 @@ pub(crate) fn other_targets(input: &MatchInput<'_>, rewrites: &[RewriteSpec]) ->
         paths.push(path);
     }
 
+    // A prefix is also stripped from within a segment, so `/appadmin` may stand for `/app/admin`.
     if let Some(prefix) = prefix {
         let all = paths.iter().map(String::as_str).chain([input.uri.path()]);
         let split: Vec<_> = all.filter_map(|path| split_after(prefix, path)).collect();
@@ -77,6 +81,9 @@ pub(crate) struct Aliases<'a> {
 impl<'a> Aliases<'a> {
     /// Returns the names with and without a final slash. Static files add the index, the original
     /// of a compressed copy, and the endings of `try_files`.
+    ///
+    /// A route that denies one name of a page must deny them all. For example, `/a`, `/a/`,
+    /// `/a/index.html` and `/a/index.html.gz` can lead to the same content.
     pub(crate) fn of(path: &'a str, files: Option<&'a FilesSpec>) -> Self {
         let bare = path.trim_end_matches('/');
         let mut stems = vec![bare];
@@ -86,24 +93,35 @@ impl<'a> Aliases<'a> {
             let original = without_encoding(bare);
             stems.extend(original);
             let file = original.unwrap_or(bare);
-            let added = files
-                .try_files
-                .iter()
-                .filter_map(|template| match template.parts() {
-                    [Part::Variable(Variable::Path), Part::Text(ending)] => Some(ending.as_str()),
-                    _ => None,
-                });
 
+            // An entry such as `{path}.html` makes `/a` another name of `/a.html`.
+            let tried_endings =
+                files
+                    .try_files
+                    .iter()
+                    .filter_map(|template| match template.parts() {
+                        [Part::Variable(Variable::Path), Part::Text(ending)] => {
+                            Some(ending.as_str())
+                        }
+                        _ => None,
+                    });
+
+            // The directory `/a` is a stem of `/a/index.html`. If `.html` is tried, it is also one
+            // of `/a/index`.
             for index in &files.index {
-                let names = added
+                let names = tried_endings
                     .clone()
                     .filter_map(|ending| index.strip_suffix(ending))
                     .chain([index.as_str()]);
                 stems.extend(names.filter_map(|name| file.strip_suffix(name)?.strip_suffix('/')));
                 endings.push(Cow::Owned(format!("/{index}")));
             }
-            stems.extend(added.clone().filter_map(|ending| file.strip_suffix(ending)));
-            endings.extend(added.map(Cow::Borrowed));
+            stems.extend(
+                tried_endings
+                    .clone()
+                    .filter_map(|ending| file.strip_suffix(ending)),
+            );
+            endings.extend(tried_endings.map(Cow::Borrowed));
         }
         Self { stems, endings }
     }

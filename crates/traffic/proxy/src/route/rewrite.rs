@@ -90,6 +90,7 @@ fn step(rewrite: &RewriteSpec, input: &MatchInput<'_>) -> Option<Uri> {
     let replacements_max = rewrite.limit.map_or(usize::MAX, usize::from);
     let path = match rewrite.action()? {
         RewriteAction::To(to) => return Target::render(to, input).into_uri(),
+        // If none of the files exists, the target stays unchanged.
         RewriteAction::TryFiles(root, paths) => {
             return first_file(root, paths, input)
                 .map_or_else(|| Some(input.uri.clone()), Target::into_uri);
@@ -108,7 +109,9 @@ fn step(rewrite: &RewriteSpec, input: &MatchInput<'_>) -> Option<Uri> {
             };
             replace_text(&merged, find, with, replacements_max)?
         }
-        // A cheap test rules out a match first, so that an unaffected path is never too costly.
+        // A regular expression is too costly on a very long path, and `may_replace` then has the
+        // request rejected. The cheap test for its fixed text comes first, and spares paths that
+        // cannot match.
         RewriteAction::ReplaceRegex(regex, _) if !regex.may_match(&path.to_ascii_lowercase()) => {
             path.to_owned()
         }
@@ -150,6 +153,9 @@ impl Target {
     /// request's query.
     fn render(template: &Template, input: &MatchInput<'_>) -> Self {
         let mut path = String::new();
+
+        // This is `None` until the template's own `?`. A variable is encoded for the path before
+        // that point, and for the query after it.
         let mut template_query = None::<String>;
         for part in template.parts() {
             match (part, &mut template_query) {

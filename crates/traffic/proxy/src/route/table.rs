@@ -1,4 +1,7 @@
 //! The routing table: all data that requests need, derived from the replicated state.
+//!
+//! A route is *closed* if it denies access, by an error response or a password. No other spelling
+//! of a path may bypass such a route. A *verdict* is an upstream's health as the nodes agree on it.
 
 mod closed;
 mod tcp_routes;
@@ -397,10 +400,13 @@ impl Route {
                 .as_ref()
                 .is_some_and(|respond| respond.status >= 400);
 
+        // A route can be limited to some paths by `path`, where `/*` takes all, or by its `match`.
+        // The required tables of a `match` are itself and those under `all`, but none under `not`.
         let names_paths = |table: &MatchSpec| !table.paths.is_empty() || table.path_regex.is_some();
         let restricts_path = spec.path != "/*";
         Self {
             name: spec.name.clone(),
+            // A hash of the name identifies the route across tables, whereas its index may change.
             id: rendezvous::score(spec.name.as_str(), &[]),
             stats,
             hosts: spec

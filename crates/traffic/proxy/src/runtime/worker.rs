@@ -1,4 +1,9 @@
 //! The worker of one core: a thread with its own runtime, listeners and upstream connections.
+//!
+//! A worker listens at the node's *own* addresses, which are all but the floating IPs. Their
+//! connections form the *group* `own`, which is drained and closed as a whole. A *permit* counts a
+//! connection against the node's limit. A listener may *hand over* a new connection to a less busy
+//! core.
 
 use super::context::{ConnectionGuard, Core};
 use super::cores::{AcceptedConnection, Cores};
@@ -126,6 +131,8 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
         .unwrap_or_else(|_| HeaderValue::from_static("unnamed"));
     let class =
         |class: &'static str| metrics::counter!("twinsite_proxy_answers_total", "class" => class);
+
+    // This starts the metrics of rejected requests at zero.
     crate::accept::rejections::register();
 
     let core = Rc::new(Core {
@@ -171,7 +178,8 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
         });
     }
 
-    // Each listener has its own token, so a wait for them ends when the last one has closed.
+    // Shutdown waits until all clones of `open` are dropped. Only the listeners may keep one,
+    // because this function runs on after they have closed.
     drop(open);
 
     // From now on, listeners of floating IPs can accept on this core.
@@ -186,6 +194,9 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
             () = stop.cancelled() => return Ok(()),
             _ = sweeps.tick() => {
                 core.pool.sweep(core.table().limits.idle_per_upstream_max);
+
+                // The monitor judges the request results of all cores, for the alarm about failing
+                // clients.
                 core.outcomes.flush(&core.monitor);
             }
         }
@@ -214,6 +225,7 @@ async fn serve_handed_over(
             _open: open,
         };
 
+        // This registers the socket with this core's runtime.
         match tokio::net::TcpStream::from_std(stream) {
             Ok(stream) => {
                 drop(tokio::task::spawn_local(serve(
@@ -284,6 +296,7 @@ impl CoreListener {
             let guard = ConnectionGuard {
                 _counted: counted,
                 permit,
+                // Only connections of floating IPs are reported to other nodes as open.
                 _open: None,
             };
             tokio::task::spawn_local(serve(

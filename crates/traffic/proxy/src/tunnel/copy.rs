@@ -1,4 +1,8 @@
 //! Copies the bytes of a tunnel in both directions.
+//!
+//! *Up* is from the client to the upstream, and *down* is the reverse. A *room* is the meeting that
+//! a WebSocket belongs to. The relay follows the WebSocket frames towards the client, because it
+//! can insert a close frame only between two of them.
 
 use super::Tunnel;
 use super::frames::FrameBoundary;
@@ -107,8 +111,8 @@ impl Relay {
         if received {
             self.load.loss.received(self.active);
         }
-        // The room learns now that its client has left, because a hung upstream never ends the
-        // tunnel.
+        // The client counts as having left its room as soon as it closes its side. The end of the
+        // tunnel would be too late, because a hung upstream never closes the other side.
         if self.to_upstream.read_ended
             && let Some(in_room) = self.in_room.take()
         {
@@ -249,7 +253,8 @@ impl Direction {
                 *moved = true;
                 self.unflushed = true;
 
-                // An empty rest would keep its buffer.
+                // After a complete write, `rest` is replaced, because even an empty slice could
+                // keep its buffer allocated.
                 let is_all = count == self.rest.len();
                 let taken = if is_all {
                     std::mem::take(&mut self.rest)
@@ -257,7 +262,8 @@ impl Direction {
                     self.rest.split_to(count)
                 };
                 if !wrote(&taken) && self.is_empty() {
-                    // `wrote` has requested this pause, so the caller needs no wake-up.
+                    // `wrote` has stopped the copy between two frames. `send_close_frame` checks
+                    // for that after each poll, so no wake-up is needed.
                     return Poll::Pending;
                 }
                 continue;
@@ -268,6 +274,7 @@ impl Direction {
                 self.unflushed = false;
             }
 
+            // The close is passed on in this direction only. The other direction may go on.
             if self.read_ended {
                 ready!(Pin::new(&mut *writer).poll_shutdown(cx))?;
                 self.done = true;
@@ -277,6 +284,8 @@ impl Direction {
             let goes_on = read_and(cx, reader, self.read_limit, |cx, read| {
                 self.pass_on(cx, read, writer, moved, &mut wrote)
             });
+
+            // This is the same stop between two frames as above.
             if !ready!(goes_on)? && self.is_empty() {
                 return Poll::Pending;
             }

@@ -1,4 +1,8 @@
 //! The connections of TCP routes: connects an upstream, and starts the tunnel.
+//!
+//! A *TCP route* passes a whole connection to an upstream, and the *tunnel* copies its bytes. There
+//! is no protocol for an error message, so a client that cannot be served gets a reset. A *slot* is
+//! a place within an upstream's `connections_max`.
 
 use super::copy::Relay;
 use super::{EndReason, Tunnel};
@@ -68,6 +72,9 @@ pub(crate) async fn serve(
         .access_log
         .is_some()
         .then(|| Box::new(Record::of_tcp(context.client.ip(), &route.spec.name)));
+
+    // The attempts end if the node closes the connections of this address, for example because it
+    // has moved.
     let connected = tokio::select! {
         biased;
         () = is_closed(&mut phases) => return reset(&client),
@@ -90,8 +97,8 @@ pub(crate) async fn serve(
                 record.upstream = Some(name);
             }
             let relay = Relay::new(&tunnel, (client, Bytes::new()), (upstream, Bytes::new()));
-            // A task of its own is far smaller than that of a new connection, which has room for
-            // HTTP.
+            // The tunnel moves to a small task of its own. The present task has memory reserved for
+            // serving HTTP, which its end frees.
             tokio::task::spawn_local(run((relay, tunnel), accounting));
         }
         Err(error) => {
@@ -130,11 +137,13 @@ async fn connect(
     table: &RoutingTable,
     route: &TcpRoute,
 ) -> Result<(UpstreamName, Tunnel, Stream), TcpError> {
-    // At a full node, a newcomer needs another connection to give way.
+    // A full node admits a new connection only provisionally. `confirm` makes room by closing a
+    // connection of a larger client, and fails if it cannot.
     if !core.admission.confirm(&context.guard.permit.share) {
         return Err(TcpError::NodeFull);
     }
 
+    // The floating IP determines which site's upstreams are preferred.
     let ip = context.group.floating_ip();
 
     let mut tried = Vec::new();
@@ -183,6 +192,8 @@ async fn attempt(
         tunnel.opened.slot = Some(slot);
     }
 
+    // The addresses are for a PROXY header, if the upstream wants one. `Purpose::Upgrade` keeps the
+    // connector from trying HTTP/2.
     let ends = ClientEndpoints {
         source: context.client,
         destination: SocketAddr::new(context.local_ip, context.port),
@@ -198,6 +209,7 @@ async fn attempt(
         )
         .await;
 
+    // Outcomes feed the alarm about routes whose clients fail.
     let scope = OutcomeScope::Requests {
         route: route.id,
         upstream: Some(upstream.id),

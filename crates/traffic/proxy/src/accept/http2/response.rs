@@ -1,4 +1,7 @@
 //! One HTTP/2 stream: handles its request, and sends interim responses, head and body.
+//!
+//! The *stall timeout* ends a stream whose client stops reading. A *charge* counts a buffer towards
+//! its client's memory limit until it is dropped.
 
 use super::StreamBuffers;
 use super::stall_timeout::current_stream;
@@ -38,7 +41,8 @@ pub(super) fn respond(
     mut reply: SendResponse<Bytes>,
 ) -> impl Future<Output = Option<()>> {
     async move {
-        // The result only serves `?`. The caller ignores it.
+        // `with_stall_timeout` provides this state. The future returns an `Option` only to allow
+        // `?`, and the caller ignores it.
         let state = current_stream()?;
         let is_head = request.method() == Method::HEAD;
         let _head_charge = buffers.charge_request_head(&request);
@@ -72,6 +76,9 @@ pub(super) fn respond(
             let is_refused = response
                 .as_ref()
                 .is_some_and(|response| response.status().as_u16() >= 300);
+
+            // There is no response if the client has reset the stream, or if the node has lost its
+            // lease on the address.
             let Some((body, stream)) =
                 response.and_then(|response| send_head(&mut reply, &buffers, response, is_head))
             else {
@@ -84,7 +91,8 @@ pub(super) fn respond(
         if let Some(body) = &mut body
             && send_body(body, &mut stream, &buffers).await.is_err()
         {
-            // The stall timeout bounds the wait for a client that does not read the rest.
+            // The body is incomplete. The client gets the data so far, and then a reset that shows
+            // the failure. The stall timeout bounds the wait for a client that does not read.
             state.start_stall_timeout();
             Box::pin(reset_after_data(&mut stream)).await;
         } else if is_large_upload && is_refused {
@@ -198,6 +206,7 @@ fn send_body(
                 }
             }
 
+            // If the body's end was not known at its last data, an empty frame ends the stream.
             let Some(frame) = ready!(Pin::new(&mut *body).poll_frame(cx)) else {
                 return Poll::Ready(Ok(stream.send_data(Bytes::new(), true)?));
             };
@@ -209,6 +218,7 @@ fn send_body(
                     stream.reserve_capacity(usize::from(!data.is_empty()));
                     unsent = Some(buffers.charge_response_data(data));
                 }
+                // This is no failure: a frame without data has the trailers, which end the stream.
                 Err(frame) => {
                     let trailers = frame.into_trailers().unwrap_or_default();
                     return Poll::Ready(Ok(stream.send_trailers(trailers)?));

@@ -106,12 +106,14 @@ impl Http2Server {
                     drop(pings.send_ping(Ping::opaque()));
                 }
                 (KeepAliveAction::Ping, None) => {}
+                // The client has stayed silent after a ping.
                 (KeepAliveAction::Close, _) => connection.abrupt_shutdown(Reason::NO_ERROR),
             }
         }
 
         while let Some((request, mut reply)) = ready!(connection.poll_accept(cx)).transpose()? {
-            // Without a permit, `admit` has already sent the refusal.
+            // A permit counts the request against the node's limit. At a full node there may be
+            // none, and `admit` has then refused the request.
             let Some(permit) = admit(&self.core, &self.context, request.headers(), &mut reply)
             else {
                 continue;
@@ -130,7 +132,7 @@ impl Http2Server {
             let stream = with_stall_timeout(stream);
             drop(tokio::task::spawn_local(async move {
                 // A full node revokes permits to make room for other clients, which ends the
-                // stream.
+                // stream. `_work` marks this permit as busy, because idle ones are revoked first.
                 let _work = permit.begin(Work::Request);
                 tokio::select! {
                     biased;

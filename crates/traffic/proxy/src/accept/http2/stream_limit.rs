@@ -9,12 +9,16 @@ use h2::server::SendResponse;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 
 /// Returns the permit for a request, or else sends the refusal.
+///
+/// The permit counts the request against the node's limit until it is dropped.
 pub(super) fn admit(
     core: &Core,
     context: &Context,
     headers: &HeaderMap,
     reply: &mut SendResponse<Bytes>,
 ) -> Option<SharePermit> {
+    // Permits are shared fairly among clients. Behind a trusted proxy, the client is the one that
+    // the forwarding headers name.
     let permit = core.admission.stream(|| {
         let trusted = &core.table().limits.trusted_proxies;
         ClientKey::of(
@@ -29,7 +33,9 @@ pub(super) fn admit(
         )
     });
 
-    if permit.is_none() && context.group.holds() {
+    // A node that has lost its lease on the floating IP must not send even a refusal.
+    let must_send_refusal = permit.is_none() && context.group.holds();
+    if must_send_refusal {
         let mut response = Response::new(());
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
         response

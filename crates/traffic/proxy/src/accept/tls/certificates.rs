@@ -65,6 +65,8 @@ impl LoadedCertificate {
         let chain = chain.map_err(|error| {
             content_error(chain_path, format!("not PEM: {}", pem_problem(&error)))
         })?;
+
+        // TLS requires the server's own certificate first, so that one has the names and the key.
         let Some(leaf) = chain.first() else {
             return Err(content_error(
                 chain_path,

@@ -1,4 +1,8 @@
 //! The certificates that a node must present, according to the replicated state.
+//!
+//! A certificate is either a file that the specification names, or *automatic*: the cluster orders
+//! it through ACME, and records its chain in the state. Its key is *lost* if no reachable node has
+//! it.
 
 use twinsite_model::acme::{HostNames, IssuedCertificate};
 use twinsite_model::spec::CertificateSpec;
@@ -64,7 +68,8 @@ impl CertificateSources {
             }
         }
 
-        // Without any usable certificate, the time is zero, which has always passed.
+        // Automatic HTTPS is available until the last wanted certificate with a key expires.
+        // Without such a certificate, the time is zero, which has always passed.
         let available = records
             .iter()
             .filter(|(hosts, record)| wanted.contains(hosts) && !record.is_key_lost);

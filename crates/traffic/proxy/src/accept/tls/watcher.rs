@@ -1,5 +1,9 @@
 //! Reloads certificates when their files change. If a new file is unusable, the previous
 //! certificate stays active.
+//!
+//! *Files* are the certificates that the specification names. *Automatic* ones are those issued
+//! through ACME, and former files that stand in until then. The [`Resolver`] gives each TLS
+//! handshake its certificate.
 
 use super::certificates::{CertificateError, Certificates, LoadedCertificate, Resolver};
 use super::sources::{AutomaticSource, CertificateSources};
@@ -140,28 +144,32 @@ impl CertificateLoader {
         }
     }
 
+    /// Switches to a new list of sources: forgets removed certificates, loads new ones, and
+    /// activates the result. Unchanged certificates stay loaded.
     fn follow(&mut self, sources: CertificateSources) {
-        // Reload each certificate whose name or paths have changed.
-        let known = std::mem::replace(&mut self.specs, sources.files);
+        // Forgetting a certificate's file metadata makes `reload_changed` read it again. That is
+        // needed if its paths have changed.
+        let former_specs = std::mem::replace(&mut self.specs, sources.files);
         let specs = &self.specs;
         self.seen
-            .retain(|name, _| named(specs, name) == named(&known, name));
+            .retain(|name, _| named(specs, name) == named(&former_specs, name));
         for (name, _) in self
             .loaded
             .extract_if(.., |name, _| named(specs, name).is_none())
         {
-            // a series cannot be removed, and this value raises no alert
+            // The metric of a removed certificate cannot be deleted. NaN keeps it from raising an
+            // expiry alert.
             expiry_gauge(&name).set(f64::NAN);
         }
         self.problems.retain(|name, _| named(specs, name).is_some());
 
         // A new automatic source starts as failed, so that `load_automatic` loads it.
-        let mut known = std::mem::take(&mut self.automatic);
+        let mut former_automatic = std::mem::take(&mut self.automatic);
         for source in sources.automatic {
-            let kept = known
+            let kept = former_automatic
                 .iter()
                 .position(|(old, _)| *old == source)
-                .map(|index| known.swap_remove(index));
+                .map(|index| former_automatic.swap_remove(index));
             self.automatic
                 .push(kept.unwrap_or((source, Err(String::new()))));
         }
@@ -270,7 +278,8 @@ impl CertificateLoader {
             Err(error) => {
                 let problem = error.to_string();
                 if self.problems.get(&name) == Some(&problem) {
-                    return false; // already logged
+                    // Each poll retries an unusable file, so the same problem is logged only once.
+                    return false;
                 }
 
                 let has_former = self.loaded.contains_key(&name);
@@ -289,9 +298,11 @@ impl CertificateLoader {
 
     /// Activates the certificates: valid files first, then valid automatic ones, then all others.
     ///
-    /// An expired certificate is thus a last resort. It also stores each certificate's state for
-    /// [`CertificateWatcher::state`].
+    /// An expired certificate is thus a last resort. This function also stores each certificate's
+    /// state for [`CertificateWatcher::state`].
     fn publish(&mut self) {
+        // `poll_files` compares with this, and publishes again when a certificate expires or
+        // becomes valid.
         self.validity = self.current_validity();
         let now = unix_seconds();
         self.resolver.set(vec![

@@ -79,10 +79,13 @@ impl AffinityCookie {
         new: Entry,
         is_of_route: impl Fn(Entry) -> bool,
     ) -> Option<HeaderValue> {
+        // Only the route's first entry is ever used, so a later one does not suffice.
         if self.entries().find(|entry| is_of_route(*entry)) == Some(new) {
             return None;
         }
 
+        // All routes of a host share the cookie, so their entries stay. The new entry comes first,
+        // so that a full cookie loses its oldest.
         let others = self
             .entries()
             .filter(|entry| *entry != new && !is_of_route(*entry));
@@ -92,8 +95,9 @@ impl AffinityCookie {
             .map(|entry| entry.to_string())
             .collect();
 
-        // An identity provider may return by a cross-site POST. Browsers accept `SameSite=None`
-        // only with `Secure`.
+        // A login may return from its identity provider by a cross-site POST, which must reach the
+        // same upstream. Only `SameSite=None` sends the cookie then, and browsers accept that only
+        // with `Secure`.
         let scope = if self.scheme == Scheme::Https {
             "Secure; SameSite=None"
         } else {

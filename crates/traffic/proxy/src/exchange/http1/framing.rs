@@ -66,6 +66,9 @@ pub(crate) enum ProtocolViolation {
 
 impl Framing {
     /// Decodes the next item from the buffer.
+    ///
+    /// It removes the decoded bytes from `read`, and advances `self`. The loop passes over framing
+    /// that yields no item, such as a chunk's size line.
     pub(super) fn next(&mut self, read: &mut Bytes) -> Result<BodyItem, ProtocolViolation> {
         loop {
             match *self {
@@ -90,10 +93,12 @@ impl Framing {
                         read.advance(2);
                         *self = Self::Size;
                     }
+                    // Only the first half of the CRLF has arrived.
                     None if read[0] == b'\r' => return Ok(BodyItem::More),
                     _ => return Err(ProtocolViolation::Chunk),
                 },
                 Self::Size => match size(read)? {
+                    // A chunk of size zero is the last one.
                     Some(0) => *self = Self::Trailers,
                     Some(size) => *self = Self::Chunk(size),
                     None => return Ok(BodyItem::More),

@@ -1,4 +1,7 @@
 //! Parses the response head (RFC 9112 section 4).
+//!
+//! *Hop-by-hop* headers describe only the connection to the upstream, and so are not forwarded. The
+//! *framing* is the way in which the body's end is marked: by a length, by chunks, or by the close.
 
 use super::framing::{Framing, ProtocolViolation};
 use crate::exchange::headers::{is_hop_by_hop, named_in, tokens};
@@ -103,8 +106,8 @@ fn parse<'a>(
 
     let framing = framing_headers.framing(status, version, is_head_method)?;
     if framing_headers.is_chunked || framing_headers.is_unclear {
-        // Only a response without a body gets here with a length. It is not forwarded (RFC 9112
-        // section 6.3).
+        // A length that is invalid or stands beside `Transfer-Encoding` must not be forwarded (RFC
+        // 9112 section 6.3). `framing` has rejected such a response already, unless it has no body.
         headers.remove(CONTENT_LENGTH);
     }
 

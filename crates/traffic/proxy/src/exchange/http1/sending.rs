@@ -1,4 +1,7 @@
 //! Writes a request to an upstream: the head, then the body as it arrives.
+//!
+//! Each write has three parts: `prefix`, `data` and `tail`. Until the first byte is written, the
+//! body can be taken back, so that the request can be retried on another connection.
 
 use crate::accept::client_body::BodyError;
 use crate::exchange::upload::{RequestBody, Upload};
@@ -65,6 +68,7 @@ pub(super) struct RequestWriter {
 impl RequestWriter {
     /// Resets the writer for a new request, and encodes its head. [`Self::poll`] sends it.
     pub(super) fn begin(&mut self, request: &RequestHead<'_>, body: Option<RequestBody>) {
+        // The previous request's buffer is reused, to save an allocation.
         let mut prefix = std::mem::take(&mut self.prefix);
         prefix.clear();
         prefix.reserve(HEAD_BYTES_USUAL);
@@ -86,6 +90,7 @@ impl RequestWriter {
 
         let body = body.filter(|body| !body.is_end_stream());
 
+        // The headers above have no length or transfer coding, so those follow from the body.
         // `None` is no body, and `Some(None)` is a body of unknown length.
         let length = body.as_ref().map(|body| body.size_hint().exact());
 
@@ -148,7 +153,8 @@ impl RequestWriter {
         stream: &mut Stream,
     ) -> Poll<Result<(), SendError>> {
         loop {
-            // The first body part is written together with the head.
+            // The next body part is taken only when the previous one is written, so a slow upstream
+            // slows the client down. The first part is taken early, to share a write with the head.
             let has_only_head =
                 !self.has_written && self.data.is_empty() && self.copied_data.is_empty();
             let wants_data = !self.has_unwritten() || has_only_head;
@@ -178,8 +184,9 @@ impl RequestWriter {
                 };
             }
 
-            // A failure after the first byte is no error, because the upstream may still have
-            // responded.
+            // A failure after the first byte only stops the sending. The upstream may have
+            // responded early and closed, and the caller's read finds either that response or the
+            // error.
             match ready!(self.write(cx, stream)) {
                 Ok(count) => self.wrote(count),
                 Err(_) if !self.has_written => return Poll::Ready(Err(SendError::Unsent)),
@@ -212,6 +219,7 @@ impl RequestWriter {
             }
         };
 
+        // An unwritten head stays in `prefix`, and the first part is appended to it.
         if self.written == self.prefix.len() {
             self.prefix.clear();
             self.written = 0;

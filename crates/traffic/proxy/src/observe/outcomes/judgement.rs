@@ -2,6 +2,10 @@
 //! each sample is a second.
 //!
 //! Shares are taken over clients, so that a client with many requests weighs no more than another.
+//!
+//! A *scope* is a route's requests at one upstream or at none, the TLS handshakes, or the tunnels.
+//! A *fault* is a lasting failure of one scope, and raises an alarm. A scope is *silent* if it used
+//! to respond promptly, and now leaves most requests unanswered.
 
 use super::{Outcome, OutcomeCounts, OutcomeSample, OutcomeScope};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -68,8 +72,7 @@ impl OutcomeJudge {
 
     /// Adds the next second, and returns the oldest fault that lasts.
     ///
-    /// A scope is one of: a route's requests at one upstream or at none, the TLS handshakes, or the
-    /// tunnels. Recovered scopes end their faults, and then failing scopes begin new ones.
+    /// Recovered scopes end their faults, and then failing scopes begin new ones.
     pub(super) fn advance(&mut self, sample: OutcomeSample) -> Option<FailingScope> {
         self.seconds.truncate(WINDOW_SECONDS - 1);
         self.seconds.push_front(sample);
@@ -91,6 +94,9 @@ impl OutcomeJudge {
         let served = served_clients(&scopes);
         for (scope, clients) in &scopes {
             let is_new = || self.failing.iter().all(|fault| fault.scope != *scope);
+
+            // `is_failing` judges the whole window, and `has_recovered` only its newest seconds.
+            // Both hold just after an outage, which must begin no fault.
             if is_failing(*scope, clients, &served) && !has_recovered(clients) && is_new() {
                 let counts = total(clients);
                 let cause = Outcome::FAILURES
@@ -234,12 +240,13 @@ fn is_failing(scope: OutcomeScope, clients: &Clients, served: &BTreeSet<IpAddr>)
         return false;
     }
 
-    // One client may fail on purpose. While another is served, the remaining clients must show the
-    // fault.
+    // One client may fail on purpose. So if any other client is served, the worst one is left out,
+    // and the rest must show the fault. A node's only client can show it alone.
     if served_count > 0 || served.iter().any(|client| client != worst_client) {
         failing.pop();
     }
 
+    // The failures must be frequent and lasting, so that a restart or a failover raises no alarm.
     let failure_bits = failing.iter().fold(0, |failure_bits, (_, history)| {
         failure_bits | history.failed_seconds
     });

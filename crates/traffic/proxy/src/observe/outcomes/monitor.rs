@@ -1,4 +1,8 @@
 //! Collects the samples of all cores, and describes a fault for the operator.
+//!
+//! A *sample* counts the served and the failed requests of one second. A *fault* is a lasting
+//! failure in one *scope*: the TLS handshakes, or a route at one upstream or at none. Scopes name
+//! routes and upstreams by id.
 
 use super::judgement::{FailingScope, OutcomeJudge};
 use super::{Outcome, OutcomeSample, OutcomeScope};
@@ -95,6 +99,8 @@ fn describe(
 
     let route = routes.get(&route)?;
     let name = &route.name;
+
+    // The requests failed before an upstream was chosen, or the route needs none.
     let Some(upstream) = upstream else {
         let remedy = if route.files.is_some() {
             "check the disk of its files"
@@ -111,6 +117,7 @@ fn describe(
         Outcome::ErrorStatus => "get 5xx responses from",
         Outcome::Late => "time out at",
         Outcome::Unavailable => "cannot be forwarded to",
+        // `Served` is never a cause, and only completes the match.
         Outcome::Served | Outcome::Unanswered => "get no response from",
     };
 

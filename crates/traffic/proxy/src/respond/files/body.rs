@@ -35,7 +35,8 @@ impl FileBody {
         })
     }
 
-    /// Yields exactly the announced length, or fails, even if the file changes meanwhile.
+    /// Yields exactly the length that the response head stated, or fails, even if the file changes
+    /// meanwhile.
     pub(crate) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
@@ -63,6 +64,7 @@ impl FileBody {
             ))));
         }
 
+        // The file may have grown since its length was read.
         data.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
         self.left -= data.len() as u64;
         Poll::Ready(Some(Ok(Frame::data(data))))

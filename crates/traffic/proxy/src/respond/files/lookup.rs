@@ -73,6 +73,7 @@ pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
 
+    // `ancestors` begins with the path itself, which needs this check only if it is a directory.
     for directory in path
         .ancestors()
         .skip(usize::from(kind.is_file()))
@@ -114,6 +115,7 @@ fn is_directory(root: &Path, path: &str) -> Option<bool> {
         Err(error) => error,
     };
 
+    // Any client can ask for a missing or invalid name, so only other errors deserve a warning.
     let is_absent = matches!(
         error.kind(),
         NotFound | NotADirectory | InvalidFilename | InvalidInput

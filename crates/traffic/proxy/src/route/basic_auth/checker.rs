@@ -112,6 +112,10 @@ impl PasswordChecker {
     }
 
     /// Returns whether the credentials are right; `None` if the wait is too long.
+    ///
+    /// Credentials that were rejected before fail at once. Otherwise the request joins the waiting
+    /// check of the same credentials, or queues one. `client` determines the priority of a new
+    /// check.
     pub(crate) async fn check(self: &Arc<Self>, client: ClientKey, login: Login) -> Option<bool> {
         let key = login.attempt_key();
         let result = {
@@ -148,6 +152,8 @@ impl PasswordChecker {
             result
         };
 
+        // If all its requests time out or are cancelled, this guard removes the check from the
+        // queue.
         let mut waiter = Waiter {
             queue: &self.queue,
             key,

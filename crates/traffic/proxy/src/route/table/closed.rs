@@ -1,6 +1,11 @@
 //! Finds the closed route that a request would bypass by another reading of its path.
 //!
 //! A route is closed if it responds with an error, or asks for a password.
+//!
+//! A *reading* is a path as some server parses it, for example with `\` taken for `/`. An *alias*
+//! is another name of the same page, built from a *stem* such as `/admin` and an *ending* such as
+//! `/index.html`. `own` is the route that the request has matched. The first match wins, so only
+//! earlier routes can be bypassed.
 
 use super::{Route, RoutingTable};
 use crate::route::match_input::MatchInput;
@@ -41,6 +46,9 @@ impl RoutingTable {
         if !earlier.iter().any(|route| route.is_closed) {
             return None;
         }
+
+        // A reading that is too long cannot be tested, so the flag makes routing reject the
+        // request.
         let Some(targets) = other_targets(input, &own.rewrites) else {
             input.memo.has_invalid_target.set(true);
             return None;
@@ -59,6 +67,7 @@ impl RoutingTable {
         });
         let closed = closed.or_else(|| closed_alias(earlier, own, input));
 
+        // A closed route that takes the request keeps its own groups.
         if closed.is_none() {
             input.memo.captures.replace(captures);
         }
@@ -70,7 +79,9 @@ impl RoutingTable {
 ///
 /// For example, a password for `/admin/` must also protect `/admin` and its index file.
 fn closed_alias(earlier: &[Route], own: &Route, input: &MatchInput<'_>) -> Option<usize> {
-    // A route that responds itself serves no closed page. It may redirect `/board` to `/board/`.
+    // A route that responds itself serves no closed page, and may redirect `/board` to `/board/`.
+    // `OPTIONS *` has no path. And an alias matters only to a route that closes some paths but not
+    // all.
     if own.direct_response.is_some()
         || !input.uri.path().starts_with('/')
         || !earlier.iter().any(|route| route.closes_paths)
@@ -104,14 +115,19 @@ fn closed_alias(earlier: &[Route], own: &Route, input: &MatchInput<'_>) -> Optio
         .flat_map(|stem| aliases.endings.iter().map(move |ending| (*stem, &**ending)));
 
     names.find_map(|(stem, ending)| {
-        let is_own = input.normal_path().strip_prefix(stem) == Some(ending);
-        if is_own || !(stem.starts_with('/') || ending.starts_with('/')) {
+        // The request's own path is tested already. The root's stem is empty, and gives a path only
+        // with an ending that begins with a slash.
+        let is_requested_path = input.normal_path().strip_prefix(stem) == Some(ending);
+        let is_path = stem.starts_with('/') || ending.starts_with('/');
+        if is_requested_path || !is_path {
             return None;
         }
 
-        // `*/` and `*.html` close an ending after any name. With that ending added, they would
-        // close every path, so such routes are skipped. `-` stands for an arbitrary name: such a
-        // route takes a sibling with the ending, but no child without it.
+        // A route for `*/` or `*.html` closes an ending after any name. Every path has an alias
+        // with that ending, so such a route would close them all, and is skipped.
+        //
+        // Two made-up paths recognise it. For the stem `/a`, it takes the unrelated `/a-.html`, but
+        // not `/a/-`. A route for the prefix `/a*` takes both, and so still counts.
         let closes_ending = |route: &Route| {
             let sibling = if stem.is_empty() {
                 "/-".to_owned()

@@ -1,5 +1,9 @@
 //! Derives a routing table from the replicated state: completely for a new specification, and
 //! otherwise from the differences.
+//!
+//! A *verdict* is an upstream's health as the nodes agree on it, or that it is being drained. A
+//! *set* holds the upstreams of a route, by verdict and site. An upstream's *load* is this node's
+//! counters for it, and its *slots* are the places within its `connections_max`.
 
 use super::tiers::UpstreamSet;
 use super::{Route, RoutingTable, Selection, TcpRoute, Upstream};
@@ -59,6 +63,8 @@ impl RoutingTable {
         // The preferred sites follow the owners of the floating IPs.
         if is_rebuilt || !before.floating_ips.ptr_eq(&state.floating_ips) {
             let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
+
+            // Requests at the node's own addresses use the order of the first floating IP.
             table.default_order = state.site_preference(ips.clone().next());
             table.site_orders = Arc::new(
                 ips.map(|ip| (ip.name.clone(), state.site_preference(Some(ip))))
@@ -71,6 +77,8 @@ impl RoutingTable {
         if affects_tls {
             table.certificates = Arc::new(CertificateSources::of(state));
             table.challenges = Arc::new(Challenges::of(state));
+
+            // The state lists the oldest key first, and the table needs the newest first.
             table.ticket_secrets = state
                 .ticket_keys
                 .iter()
@@ -115,7 +123,9 @@ impl RoutingTable {
             }
         }
 
-        // When a set loses its last usable member or regains one, all members' alternatives change.
+        // The tunnels to a dead upstream close only while its sets have a member that is not
+        // unhealthy. So when a set loses its last such member or regains one, all members are
+        // affected. A set that `make_mut` has not copied is unchanged.
         for (old, new) in self.sets.iter().zip(&table.sets) {
             if !Arc::ptr_eq(old, new) && old.is_all_bad() != new.is_all_bad() {
                 affected.extend(new.members());
@@ -139,6 +149,7 @@ impl RoutingTable {
             weight: of.weight,
             idle_max: of.keep_alive_timeout.map_or(IDLE_MAX, |timeout| timeout.0),
             slots: of.connections_max.map(|max| {
+                // The semaphore is sized for one limit, so a changed limit gets a new one.
                 let former = self
                     .upstream(&of.name)
                     .and_then(|former| former.slots.clone());
@@ -193,6 +204,7 @@ impl RoutingTable {
                 set,
                 balance,
                 is_uneven: sets[set].is_uneven,
+                // `TcpRoute::new` sets this for a route with `primary_only`.
                 is_primary_only: false,
             }
         };
