@@ -4,6 +4,9 @@
 //! `SO_REUSEPORT` would let two processes share the port, including a frozen one. A holder
 //! therefore binds an abstract Unix socket named after the address before it listens. The kernel
 //! grants that name to one process, and frees it when the process exits.
+//!
+//! A *lease* is a node's time-limited right to answer for a floating IP. A *token* identifies one
+//! ownership of a floating IP, and grows with each change of owner.
 
 mod address_lock;
 mod kernel;
@@ -166,6 +169,9 @@ impl Loopback {
     }
 
     /// Waits until the kernel shows none of the dropped listeners.
+    ///
+    /// The kernel may keep a socket briefly after its last descriptor was closed. The locks must
+    /// outlast it, or the next holder would share the port with that socket.
     async fn wait_until_closed(&self) -> Result<(), AddressProviderError> {
         let deadline = tokio::time::Instant::now() + CLOSE_TIMEOUT;
         let opened = self.state().opened.clone();

@@ -4,6 +4,10 @@
 //! An *incarnation* is one run of the node process. A *token* identifies one ownership of a
 //! floating IP, and a *lease* is the owner's time-limited right to answer for it. To *release* an
 //! address is to remove it from this host and report it as free.
+//!
+//! The *guardian* is a second process beside each node. A *watch* is its task for one node process.
+//! The *record* is a file with the watched processes and their addresses, from which a restarted
+//! guardian continues.
 
 use super::exit::Process;
 use super::last_packets::{connections_closed, refuse_clients};
@@ -112,7 +116,8 @@ pub async fn run(
             }
             Some(ended) = watching.join_next() => match ended {
                 Ok(()) => continue,
-                // A process is now unwatched. The next guardian finds it in the record.
+                // A watch has panicked, so its process is unwatched. This guardian ends, and the
+                // next one finds the process in the record.
                 Err(_) => return Err(GuardianError::Broken),
             },
             accepted = listener.accept() => accepted,
@@ -284,7 +289,8 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
         held: watched.held(),
     });
 
-    // A known process may hold addresses, so its watch must not wait for the disk.
+    // A new process is rejected if the write hangs, because a later guardian would not know it. A
+    // process that is recorded already may hold addresses, so its watch must not wait for the disk.
     if is_new
         && timeout(RECORD_TIMEOUT, context.record.flush())
             .await
@@ -299,8 +305,9 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
         ));
     }
 
-    // The process may have given up this connection. Its earlier watch has ended, so this watch
-    // must continue with the inherited deadlines even then.
+    // The acknowledgement fails if the process has closed this connection. The watch starts even
+    // then, because `inherit` has ended the earlier watch, and the leases' deadlines must still be
+    // enforced.
     if reader.acknowledge().is_ok() {
         watched.alive(boot_now());
         watched.reconnected();
@@ -388,6 +395,8 @@ impl Watch {
     async fn run(mut self) {
         let incarnation = self.incarnation;
         loop {
+            // `None` means that no deadline is pending: the process holds no address, and need not
+            // reconnect.
             let until_check = self
                 .watched
                 .next_check_in(boot_now())
@@ -413,6 +422,8 @@ impl Watch {
                     }
                 },
                 () = sleep(until_check.unwrap_or_default()), if until_check.is_some() => {
+                    // Missing heartbeats can reveal a crash before the exit has closed this
+                    // connection.
                     let is_silent = self.watched.is_silent_for(EXIT_CHECK_INTERVAL, boot_now());
                     if is_silent && self.has_crashed() {
                         break self.wait_for_last_packets().await;
@@ -422,6 +433,9 @@ impl Watch {
 
             // Read pending frames before deciding, because the guardian itself may have been slow.
             self.apply_pending_frames();
+
+            // The process is killed if it is silent near the end of a lease, holds an address
+            // beyond that end, or has not reconnected in time.
             if self.watched.must_kill(boot_now()) {
                 tracing::error!(%incarnation, "node did not release an expiring lease; killing it");
                 self.process.kill().await;

@@ -1,4 +1,11 @@
 //! The protocol between node and guardian: length-prefixed protobuf messages.
+//!
+//! The *guardian* is a second process that kills a hung node before its lease ends. A *lease* is a
+//! node's time-limited right to answer for a floating IP. A *token* identifies one ownership of a
+//! floating IP, and grows with each change of owner. It consists of a generation and an epoch. An
+//! *incarnation* is one run of a node's process.
+//!
+//! All kinds of frame share one message, in which the unused fields keep their defaults.
 
 use super::HeldAddress;
 use std::net::SocketAddr;
@@ -21,6 +28,7 @@ pub(super) enum Frame {
     Holding {
         holding: HeldAddress,
         until: BootTime,
+        /// Time before `until` from which the guardian kills a silent node.
         slack: Duration,
     },
     /// The node has released an address.

@@ -7,6 +7,9 @@
 //! A separate thread writes the file, so that a blocked file system cannot stop the guardian. An
 //! outdated record is safe: its deadlines are earlier, and a later guardian kills a recorded
 //! process that does not report.
+//!
+//! The *guardian* is a second process that kills a hung node. An *incarnation* is one run of a
+//! node's process.
 
 use super::LeasedAddress;
 use super::protocol::{Frame, decode, encode};
@@ -245,6 +248,8 @@ fn read(bytes: &[u8]) -> Option<(String, Vec<ProcessRecord>)> {
 
     let wire = Wire::decode(body).ok()?;
     let incarnations = wire.incarnations.into_iter().map(|recorded| {
+        // The addresses are stored as `Holding` frames of the node's protocol, so any other frame
+        // means damage.
         let mut frames = recorded.held;
         let mut held = Vec::new();
         while let Some(frame) = decode(&mut frames).ok()? {

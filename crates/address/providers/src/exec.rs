@@ -3,6 +3,10 @@
 //!
 //! Each request starts the program in a new process group. The whole group is killed on a timeout,
 //! on too much output, or when the caller cancels.
+//!
+//! A [`ProviderCall`] is the cluster's order to route a floating IP to one node; the log names it
+//! `errand`. After the errors `Refused` and `Deferred` (held back by this node), the route is
+//! unchanged. After `Unanswered` it may have changed.
 
 mod group;
 
@@ -270,6 +274,7 @@ impl Route {
                 self.accepted.begin(call.to, (), ROUTED_TIMEOUT);
                 Ok(())
             }
+            // The program has run and states no outcome, so the route may have changed.
             (None, false) => {
                 let why = "the response contains neither `accepted` nor `refused`";
                 Err(RoutedError::Unanswered(format!(

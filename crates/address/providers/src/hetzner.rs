@@ -5,6 +5,10 @@
 //! therefore stays open in the background, and its response replaces a read. Meanwhile the address
 //! is locked, and the API does not show the lock. So a move without a response, or one that hit the
 //! lock, counts as busy for a fixed time.
+//!
+//! A [`ProviderCall`] is the cluster's order to route a floating IP to one node; the log names it
+//! `errand`. After the errors `Refused` and `Deferred` (held back by this node), the route is
+//! unchanged. After `Unanswered` it may have changed.
 
 mod client;
 mod login;
@@ -253,6 +257,9 @@ impl Route {
         let server = self.identifier(target.server.as_str());
         let server =
             server.ok_or_else(|| RoutedError::Deferred(self.unknown_server(target.node)))?;
+
+        // Robot has recently rejected this target. Another attempt would only use up the rate
+        // limit.
         if let Some((why, _)) = self
             .rejected
             .lock()
@@ -286,6 +293,8 @@ impl Route {
                     Err(error) => Err(RoutedError::Unanswered(error.to_string())),
                 },
                 () = sleep(ACCEPTED_AFTER) => {
+                    // Rejections arrive quickly, so a sent request without a response counts as
+                    // accepted. An unsent one is awaited further.
                     if is_sent.load(Ordering::Acquire) {
                         return Ok(());
                     }

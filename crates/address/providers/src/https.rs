@@ -3,6 +3,9 @@
 //! Knowing whether a failed call may have taken effect matters more than speed. The client
 //! therefore records when the first byte of a request is written. A failure before that has had no
 //! effect.
+//!
+//! The *budget* counts an account's requests against the provider's rate limit. It *defers* a
+//! request, without sending it, once the share for that request's priority is used up.
 
 mod connect;
 
@@ -134,6 +137,7 @@ impl HttpsClient {
         body: impl Into<Bytes>,
         options: SendOptions<'_>,
     ) -> Result<HttpResponse, HttpsError> {
+        // This only checks for room. `exchange` counts the request once it has a connection.
         if let Some((budget, priority)) = options.budget {
             budget.admit(priority).map_err(HttpsError::Deferred)?;
         }
@@ -190,6 +194,8 @@ impl HttpsClient {
             Ok::<_, ExchangeError>(start_tls(Box::new(stream), host, Arc::clone(&self.tls)).await?)
         };
 
+        // A connection is useless after `until`, because no data may be sent then. The response may
+        // still arrive later.
         let connected = tokio::time::timeout(
             until.map_or(*timeout, |until| until.since(boot_now())),
             connect,

@@ -11,6 +11,10 @@
 //! A task moves the address in about a minute. The task may not be listed yet when the call
 //! returns, and an unanswered call may have started one. Both cases count as busy until the task is
 //! seen to finish, or a timeout passes.
+//!
+//! A [`ProviderCall`] is the cluster's order to route a floating IP to one node; the log names it
+//! `errand`. The *budget* counts an account's requests against the provider's rate limit. It
+//! *defers* a request, without sending it, once the share for that request's priority is used up.
 
 mod api_types;
 mod client;
@@ -238,6 +242,9 @@ impl Route {
             }
             Err(error) => {
                 let error = RoutedError::from(error);
+
+                // Only a call without a definite answer is retryable. OVH may have executed such a
+                // call, so the address stays busy.
                 let may_have_started_task = error.retryable();
                 if !may_have_started_task {
                     self.pending_call.clear();
@@ -269,6 +276,8 @@ impl Route {
             .await
         {
             Ok(destinations) => {
+                // A candidate is a node that may own the address. The server that has the address
+                // now need not be among the destinations.
                 let current_server = view.routed_to();
                 let candidates = self.to.servers.iter().filter(|server| server.is_candidate);
                 let barred = candidates.filter(|server| {

@@ -1,5 +1,10 @@
 //! The state machine. Applying is total and deterministic: the same commands in the same order give
 //! the same state on every node. An invalid command is rejected without side effects.
+//!
+//! The *revision* is the log index of the last command that changed the state. The *specification*
+//! is the agreed configuration, and a *trial* is a change of it that the cluster undoes if the
+//! service fails. An address is *fenced* once its former owner is known to be silent. The
+//! *generation* grows with each forced recovery or restore.
 
 mod acme;
 mod automation;
@@ -77,8 +82,8 @@ impl State {
             self.revision
         );
 
-        // Only the leader's clock advances the cluster's time, even if the command is then
-        // rejected.
+        // A proposal with the leader's clock advances the cluster's time, even if its command is
+        // then rejected. Session commands may carry any node's clock, which is ignored.
         if proposal.moves_clock() {
             self.wall = self.wall.max(proposal.at);
         }
@@ -106,11 +111,14 @@ impl State {
 
         self.revision = Revision(index);
 
-        // Many commands have these consequences. A changed specification ends the trial of the
-        // previous one, and a fenced address lets a pending specification come into force.
+        // These steps follow every change, because many commands can make them necessary. A new
+        // specification ends the trial of the previous one. A change to a held address is
+        // postponed, and comes into force once that address is fenced.
         events.extend(self.supersede_trial());
         self.settle_spec(self.revision);
         self.record_object_revisions(former_spec.as_ref(), &events);
+
+        // A retry with this request id then gets `Repeated`, and is not applied twice.
         if let Some(request) = &proposal.request {
             self.remember_request(request.clone());
         }

@@ -1,5 +1,9 @@
 //! Arbitrary proposals and states for property tests. The values are well-typed but not necessarily
 //! consistent.
+//!
+//! The *journal* records the steps of each move of a floating IP. A *format* is a numbered version
+//! of the replicated log and state. Each includes the earlier ones, and a greater one is newer. A
+//! format bundles unrelated additions, and its constant is named after only one of them.
 
 mod certificates;
 mod redis;
@@ -728,6 +732,8 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
 }
 
 /// Removes the data that the state's format does not support.
+///
+/// The decoder rejects a snapshot with such data, so the state would not survive a round trip.
 fn in_its_format(mut state: State) -> State {
     if state.format < Format::PROVIDER_CALLS {
         change_all(&mut state.floating_ips, |ip| {

@@ -1,4 +1,9 @@
 //! The commands: the only way in which the replicated state changes.
+//!
+//! A *format* is a numbered version of the replicated log and state. Each includes the earlier
+//! ones, and a greater one is newer. A format bundles unrelated additions, and its constant is
+//! named after only one of them. During an upgrade, the cluster keeps a format that its older
+//! programs can read.
 
 use crate::acme::AcmeCommand;
 use crate::certificates::CertificateSerial;
@@ -380,6 +385,9 @@ impl Command {
     }
 
     /// The format that every member must read before this command may be proposed.
+    ///
+    /// That is the format which introduced the command, or the newest value in it. The arms for
+    /// `BeginOperation` therefore run from the newest format to the oldest.
     pub fn required_format(&self) -> Format {
         match self {
             Self::SendProviderCall { .. }
@@ -411,8 +419,9 @@ impl Command {
             {
                 Format::TWO_SITES
             }
-            // A late member with an older program must stop at this entry, because it would refuse
-            // it.
+            // From this format on, the cluster may raise its format before every member has
+            // started. A late member with an older program would reject the command, and its state
+            // would diverge. An entry in the new format makes that member stop instead.
             Self::RaiseFormat { format } if *format >= Format::EXCLUSIONS => *format,
             Self::TrySpec { spec, .. } => spec.required_format().max(Format::EXCLUSIONS),
             Self::ApplySpec { spec } => spec.required_format(),

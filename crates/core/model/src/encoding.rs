@@ -8,6 +8,9 @@
 //! Decoding is strict: an unknown format, command, field or enum value yields
 //! [`DecodeError::Newer`]. The node must then stop, because skipping or guessing would make its
 //! state diverge from the other nodes.
+//!
+//! A *proposal* is a log entry: a command with its metadata. A *format* is a numbered version of
+//! the replicated log and state. Each includes the earlier ones, and a greater one is newer.
 
 mod acme;
 mod certificate;
@@ -94,6 +97,9 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
 /// Decodes a log entry as a program would that supports formats up to `newest`.
 pub fn decode_proposal_as(bytes: &[u8], newest: Format) -> Result<Proposal, DecodeError> {
     let (format, message): (_, wire::LogProposal) = without_header(Kind::Proposal, bytes, newest)?;
+
+    // The digest tells apart two calls with the same request id, so it is never written without
+    // one.
     if message.request_id.is_none() && !message.request_digest.is_empty() {
         return Err(DecodeError::invalid(
             "request_digest",
@@ -116,6 +122,9 @@ pub fn decode_proposal_as(bytes: &[u8], newest: Format) -> Result<Proposal, Deco
             .map(request::read_precondition)
             .collect::<Result<_, _>>()?,
     };
+
+    // `encode_proposal` writes the required format into the header, so an older one there is
+    // invalid.
     if proposal.required_format() > format {
         return Err(DecodeError::invalid(
             "command",

@@ -3,6 +3,9 @@
 //!
 //! The golden files are generated from these values, so add new ones and never change existing
 //! ones.
+//!
+//! A *golden file* holds the encoded bytes of a value, so that tests notice a change of the stored
+//! form.
 
 mod acme;
 mod requests;
@@ -184,6 +187,9 @@ trusted_proxies = ["10.9.0.0/24", "2001:db8::/32"]
 }
 
 /// The sample specification with TLS to clients and upstreams.
+///
+/// It is named after [`Format::EDGE`], the version of the stored data that introduced these
+/// settings.
 pub(crate) fn spec_with_edge() -> ClusterSpec {
     let more = r#"
 [[certificate]]

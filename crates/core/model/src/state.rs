@@ -1,4 +1,8 @@
 //! The replicated state. Every node holds the same value at the same revision.
+//!
+//! An *incarnation* is one run of a node's process. A *token* identifies one ownership of a
+//! floating IP, and grows with each change of owner. A token is *fenced* once its owner is known to
+//! be silent. The *breaker* limits the number of automatic failovers.
 
 pub mod closure;
 pub mod failover_stats;
@@ -292,6 +296,8 @@ pub struct EmbeddedSessions {
 }
 
 impl Default for State {
+    /// Returns the state before the first log entry. It has the oldest format, which every program
+    /// reads.
     fn default() -> Self {
         Self {
             revision: Revision(0),

@@ -1,5 +1,9 @@
 //! The timing of the lease and of elections, and the inequalities between them. See
 //! `docs/explanation/how-it-works.md`.
+//!
+//! A *lease* is a node's time-limited right to answer for a floating IP. The *owner* of the address
+//! renews it at the Raft leader. The *guardian* is a second process that kills a hung owner before
+//! its lease ends.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -260,6 +264,8 @@ impl Timing {
             "4ms < heartbeat",
             "a heartbeat must be longer than a scheduler tick",
         );
+
+        // The time left to ten minutes is positive exactly if the lease is shorter.
         require_less(
             Duration::ZERO,
             Duration::from_mins(10).saturating_sub(self.lease),
@@ -267,6 +273,7 @@ impl Timing {
             "an outage as long as the lease must be acceptable to users",
         );
 
+        // An inequality compares durations, so parts per million appear as microseconds per second.
         require_less(
             Duration::from_micros(u64::from(self.drift_ppm)),
             Duration::from_micros(100_001),

@@ -2,6 +2,10 @@
 //!
 //! Without an entry, a relayed reply or a tickle ACK looks like a new outgoing connection. A
 //! masquerade rule then changes its source, and a strict firewall drops it.
+//!
+//! A *relayed reply* is a packet that this host sends for a connection that a former owner still
+//! serves. A *tickle ACK* makes a client notice that its connection to a lost owner is gone. A
+//! [`Flow`] is one client's connection to a floating IP.
 
 use super::kernel::socket::{NetlinkSocket, is_errno};
 use crate::connection::Flow;
@@ -69,6 +73,9 @@ impl ConnectionTracker {
         let Some(socket) = &mut self.socket else {
             return;
         };
+
+        // One attempt per interval saves a request for each packet. `EEXIST` means that the kernel
+        // tracks the connection already.
         let is_new = self.added.insert(flow);
         if is_new
             && let Err(error) = socket.change(entry(flow), NLM_F_CREATE | NLM_F_EXCL)

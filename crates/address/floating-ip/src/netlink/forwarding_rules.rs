@@ -3,6 +3,11 @@
 //! Every possible owner has them permanently, so that a failover does not wait for them. They pass
 //! packets to and from the address only while it is on an interface of this host. That keeps other
 //! nodes silent, because the kernel expires the address's lifetime.
+//!
+//! *Media* is the audio and video of meetings. An *instance* is a meeting server, and the
+//! destination port selects it. A *kept* connection stays with its process after a planned move of
+//! the floating IP. The *relay* carries its packets through the new owner, by way of a TUN device
+//! in each process.
 
 use super::fence::rules::{
     DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP,
@@ -189,7 +194,8 @@ pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
         .concat()
     };
 
-    // The response must return through this host, regardless of the instance's route to the client.
+    // Masquerades the packets whose destination was translated from this address. The response then
+    // returns through this host, regardless of the instance's route to the client.
     let answer_through_here = vec![
         tracked(NFT_CT_STATUS, None),
         masked(IPS_DST_NAT),

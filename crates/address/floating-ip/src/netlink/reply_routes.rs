@@ -99,6 +99,7 @@ pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::R
     }
 
     for (address, table) in installed_rules.clone() {
+        // Only a managed address's rule that is no longer wanted is removed.
         if !managed.contains(&address) || wanted_rules.contains(&(address, table)) {
             continue;
         }
@@ -143,7 +144,8 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
             continue;
         }
 
-        // The host need not have an address in the gateway's network.
+        // `Onlink` makes the kernel accept the gateway, even if the host has no address in the
+        // gateway's network.
         let (scope, flags) = match gateway {
             Some(_) => (RouteScope::Universe, RouteFlags::Onlink),
             None => (RouteScope::Link, RouteFlags::empty()),
@@ -166,7 +168,8 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
         socket.change(request, NLM_F_CREATE | NLM_F_REPLACE)?;
     }
 
-    // A route of the type `throw` leaves its destinations to the main table.
+    // Replies to this host's containers and VPNs must not leave through the gateway. A route of the
+    // type `throw` leaves such an inner network to the main table.
     let protocol = RouteProtocol::Static;
     let kind = RouteType::Throw;
     let header = RouteHeader {

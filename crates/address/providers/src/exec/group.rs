@@ -26,8 +26,10 @@ pub(super) enum RunError {
     Failed(String),
 }
 
-/// Runs a program with `request` on stdin, and returns its output if it succeeds. The program is
-/// not started after `until`, and its whole group has ended by then.
+/// Runs a program with `request` on stdin, and returns its output if it succeeds.
+///
+/// The program is not started after `until`, and its whole group is killed after `timeout`. For the
+/// group to end by `until`, the caller must choose `timeout` accordingly.
 pub(super) async fn run(
     program: &Path,
     arguments: &[String],

@@ -1,4 +1,8 @@
 //! Single calls to the Robot API.
+//!
+//! Robot is Hetzner's interface for dedicated servers. A *move* routes a failover address to
+//! another server. The *budget* counts an account's requests against the provider's rate limit. It
+//! *defers* a request, without sending it, once the share for that request's priority is used up.
 
 use super::login::{LoginHistory, LoginHold, PasswordVersion};
 use crate::budget::{Budget, Priority, RequestBudgets};
@@ -133,6 +137,9 @@ impl From<CallError> for RoutedError {
                 let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
                 let separator = if remedy.is_empty() { "" } else { "; " };
                 let message = format!("Hetzner answers {}{separator}{remedy}", parts.join(", "));
+
+                // Robot has rejected the request, or states that the move failed. Any other server
+                // error leaves the outcome open.
                 let is_unchanged = status.is_client_error() || error.code == "FAILOVER_FAILED";
                 if is_unchanged {
                     Self::Refused(message)

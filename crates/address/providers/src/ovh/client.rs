@@ -1,4 +1,10 @@
 //! Single calls to OVH's API.
+//!
+//! The *budget* counts an account's requests against the provider's rate limit. It *defers* a
+//! request, without sending it, once the share for that request's priority is used up.
+//!
+//! An application signs each request with the time of OVH's clock, and a service account sends a
+//! bearer *token*. The client caches both. They are *stale* once OVH rejects them.
 
 use super::api_types::{AccessToken, ErrorBody};
 use super::credential::{Credential, findings};
@@ -293,7 +299,8 @@ impl Client {
             };
             attempts += 1;
 
-            // A stale clock or token gets one retry without a pause.
+            // The next attempt fetches a dropped clock or token anew, so the first such retry needs
+            // no pause.
             let was_stale = self.drop_stale_login(&error);
             let retries_now = was_stale && !has_retried_stale;
             has_retried_stale |= was_stale;
@@ -373,6 +380,7 @@ impl Client {
                     }
                     return parse_body(&response, query).map(|(value, _)| value);
                 }
+                // OVH has not executed such a request, so even a change is safe to repeat.
                 Err(error)
                     if (error.is_deferred() || error.is_rate_limit())
                         && Instant::now() < deadline =>

@@ -1,5 +1,8 @@
 //! Checks a consumer key's permissions and expiry. By default a key expires after a day, and the
 //! address then cannot be moved.
+//!
+//! A *consumer key* is the credential by which an OVH customer lets an application call the API.
+//! Its *rules* list the allowed methods and paths.
 
 use serde::Deserialize;
 use std::time::{Duration, UNIX_EPOCH};
@@ -58,6 +61,9 @@ pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<St
     let allows_move = |rule: &Rule| {
         rule.method == "POST" && (fits(&rule.path, moves) || fits(&rule.path, &plain))
     };
+
+    // The list is also empty if the response omits it, so an empty list proves no missing
+    // permission.
     if !credential.rules.is_empty() && !credential.rules.iter().any(allows_move) {
         findings.push(format!(
             "the OVH consumer key may not POST {plain}: create one that may POST /ip/*/move"

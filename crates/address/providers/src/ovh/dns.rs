@@ -158,6 +158,8 @@ impl OvhClient {
         for (dot, _) in name.match_indices('.') {
             let subdomain = &name[..dot];
             let zone = &name[dot + 1..];
+
+            // A top-level domain is no customer's zone, and an absent one has been tried already.
             if !zone.contains('.') || zones.absent.contains(zone) {
                 continue;
             }

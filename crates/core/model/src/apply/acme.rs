@@ -1,4 +1,7 @@
 //! Commands of automatic HTTPS.
+//!
+//! An *authority* issues certificates by the ACME protocol. A certificate is identified by its host
+//! names, and is *wanted* while the specification asks for exactly those names.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};

@@ -1,4 +1,7 @@
 //! Corrections of the cluster's time.
+//!
+//! The *cluster's time* follows the leader's wall clock, and otherwise never goes back. The state's
+//! deadlines and timestamps refer to it, so a correction must shift them too.
 
 use super::Effect;
 use crate::event::Event;
@@ -60,6 +63,9 @@ impl State {
             .iter_mut()
             .filter(|it| it.ended.is_none());
         lasting.for_each(|outage| change(&mut outage.began));
+
+        // These past events count as timers, because the limit on automatic failovers depends on
+        // their age.
         self.automatic_failovers.iter_mut().for_each(change);
         self.lost_incarnations
             .values_mut()

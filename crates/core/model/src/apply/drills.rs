@@ -1,5 +1,8 @@
 //! Drills on the live cluster. Only one runs at a time, it has a deadline, and it never blocks
 //! other work.
+//!
+//! A *drill* is a rehearsed scenario, such as a switchover. The *runner* is the node that conducts
+//! it. An *incarnation* is one run of a node's process.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};

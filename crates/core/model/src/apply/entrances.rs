@@ -1,4 +1,8 @@
 //! Closes and opens second entrances.
+//!
+//! *Entrances* are addresses that lead to the same service. A *second* entrance names the *first*
+//! in its key `joins`. A *closure* is the time in which a second entrance refuses its clients. It
+//! is *manual* if an operator ordered it, and otherwise comes from the leader's controller.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -26,6 +30,9 @@ impl State {
         let entrance = spec
             .floating_ip(ip)
             .ok_or_else(|| Refusal::UnknownFloatingIp(ip.clone()))?;
+
+        // A first entrance never closes. Nor does an IPv4 entrance whose first one is IPv6, because
+        // many clients have only IPv4.
         if !spec.may_close(entrance) {
             return Err(Refusal::EntranceMustStayOpen(ip.clone()));
         }

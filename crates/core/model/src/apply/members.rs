@@ -1,5 +1,9 @@
 //! Rules for members: a node id permanently identifies one machine, and a withdrawn certificate
 //! stays withdrawn.
+//!
+//! An *incarnation* is one run of a node's process. A *retired* node has been removed permanently.
+//! A *format* is a numbered version of the replicated log and state. Each includes the earlier
+//! ones, and a greater one is newer.
 
 use super::HandlerResult;
 use super::refusal::Refusal;
@@ -172,7 +176,8 @@ impl State {
         }
 
         let incarnation = recorded.incarnation;
-        // Incarnations of one disk increase, so a late report cannot restore an earlier one.
+        // A node's incarnation grows with each start from the same data directory. A report without
+        // a greater one is thus repeated or late, and must not replace the record.
         if self
             .nodes
             .get(&node)

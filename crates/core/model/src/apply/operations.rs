@@ -9,6 +9,10 @@
 //! The *format* is the version of the replicated data that the cluster has agreed to use. Under an
 //! older format the older rules apply, because members with older programs must compute the same
 //! state.
+//!
+//! The steps are `Decide`, `Drain`, `Fence`, `Move`, `Observe`, `Announce` and `Verify`, and
+//! compare in that order. Only a planned move has the *drain*, in which the old owner finishes its
+//! work. The *controller* is the leader's automation, as opposed to an operator.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -376,6 +380,8 @@ impl State {
 
         let target = operation.target;
         let incarnation = operation.target_incarnation;
+
+        // A move issues only one token.
         if operation.token.is_some() {
             return Err(Refusal::WrongStep {
                 operation: id,

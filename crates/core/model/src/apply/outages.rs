@@ -1,4 +1,7 @@
 //! Records outages.
+//!
+//! An *outage* is a time in which the clients of a floating IP were not served. It is *lasting*
+//! while it has no end.
 
 use super::Effect;
 use crate::event::Event;
@@ -8,7 +11,8 @@ use crate::state::outage::{CAUSE_LENGTH_MAX, OUTAGES_MAX, OUTAGES_WINDOW, Outage
 use std::sync::Arc;
 
 impl State {
-    /// Adds outages. One that overlaps the last of its address continues that, so a repeated
+    /// Adds outages, except those of addresses that the specification lacks. An outage that
+    /// overlaps the last recorded one of its address only extends that record. So a repeated
     /// command changes nothing.
     pub(super) fn record_outages(&mut self, outages: &[Outage]) -> (Effect, Vec<Event>) {
         let mut events = Vec::new();
@@ -25,8 +29,8 @@ impl State {
             let last = entries.iter_mut().rfind(|known| known.ip == new.ip);
             let recorded =
                 match last.filter(|last| last.ended.is_none_or(|ended| new.began < ended)) {
-                    // Only a first or a later end is news. `None`, a lasting outage, sorts before
-                    // every time.
+                    // The record changes only if it gets its first end, or a later one. The
+                    // comparison covers both, because `None` sorts before every time.
                     Some(last) if new.ended <= last.ended => continue,
                     Some(last) => {
                         last.ended = new.ended;

@@ -91,6 +91,8 @@ impl State {
         }
 
         let entry = self.provider_call_entry(ip)?;
+
+        // Two calls could reach the provider in either order, and the older one might win.
         if let Some(call) = &entry.call {
             return Err(Refusal::ProviderCallInProgress(call.id));
         }

@@ -1,4 +1,9 @@
 //! Commands that select the primary of the managed Redis.
+//!
+//! The cluster *manages* Redis servers on its nodes' hosts, and one of them, the *primary*, takes
+//! the writes. A *token* identifies one appointment of a primary, and its epoch grows with each.
+//! Nodes use the primary under time-limited *permits*. It is *fenced* once no node can use it any
+//! more. The *mode* says whether writes need a replica.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -145,6 +150,8 @@ impl State {
         let redis = &mut self.redis;
         redis.epoch = token.epoch;
         let before = redis.primary.replace(primary);
+
+        // The first appointment follows no switch, and so leaves no history.
         if let Some(switch) = redis.switch.take() {
             redis.moves.push_back(RedisMove {
                 token,

@@ -4,6 +4,10 @@
 //! The *format* is the version of the replicated data that the cluster has agreed to use. Under an
 //! older format the older rules apply, because members with older programs must compute the same
 //! state.
+//!
+//! A *revision* is the log index of a change. An *object* is the specification, a floating IP or an
+//! upstream. A caller names the revisions that it has read, so that its command fails after a
+//! concurrent change.
 
 use super::Admission;
 use super::refusal::Refusal;

@@ -48,7 +48,8 @@ impl State {
         }
         self.admit_session_token(token)?;
 
-        // The first writer wins, unless this one names the upstream that it replaces.
+        // An existing pin stays, so that concurrent writers agree on one upstream. A writer
+        // overwrites it only by naming its upstream in `replace`, after that upstream has failed.
         if let Some(existing) = self.sessions.pins.get(&room)
             && Some(&existing.upstream) != replace
         {

@@ -2,6 +2,11 @@
 //!
 //! A *verdict* is the health of an upstream that the nodes agree on. During a *drain*, an upstream
 //! gets no new work while its present work ends.
+//!
+//! An *instance* is an HTTP upstream that hosts meetings. It *announces* to its clients the address
+//! for their *media*, that is, audio and video. The *token* of such a record is the cluster's
+//! session token under which the address was derived. It grows whenever a floating IP changes its
+//! owner.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -64,7 +69,8 @@ impl State {
             }
 
             let from = self.verdict(&new.upstream);
-            // A record holds only the health, because drains have their own table.
+            // `Draining` means healthy with a drain. Only the health is recorded here, because
+            // drains have their own table.
             let health = if new.health == Verdict::Draining {
                 Verdict::Healthy
             } else {

@@ -1,4 +1,8 @@
-//! Commands.
+//! Converts commands to and from the protobuf messages of the replicated log. [`Command`] explains
+//! each command.
+//!
+//! The messages keep older names: an *errand* is a call to the hosting provider, and a *life* is an
+//! incarnation, one run of a node.
 
 use super::fields::{
     WireEnum, read_address, read_choices, read_name, read_nanos, read_room, read_secret,
@@ -21,8 +25,7 @@ use crate::time::WallTime;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// Converts a command to its protobuf message for the log. The messages keep older names: an errand
-/// is a provider call, and a life is an incarnation.
+/// Converts a command to its protobuf message for the log.
 pub(super) fn write(command: &Command) -> Wire {
     match command {
         Command::ApplySpec { spec } => Wire::ApplySpec(wire::ApplySpec {

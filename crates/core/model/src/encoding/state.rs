@@ -1,4 +1,12 @@
-//! The replicated state.
+//! Converts the replicated state to and from its protobuf snapshot. [`State`] explains each field.
+//!
+//! A *format* is a numbered version of the replicated log and state. Each includes the earlier
+//! ones, and a greater one is newer. A format bundles unrelated additions, and its constant is
+//! named after only one of them.
+//!
+//! The messages keep older names: an *errand* is a call to the hosting provider, and a *life* is an
+//! incarnation, one run of a node. A *dynamic* upstream is a host name that stands for one upstream
+//! per resolved address.
 
 use super::command::{read_addresses, write_addresses};
 use super::fields::{
@@ -109,6 +117,9 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
 }
 
 /// Rejects a snapshot with data that its own format cannot hold.
+///
+/// Each check names the format that introduced the data. The state gains such data only once the
+/// cluster uses that format, so an older snapshot with it is invalid.
 fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), DecodeError> {
     if format < Format::PROVIDER_CALLS
         && state

@@ -1,4 +1,7 @@
 //! Test values for automatic HTTPS and dynamic upstreams.
+//!
+//! The *golden files* hold the encoded bytes of these values, so that tests notice a change of the
+//! stored form. Add new values, and never change existing ones.
 
 use super::{spec, state_with_redis};
 use crate::acme::{

@@ -1,4 +1,11 @@
 //! Sample states, each with the additions of one format.
+//!
+//! A *format* is a numbered version of the replicated log and state. Each includes the earlier
+//! ones, and a greater one is newer.
+//!
+//! The *golden files* hold the encoded bytes of these values, so that tests notice a change of the
+//! stored form. Add new values, and never change existing ones. The values only fill the fields,
+//! and need not be consistent with each other.
 
 use super::{spec, spec_with_edge, spec_with_media, spec_with_redis, spec_with_windows, upstream};
 use crate::certificates::Withdrawal;
@@ -77,7 +84,8 @@ fn operation(id: u64, ended: Option<Outcome>) -> Operation {
     }
 }
 
-/// A state with every field set.
+/// A state of the first format, on which the other samples build. The fields that were added later
+/// stay empty.
 pub(crate) fn rich_state() -> State {
     let incarnation = NodeIncarnation {
         incarnation: Incarnation(11),

@@ -1,4 +1,6 @@
 //! Dynamic upstreams: each address of a host name is an upstream of its own.
+//!
+//! Such an upstream for one address is a *replica*. An *upstream* is a server behind the proxy.
 
 use super::{ClusterSpec, UpstreamSpec};
 use crate::ids::{NAME_LENGTH_MAX, UpstreamName};
@@ -72,9 +74,11 @@ fn hashed_prefix(upstream: &UpstreamName) -> &str {
 }
 
 impl ClusterSpec {
-    /// Returns this specification with each dynamic upstream replaced by one upstream per address;
-    /// `None` if no address is known. An upstream without addresses stays, so that its routes never
-    /// fall back to all upstreams.
+    /// Returns this specification with each dynamic upstream replaced by its replicas, also in the
+    /// routes; `None` if no address is known.
+    ///
+    /// An upstream without addresses stays. Otherwise a route's list could become empty, which
+    /// means all upstreams.
     pub(crate) fn with_replicas(&self, resolved: &ResolvedAddresses) -> Option<Self> {
         if resolved.is_empty() {
             return None;

@@ -123,6 +123,8 @@ fn addresses_used_twice(spec: &ClusterSpec, findings: &mut Findings) {
         all.extend(ip.ports.iter().copied().map(address));
     }
 
+    // `address_holders` omits the `h2c` and TCP upstreams that may share another upstream's
+    // address. Host names do not parse here, and `upstreams::check` compares them.
     for (index, upstream) in super::upstream::address_holders(&spec.upstreams) {
         let address = upstream.address.parse().ok();
         all.extend(

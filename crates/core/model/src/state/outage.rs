@@ -1,5 +1,8 @@
 //! The record of outages: times in which clients of a floating IP were not served. No decision
 //! depends on it.
+//!
+//! An *operation* is one move of a floating IP, and its *journal* has the times of its steps. A
+//! *first placement* is a move without a former owner.
 
 use crate::format::Format;
 use crate::ids::FloatingIpName;
@@ -103,13 +106,16 @@ impl State {
             cause: String::new(),
         };
 
-        // The record does not cover this move, so its journal gives the length.
+        // Older formats of the state record no outages, and the record is complete only from
+        // `since` on. The length then comes from the journal: `gap` adds the time to detect the
+        // failure and the time to hand the address over.
         if self.format < Format::EXCLUSIONS || began < self.outages.since {
             let ip = self
                 .spec
                 .as_ref()
                 .and_then(|spec| spec.floating_ip(&operation.ip));
-            // The former owner serves until the provider has routed the address.
+            // A planned move of a routed address interrupts no client, because the former owner
+            // serves until the provider has changed the route.
             let is_seamless =
                 operation.is_planned() && ip.is_some_and(|ip| ip.provider.is_routed());
             return operation
@@ -129,6 +135,7 @@ impl State {
             None if operation.from.is_some() && ended.is_some() => {
                 Some(outage_of_length(Duration::ZERO))
             }
+            // The outage or the move has not ended yet, or the move is a first placement.
             _ => None,
         }
     }

@@ -13,6 +13,10 @@
 //! A *lease* is the node's time-limited right to answer for the address. The address is *blocked*
 //! while the firewall rules drop its traffic. It is *protected* while those rules are known to be
 //! in place, whether or not they let traffic pass.
+//!
+//! A *window* is the time for which one refresh lets traffic pass; the kernel then blocks the
+//! address by itself. To *announce* the address is to tell the local network that this host has it.
+//! A *token* identifies one ownership of a floating IP, and grows with each change of owner.
 
 use super::firewall::{Firewall, UnblockError};
 use super::layers::Layers;
@@ -355,6 +359,8 @@ impl Worker {
         let shared = Arc::clone(&self.shared);
         let conflict_state = Arc::clone(&self.shared);
         let ip = self.place.address;
+
+        // The number keeps late reports of this announcer from counting under a later lease.
         let holding_period = self.shared.reset_conflict();
 
         // `Some(false)` pauses the announcer, and `None` ends it with the lease.
@@ -461,9 +467,13 @@ impl Worker {
         .ok();
     }
 
-    /// Blocks the address with the rules, and takes it off the interface. The rules are no longer
-    /// verified, so a flush would let an address on the interface answer again.
+    /// Ends the lease, blocks the address with the rules, and takes it off the interface.
+    ///
+    /// The rules alone would not suffice. Only the refreshes notice missing rules, and they stop
+    /// here. After `nft flush ruleset`, an address on the interface would thus answer again.
     fn block(&mut self) -> io::Result<()> {
+        // Another program may use a removed address by now, so neither it nor its rules are
+        // touched.
         if self.is_removed {
             return Ok(());
         }
@@ -498,6 +508,7 @@ impl Worker {
             // Without the rules, sockets that close now would send packets: an IPv6 socket does so
             // even without its address.
             Ok(false) => self.firewall.rebuild(),
+            // The removal above has succeeded, so this host no longer answers for the address.
             Err(error) => {
                 tracing::warn!(
                     ip = %self.place.address,

@@ -9,6 +9,10 @@
 //!
 //! Packets on a relay's device always pass, because that device leads to a process and not to the
 //! network.
+//!
+//! A *gate* is a chain that applies the test of set and deadline to one field of a packet. A *kept*
+//! connection stays with its process after a planned move of the floating IP. The *relay* carries
+//! its packets through the new owner, by way of a TUN device in each process.
 
 use netlink_packet_core::DefaultNla;
 use netlink_packet_netfilter::NetfilterProtoFamily;
@@ -221,6 +225,8 @@ fn ipv4(key: Vec<u8>) -> Table {
             expressions: to_address,
         },
     ];
+
+    // The exemption for the relay comes first, because each gate ends by dropping the packet.
     rules.extend(relayed());
     rules.extend(gate("gate-out", IPV4_SOURCE));
     rules.extend(gate("gate-in", IPV4_DESTINATION));
@@ -260,6 +266,8 @@ fn ipv4(key: Vec<u8>) -> Table {
 /// because it answers on each for all addresses.
 fn arp(key: Vec<u8>, hook_point: HookPoint) -> Table {
     let sender = [load(ARP_SENDER), equals(&key), jump("gate-out")];
+
+    // The egress hook sees frames of every protocol, so its rule must select ARP first.
     let (family, expressions) = match hook_point {
         HookPoint::Egress(_) => {
             let is_arp = [meta(MetaKey::EtherTypeProtocol), equals(&ETHERTYPE_ARP)];
@@ -361,6 +369,7 @@ fn ipv6(key: Vec<u8>) -> Table {
         },
     ];
 
+    // The exemption for the relay comes first, because each gate ends by dropping the packet.
     rules.extend(relayed());
     rules.extend(gate("gate-target", ND_TARGET));
     rules.extend(gate("gate-out", IPV6_SOURCE));

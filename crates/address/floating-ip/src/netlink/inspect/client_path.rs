@@ -3,6 +3,9 @@
 //!
 //! It works on a standby too, which does not have the address. The only packets are the kernel's
 //! ARP requests or neighbour solicitations for the gateway.
+//!
+//! A *standby* is a node that could take the address over. A *link* is a network interface, and its
+//! *carrier* is the signal on its cable.
 
 use super::gateway_check::{GatewayState, check_gateway};
 use super::preflight::{down_message, lookup_failure_message};
@@ -115,6 +118,7 @@ impl NetworkReading {
             )));
         };
 
+        // The kernel has `rp_filter` only for IPv4.
         if address.is_ipv4()
             && let Some(link) = &link
             && let Some(fault) = self.filter_fault(link, &route)
@@ -133,7 +137,8 @@ impl NetworkReading {
             .into_iter()
             .min_by_key(|path| (*path != ClientPath::Good, *path != ClientPath::Unknown));
         Ok(match best {
-            // The address's own interface has a carrier, and its clients may not need this route.
+            // The carrier is missing on the route's interface, since the address's own passed the
+            // check above. Local clients may still be served, so only the route counts as faulty.
             Some(ClientPath::NoCarrier(why)) if interface.is_some() => ClientPath::NoRoute(why),
             best => best.unwrap_or(ClientPath::Unknown),
         })

@@ -3,6 +3,10 @@
 //! Left alone, the kernel needs up to a minute to notice a silent gateway, and an idle host never
 //! notices it. So this check makes the kernel verify the entry, unless traffic has just confirmed
 //! it.
+//!
+//! The *entry* is the gateway's record in the kernel's neighbour table. It is *resolved* while it
+//! has a hardware address, and *confirmed* by a reply or a TCP acknowledgement. A *managed* entry
+//! has flags from another program, which a change would clear.
 
 use crate::netlink::address::list_addresses;
 use crate::netlink::kernel::routing_message::{
@@ -55,6 +59,8 @@ struct Senders {
 
 /// Whether the gateway would answer this host if it worked, so that its silence is a fault. A host
 /// without an address in the gateway's network needs an earlier answer as proof.
+///
+/// `last_answer_age` is the time since the gateway's last answer, if that was recent.
 fn must_answer(
     socket: &mut NetlinkSocket,
     key: GatewayKey,
@@ -62,7 +68,7 @@ fn must_answer(
 ) -> io::Result<bool> {
     let (_, interface, gateway) = key;
 
-    // The doubt about foreign senders concerns only ARP.
+    // Only ARP, and thus IPv4, has the problem of routers that ignore senders of other networks.
     if gateway.is_ipv6() {
         return Ok(true);
     }
@@ -153,7 +159,8 @@ pub(super) fn check_gateway(
         state,
         NeighbourState::None | NeighbourState::Incomplete | NeighbourState::Failed
     );
-    // A change would turn a permanent entry into a dynamic one.
+    // An entry that an operator or another program has set is trusted without verification. A
+    // change would turn a permanent entry into a dynamic one.
     let is_fixed = is_resolved
         && (is_managed || matches!(state, NeighbourState::Permanent | NeighbourState::Noarp));
     let is_recent = is_resolved && confirmation_age < VERIFY_AFTER;
@@ -187,8 +194,8 @@ pub(super) fn check_gateway(
 
     // Without `CAP_NET_ADMIN` the entry is not verified, so an unresolved one may be outdated.
     let is_unverifiable = verification.is_err_and(|error| is_errno(&error, Errno::PERM));
-    // A request from the gateway also resolves the entry, but does not show that the gateway
-    // receives packets.
+    // A merely resolved entry starts no outage, but only a confirmation ends one. A request from
+    // the gateway also resolves the entry, and does not show that the gateway receives packets.
     let is_confirmed = is_fixed || is_recent || state == NeighbourState::Reachable;
     let is_working = is_confirmed || (is_resolved && !outages.contains_key(&key));
     if is_working || is_unverifiable || !must_answer {

@@ -1,4 +1,7 @@
 //! The TCP connections of some local addresses, with the data that their peers have acknowledged.
+//!
+//! The kernel's `sock_diag(7)` lists one address family per request. It calls a socket's local end
+//! the *source*, and the peer the *destination*.
 
 use crate::netlink::kernel::socket::{NetlinkSocket, is_errno};
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
@@ -193,6 +196,9 @@ fn abort(
                 continue;
             };
             let ends = response.header.socket_id;
+
+            // A dual-stack socket shows IPv4 ends as IPv4-mapped addresses, which `to_canonical`
+            // undoes.
             let server = SocketAddr::new(ends.source_address.to_canonical(), ends.source_port);
             if servers.contains(&server)
                 && is_selected_peer(ends.destination_address.to_canonical())

@@ -111,7 +111,8 @@ pub fn preflight_check(
             }
 
             if let Some(what) = state.foreign {
-                // A node cannot remove a foreign assignment, and refuses to start.
+                // A foreign assignment has another prefix length or interface than a node would
+                // use. A node cannot remove it, and refuses to start.
                 let what = format!("{ip} is on this host now: {what}");
                 findings.push(HostFinding {
                     forbids: true,
@@ -136,6 +137,7 @@ pub fn preflight_check(
         }
     }
 
+    // These are only warnings, because the node's systemd unit may grant what this process lacks.
     findings.extend(capabilities().into_iter().map(|what| HostFinding {
         forbids: false,
         what,

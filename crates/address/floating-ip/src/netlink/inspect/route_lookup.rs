@@ -180,6 +180,7 @@ impl PolicyRoutes {
                         return Ok(route.clone());
                     }
                 }
+                // Actions such as `blackhole`, `unreachable` and `prohibit` reject the packet.
                 _ => return Ok(None),
             }
         }

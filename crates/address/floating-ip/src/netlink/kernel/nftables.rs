@@ -62,6 +62,9 @@ impl From<Vec<Change>> for Batch {
 }
 
 /// Applies the changes atomically. Fails if `generation` is given and differs from the rule set's.
+///
+/// The *generation* is the kernel's count of transactions in this network namespace. A caller
+/// passes it to make sure that no other program has changed a rule meanwhile.
 pub(crate) fn commit(
     socket: &mut NetlinkSocket,
     generation: Option<u32>,

@@ -300,9 +300,12 @@ impl RoutingRule {
                 FRA_SRC => rule.source.base = address(&value),
                 FRA_GOTO => rule.target = number(&value),
                 FRA_PRIORITY => rule.priority = number(&value),
+                // The header has only eight bits for the table, so the attribute overrides it.
                 FRA_TABLE => rule.table = number(&value),
+                // The kernel sends -1 for "not set", which fits no `u8` and so becomes `None`.
                 FRA_SUPPRESS_PREFIXLEN => rule.suppressed_length = number(&value).try_into().ok(),
                 FRA_IIFNAME if value == b"lo\0" => {} // selects the packets of this host
+                // These attributes do not restrict the packets that the rule matches.
                 FRA_FLOW | FRA_SUPPRESS_IFGROUP | FRA_PAD | FRA_PROTOCOL => {}
                 _ => rule.has_other_selector = true,
             }

@@ -116,6 +116,7 @@ impl NetlinkSocket {
             for payload in decode(&datagram)? {
                 match payload {
                     NetlinkPayload::InnerMessage(inner) => found.push(inner),
+                    // A dump that fails midway has a negative errno in its final message.
                     NetlinkPayload::Done(done) if done.code < 0 => {
                         error_code = error_code.or(Some(done.code));
                     }

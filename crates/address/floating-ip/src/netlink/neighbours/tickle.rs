@@ -18,6 +18,9 @@
 //!
 //! The segments go through a raw socket with a supplied header. They thus use the kernel's routes
 //! and neighbours, and the rules drop them while the address is blocked.
+//!
+//! The *orphans* are those connections of earlier owners. A *round* tickles them once, in batches.
+//! A floating IP is *blocked* while this host's firewall rules drop its traffic.
 
 use crate::connection::{ConnectionTuple, Flow};
 use crate::netlink::connection_tracking::ConnectionTracker;
@@ -104,7 +107,8 @@ impl TickleSender {
                 return Ok(());
             }
 
-            // The round may defer the clients that have reconnected to this host already.
+            // With many orphans, a repeated round postpones the clients that have reconnected to
+            // this host. If listing the open connections fails, it postpones none.
             let own = BTreeSet::from([self.address]);
             self.begin_round(|| {
                 open_connections(&own)

@@ -1,4 +1,11 @@
 //! The nftables table that diverts the clients' packets of kept connections to a relay's device.
+//!
+//! A *kept* connection stays with its process after a planned move of the floating IP. The *relay*
+//! carries its packets through the new owner, by way of a TUN device in each process. Without the
+//! diversion, the new owner's TCP would reset such a connection.
+//!
+//! The *fence* is the firewall that silences a former owner. It shares one lock and the kernel's
+//! count of nftables transactions with this table.
 
 use super::routes::{gateway, mark};
 use super::table::{OwnedTable, counter};
@@ -66,6 +73,8 @@ impl Diversion {
         flows: impl Iterator<Item = &'a Flow>,
         is_diverted: bool,
     ) -> io::Result<()> {
+        // Only real changes are sent. The kernel does not count a transaction without effect, so
+        // the fence's count would become wrong.
         let changed: BTreeSet<_> = flows
             .filter(|flow| self.flows.contains(flow) != is_diverted)
             .copied()

@@ -1,5 +1,8 @@
 //! The routes of a relay's device. Rules select them by that device or its mark, so no other
 //! traffic of the host is affected.
+//!
+//! A *kept* connection stays with its process after a planned move of the floating IP. The *relay*
+//! carries its packets through the new owner, by way of a TUN device in each process.
 
 use crate::netlink::fence::rules::RELAY_PREFIX;
 use crate::netlink::kernel::interface_message::InterfaceMessage;
@@ -61,6 +64,8 @@ pub(super) const fn gateway(is_ipv6: bool) -> IpAddr {
 pub(super) fn add(name: &str, index: u32, is_ipv6: bool) -> io::Result<()> {
     let mut socket = NetlinkSocket::open(NETLINK_ROUTE)?;
     socket.change(link_settings(index), 0)?;
+
+    // IPv4's reverse path filter drops packets that arrive on a device without an address.
     if !is_ipv6 {
         unless_present(socket.change(device_address(index), NLM_F_CREATE | NLM_F_EXCL))?;
     }
@@ -90,6 +95,8 @@ pub(super) fn add(name: &str, index: u32, is_ipv6: bool) -> io::Result<()> {
     let routes = [
         through_device(outgoing, RouteType::Unicast, RouteScope::Link, all)
             .with_bytes(RTA_METRICS, metrics),
+        // The clients' packets are diverted to this next hop. Their route lacks the replies' MTU,
+        // because they may have any size.
         through_device(outgoing, RouteType::Unicast, RouteScope::Link, next_hop),
         // Every destination counts as local, because the floating IP is on no interface of a former
         // owner.

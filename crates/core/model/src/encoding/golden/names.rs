@@ -25,8 +25,11 @@ fn stored(format: u32) -> Option<BTreeSet<String>> {
     )
 }
 
-/// Adds the keys and the fixed values of a schema. `within` has the enclosing types, because a type
-/// may contain itself.
+/// Adds the keys of a JSON schema to `names` as `a.b`, and its enum values as `a.b=value`. `*`
+/// stands for any key of a map.
+///
+/// `schema` describes the value at `key`, and `root` is the document in which a `$ref` is resolved.
+/// `within` has the references being followed, because a type may contain itself.
 fn add_keys(
     root: &Value,
     schema: &Value,

@@ -213,6 +213,8 @@ impl Template {
 impl FromStr for Variable {
     type Err = TemplateError;
 
+    /// Parses the text between a variable's braces. The name of a header or a query parameter must
+    /// be an HTTP token.
     fn from_str(name: &str) -> Result<Self, TemplateError> {
         let unknown = || TemplateError::Unknown(name.chars().take(64).collect());
         let is_token = |name: &&str| !name.is_empty() && name.bytes().all(is_token_byte);

@@ -1,4 +1,8 @@
 //! The `[acme]` section.
+//!
+//! ACME is the protocol by which the cluster orders certificates from an *authority*. A *challenge*
+//! is the authority's test that the cluster controls a host name. Each check adds *findings*: the
+//! path of a key in `cluster.toml`, its problem, and the remedy.
 
 mod lets_encrypt;
 
@@ -159,7 +163,8 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
-    // A certificate from a file may cover any host.
+    // The specification does not show which hosts a certificate file covers. So hosts are reported
+    // only if there is no such file.
     if spec.certificates.is_empty() {
         let is_uncovered = |host: &&String| {
             is_public_host(host) && !certificates.iter().any(|hosts| hosts.covers(host))

@@ -11,6 +11,7 @@ const COSTS: RangeInclusive<u8> = 4..=16;
 /// Checks that the realm and the user names fit into HTTP Basic authentication, and that each
 /// password is a bcrypt hash.
 pub(super) fn check(key: &str, auth: &BasicAuthSpec, findings: &mut Findings) {
+    // The realm is sent between quotes in `WWW-Authenticate`.
     let is_plain = |byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
     if auth
         .realm
@@ -25,6 +26,8 @@ pub(super) fn check(key: &str, auth: &BasicAuthSpec, findings: &mut Findings) {
     findings.count(&key, auth.users.len(), 1..=USERS_MAX);
     for (user, hash) in &auth.users {
         let shown = user.escape_debug();
+
+        // A client sends `user:password`, so a colon would end the name.
         if user.is_empty() || user.contains(|c: char| c == ':' || c.is_control()) {
             findings.add(
                 &key,

@@ -1,4 +1,8 @@
 //! The match conditions of a route.
+//!
+//! A *table* is one set of conditions in `cluster.toml`, which may nest others under `not` and
+//! `all`. Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the
+//! remedy.
 
 use super::findings::Findings;
 use super::rewrites::{check_rewrites, check_root, check_try_files};
@@ -83,6 +87,8 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
         );
     }
 
+    // `check` limits this sum over all tables. A nested table counts as one condition, plus its
+    // own.
     let mut count = wanted.methods.len() + wanted.headers.len() + wanted.query.len();
     count += wanted.header_regex.len() + wanted.paths.len();
     for (field, tables) in [("not", &wanted.not), ("all", &wanted.all)] {

@@ -1,4 +1,11 @@
 //! Second entrances.
+//!
+//! *Entrances* are addresses that lead to the same service. A *second* entrance names the *first*
+//! in its key `joins`. A client that cannot reach one entrance tries the other.
+//!
+//! A *fixed* address is one host's own, and never moves. An address is *routed* if the network
+//! brings its packets to one host only. That holds for `fixed`, and for addresses that a provider's
+//! API moves.
 
 use super::findings::{Findings, key};
 use crate::spec::{ClusterSpec, Failback, FloatingIpSpec};
@@ -22,6 +29,7 @@ type Problem = (&'static str, String, &'static str);
 /// remedy. With `joins`, an address is a second entrance: a further way to the service of the named
 /// first entrance.
 fn join_problem(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec) -> Option<Problem> {
+    // Any address but a fixed one may stand alone.
     let Some(name) = &ip.joins else {
         let problem = "missing, and a `fixed` address alone cannot fail over".to_owned();
         return ip.is_fixed().then_some((
@@ -102,6 +110,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             continue;
         };
 
+        // The first of an address's sites is its preferred one.
         if let Some(site) = spec.owner_sites(ip).first()
             && spec.owner_sites(first).first() == Some(site)
         {
@@ -116,6 +125,8 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
 
+        // Clients fall back quickly from one IP version to the other, but not reliably within one
+        // version.
         let has_same_version =
             |other: &FloatingIpSpec| other.address.is_ipv4() == ip.address.is_ipv4();
         if !spec.other_entrances(ip).any(has_same_version) {

@@ -1,4 +1,7 @@
 //! Error pages of a route.
+//!
+//! A page replaces an error response of the proxy itself. `on` selects the statuses that it
+//! replaces, and `status` overrides the one that the client gets.
 
 use super::findings::Findings;
 use super::rewrites;
@@ -22,6 +25,7 @@ pub(super) fn check(key: &str, pages: &[ErrorPageSpec], findings: &mut Findings)
             );
         }
 
+        // HTTP allows no body with 1xx, 204, 205 and 304.
         if let Some(status @ (..200 | 204 | 205 | 304 | 600..)) = page.status {
             let remedy = "write 200 to 599, except 204, 205 and 304";
             findings.add(

@@ -1,4 +1,13 @@
-//! Floating IPs.
+//! Validates each `[[floating_ip]]`: an address for clients, which one of its *candidate* nodes
+//! owns at a time.
+//!
+//! The *provider* is the way in which the address moves. With `loopback` and `netlink`, the owner
+//! takes the address itself, under a time-limited *lease*. Any other address is *routed*: every
+//! candidate has it, and the network brings its packets to one of them. Moving it *needs calls* to
+//! the hosting provider's API, except for a *fixed* address, which is one host's own and never
+//! moves.
+//!
+//! A *site* is a datacentre. A *witness* site only votes, and serves no traffic.
 
 use super::findings::{DAY, FLOATING_IPS_MAX, Findings, SECOND, key, unique, unusable};
 use crate::spec::{ClusterSpec, Failback, FloatingIpSpec, NodeSpec, OnQuorumUnknown, ProviderKind};
@@ -81,6 +90,9 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
     check_gateway(spec, ip, &key("gateway"), findings);
     check_prefix(ip, &key("prefix"), findings);
     check_probe_target(spec, ip, &key("probe_target"), findings);
+
+    // Only the lease keeps two nodes from answering for such an address, so an owner without a
+    // quorum must stop.
     if !ip.provider.is_routed() && ip.on_quorum_unknown() != OnQuorumUnknown::Stop {
         findings.add(
             key("on_quorum_unknown"),
@@ -89,6 +101,8 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
         );
     }
 
+    // An address that joins another, as a second way to the same service, inherits that one's
+    // ports.
     if ip.ports.is_empty() && ip.joins.is_none() {
         findings.add(
             key("ports"),
@@ -284,6 +298,7 @@ fn check_sites(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
         }
     }
 
+    // `entrances::check` reports this for an address that names its one node.
     if ip.node.is_none() && spec.candidates(ip).next().is_none() {
         findings.add(
             key,

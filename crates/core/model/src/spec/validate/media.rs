@@ -1,4 +1,9 @@
 //! Ports for media.
+//!
+//! An *instance* is an HTTP upstream that hosts meetings. It *announces* to its clients the address
+//! for their *media*, that is, audio and video. That is its site's own address, or the floating IP.
+//! Behind a floating IP, only the port tells the instances apart. With `media.forward`, the owner
+//! of the address forwards each port to its instance.
 
 use super::findings::{Findings, key};
 use crate::spec::media::{MEDIA_PORTS_MIN, MediaPlan};
@@ -27,7 +32,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         .iter()
         .any(|site| !site.witness && site.announce == AnnounceMode::Floating);
 
-    // Where every site announces an address of its own, any two instances may use the same ports.
+    // Too few ports are an error only if instances share a floating IP, or the operator has
+    // configured `[media]`. Otherwise any two instances may use the same ports.
     if (announces_floating_ip || !spec.media.is_default())
         && let Err(error) = MediaPlan::of(spec)
     {
@@ -47,6 +53,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     let plan = MediaPlan::of(spec).unwrap_or_default();
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let taken = |port: &&u16| plan.iter().any(|(_, ports)| ports.all().contains(**port));
+
+        // The ports collide only if media arrives at the floating IP.
         if (announces_floating_ip || spec.media.forward)
             && let Some(port) = ip.ports.iter().find(taken)
         {

@@ -1,4 +1,8 @@
 //! Nodes and votes.
+//!
+//! A node of kind `proxy` votes, serves traffic and may own a floating IP. A `witness` only votes,
+//! and an `edge` node only serves at its own addresses. Each check adds *findings*: the path of a
+//! key in `cluster.toml`, its problem, and the remedy.
 
 use super::findings::{Findings, NODES, key, unique, unusable};
 use crate::spec::{ClusterSpec, NodeKind, NodeSpec};
@@ -35,6 +39,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         check_node(spec, index, node, findings);
     }
 
+    // Connections from these prefixes must begin with a PROXY header, so a node among them would
+    // fail its probes.
     for prefix in &spec.proxy.proxy_protocol_from {
         let of_node = |node: &&NodeSpec| {
             let own = node
@@ -61,6 +67,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         }
     }
 
+    // The count above has reported an empty list, and the findings below would only repeat that.
     if spec.nodes.is_empty() {
         return;
     }
@@ -116,6 +123,8 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
         Some(_) => {}
     }
 
+    // A call to the hosting provider names the target server, so every possible owner of such an
+    // address needs that name.
     let mut routed = spec
         .floating_ips
         .iter()

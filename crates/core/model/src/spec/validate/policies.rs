@@ -1,4 +1,8 @@
 //! Health checks, sessions, policy and proxy limits.
+//!
+//! Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
+//! The *breaker* limits automatic failovers: it *opens* after `failovers_max` of them within
+//! `failover_window`.
 
 use super::findings::{DAY, Findings, HOUR, MINUTE, MS, SECOND};
 use super::syntax::host_and_port;
@@ -142,6 +146,9 @@ fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings
     }
 
     let most = upstreams_per_site.values().max().copied().unwrap_or(0);
+
+    // A site needs this many healthy upstreams to take over. A cluster without HTTP upstreams is
+    // exempt.
     if most > 0 && u64::from(policy.healthy_upstreams_min) > most {
         findings.add(
             "policy.healthy_upstreams_min",

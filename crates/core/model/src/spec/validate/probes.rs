@@ -1,4 +1,8 @@
 //! Probe settings, in `[health]` and at an upstream.
+//!
+//! A *probe* is a periodic health check of an upstream. One of the kind `tcp` only connects, and
+//! the others send a request. Each check adds *findings*: the path of a key in `cluster.toml`, its
+//! problem, and the remedy.
 
 use super::findings::Findings;
 use super::syntax::{host_and_port, path_pattern};
@@ -52,6 +56,8 @@ pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findin
         findings.number(key("port"), port.into(), 1..=65_535);
     }
 
+    // `protocol` says how the request is sent. So the probe must have a request, and `tcp` cannot
+    // carry one.
     if probe
         .protocol
         .is_some_and(|protocol| kind == ProbeKind::Tcp || protocol == UpstreamProtocol::Tcp)

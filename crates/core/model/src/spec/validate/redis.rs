@@ -1,4 +1,6 @@
 //! The Redis that meeting servers share.
+//!
+//! Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
 
 use super::findings::{Findings, MINUTE, SECOND, unique};
 use super::policies;

@@ -1,4 +1,7 @@
 //! Rewrites and static files.
+//!
+//! A *rewrite* changes a request's path or query before the route serves it. Each check adds
+//! *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
 
 use super::findings::Findings;
 use crate::spec::{FilesSpec, RewriteAction, RewriteSpec, Template};
@@ -90,6 +93,7 @@ pub(super) fn check_root(key: &str, root: &Path, findings: &mut Findings) {
     }
 }
 
+/// Checks the paths at which a file is searched. `min` is the least number of paths.
 pub(super) fn check_try_files(key: &str, paths: &[Template], min: usize, findings: &mut Findings) {
     findings.count(key, paths.len(), min..=STEPS_MAX);
     for path in paths.iter().map(ToString::to_string) {

@@ -1,4 +1,10 @@
-//! Routes.
+//! Validates each `[[route]]`. The first route that matches an HTTP request forwards it to an
+//! upstream, or answers it directly.
+//!
+//! A *room* is a meeting, whose participants must all reach one upstream. A *sticky* route keeps a
+//! client on its upstream. *Ejection* takes an upstream out of use for a while after repeated
+//! failures. Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the
+//! remedy.
 
 use super::findings::{DAY, Findings, HOUR, MINUTE, MS, ROUTES_MAX, SECOND, key, unique};
 use super::syntax::{EDITS_MAX, check_hosts, is_token, path_pattern};
@@ -218,6 +224,8 @@ fn check_variables(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &
         );
     }
 
+    // `{re.N}` needs a group of a `path_regex` that has matched, so conditions under `not` do not
+    // count. `captures_len` includes group 0, the whole match.
     let regexes = route
         .matches
         .required_tables()
@@ -248,7 +256,8 @@ fn check_variables(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &
 fn check_forwarding(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &mut Findings) {
     findings.count(&key("upgrades"), route.upgrades.len(), 0..=EDITS_MAX);
     for protocol in &route.upgrades {
-        // RFC 9110 section 7.8.
+        // A protocol is `name` or `name/version` (RFC 9110 section 7.8). The "1" only lets a
+        // missing version pass the check.
         let (name, version) = protocol.split_once('/').unwrap_or((protocol, "1"));
         if !is_token(name) || !is_token(version) {
             let problem = format!(
@@ -334,6 +343,8 @@ fn check_direct_response(
     }
 
     let responds_directly = redirect.is_some() || respond.is_some();
+
+    // Rooms and stickiness only choose among upstreams, so they would have no effect either.
     if responds_directly
         && (!route.upstreams.is_empty() || route.has_rooms() || route.sticky.is_some())
     {
@@ -436,7 +447,8 @@ fn warn_of_idle_keys(
                 .any(|at| at.port() == port)
     };
 
-    // A trusted proxy may report any port.
+    // A condition on a port without a listener never matches. The exception is a trusted proxy in
+    // front, which may report any port as the client's.
     for port in route
         .matches
         .ports

@@ -1,4 +1,9 @@
-//! Sites.
+//! Validates each `[[site]]`. A *site* is a datacentre. A *witness* site only votes, and serves no
+//! traffic.
+//!
+//! An *instance* is an HTTP upstream that hosts meetings. It *announces* to its clients the address
+//! for their *media*, that is, audio and video. That is the site's `announced_ip`. With
+//! `announce = "floating"`, it is the floating IP while the site holds that.
 
 use super::findings::{Finding, Findings, SITES, key, unique, unusable};
 use super::is_host_name;
@@ -113,6 +118,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
 
+        // Only first entrances, the floating IPs that join no other, carry media.
         let may_own = spec
             .first_entrances()
             .any(|ip| spec.owner_sites(ip).contains(&&site.name));

@@ -1,4 +1,8 @@
 //! TCP routes: their ports, their conditions and their upstreams.
+//!
+//! A TCP route forwards whole connections, and is tried before the HTTP routes. At a TLS port it
+//! can select them by server name and ALPN protocol; an empty list matches all. A route with
+//! `primary_only` leads to a database, and relies on a probe that fails at the replicas.
 
 use super::findings::{DAY, Findings, MINUTE, MS, SECOND, key, unique};
 use super::syntax::check_hosts;
@@ -86,6 +90,9 @@ fn port_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
     let uses_tls = listeners(spec, port);
     let has_plain_listener = uses_tls.contains(&false);
     let has_tls_listener = uses_tls.contains(&true);
+
+    // The cluster checks an address by HTTP at its first port without TLS. A TCP route there would
+    // take those requests.
     let is_probed = spec
         .floating_ips
         .iter()

@@ -1,4 +1,7 @@
 //! The timings of the lease and of elections.
+//!
+//! A *profile* is a named set of timings, and `[timing]` overrides single values of it. A *lease*
+//! is a node's time-limited right to answer for a floating IP.
 
 use super::findings::{Findings, MINUTE, MS};
 use crate::spec::{ClusterSpec, HumanDuration};

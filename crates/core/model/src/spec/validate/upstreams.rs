@@ -1,4 +1,9 @@
-//! Upstreams.
+//! Validates each `[[upstream]]`: a server behind the proxy. A *dynamic* one stands for every
+//! address of its host name. A *site* is a datacentre. A *witness* site only votes, and serves no
+//! traffic.
+//!
+//! Some `h2c` and TCP upstreams may share the address of another upstream. `address_holders` omits
+//! those, and yields the upstreams whose addresses must be unique.
 
 use super::findings::{Findings, HOUR, MS, UPSTREAMS_MAX, key, unique};
 use super::syntax::host_and_port;

@@ -48,6 +48,8 @@ pub(crate) fn oversized(key: &str, value: &Value) -> Option<Finding> {
             remedy,
         })
     };
+
+    // An entry of a route's `files.hide` is a pattern for file names, which has a lower limit.
     let text_max = if key.contains(".files.hide[") {
         PATTERN_BYTES_MAX
     } else {

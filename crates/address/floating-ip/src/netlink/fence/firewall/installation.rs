@@ -1,4 +1,12 @@
 //! Creates the tables of an address, verifies them, and removes the tables that they replace.
+//!
+//! A floating IP is *blocked* while this host's firewall rules drop its traffic. An address has
+//! nftables tables of its *own*, or *shares* tables with other addresses. The *base chains* have
+//! the kernel's hooks, and lead the address's packets to its other chains. Those pass a packet only
+//! while the address is in a set and a *deadline* rule has not expired.
+//!
+//! The `RuleSet` is this process's record of the kernel's rules, for all addresses. A verification
+//! of the rules is valid for one of its *periods*.
 
 use super::Firewall;
 use super::removal::note_installation;

@@ -1,4 +1,12 @@
 //! Removes the rules of an address that this node no longer manages.
+//!
+//! An address has nftables tables of its *own*, or *shares* tables with other addresses. The *base
+//! chains* have the kernel's hooks, and lead the address's packets to its other chains. Those pass
+//! a packet only while the address is in a set and a *deadline* rule has not expired. Otherwise the
+//! address is *blocked*.
+//!
+//! A *holder* is a node process that serves the address. It keeps renewing the deadline, each time
+//! for a short *window*.
 
 use super::INSTALLING;
 use super::installation::{FAMILIES, leave_base_chains};
@@ -73,7 +81,8 @@ fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
     let rule_set = RuleSet::of_this_namespace()?;
     let _installing = INSTALLING.lock();
 
-    // `is_leased` searches all interfaces, so `lo` is only a placeholder.
+    // A holder still has the address on an interface, and needs the rules to silence it after a
+    // freeze. `is_leased` searches all interfaces, so `lo` is only a placeholder.
     if AddressHandle::open(address, "lo")?.is_leased()? {
         return Ok(false);
     }
@@ -90,7 +99,8 @@ fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
     }
 
     let has_rules = !changes.is_empty();
-    // An IPv6 socket of an earlier holder would send again, although its address is gone.
+    // Without the rules, an IPv6 socket of an earlier holder would send again, although its address
+    // is gone. So such sockets are destroyed first.
     if has_rules && let Err(error) = stale_sockets::destroy_connections(address) {
         tracing::warn!(
             ip = %address,
@@ -139,7 +149,8 @@ fn removals(
         let is_of_address =
             |rule: &RuleLabel| is_entry_rule(rule) || shared.owns_chain(&rule.chain);
 
-        // An own table with this name may block another address by now.
+        // A table without rules of this address stays. That includes `own_table`, because the
+        // floating IP's name may stand for another address by now.
         if !rules.iter().any(is_of_address) {
             continue;
         }
