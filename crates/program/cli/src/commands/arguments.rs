@@ -230,7 +230,7 @@ pub struct DemoArguments {
     /// List the scenarios that --scenario accepts
     #[arg(long)]
     pub list: bool,
-    /// Timing profile [default: the scenario's, or lan]
+    /// Timing profile [default: the scenario's, or lan; wan on a small or busy machine]
     #[arg(long, value_enum)]
     pub profile: Option<ProfileArgument>,
     /// Number of times to run the scenario

@@ -110,7 +110,7 @@ pub struct ClusterArguments {
     /// Run as plain processes on loopback addresses
     #[arg(long)]
     pub no_lab: bool,
-    /// Timing profile [default: the scenario's, or lan]
+    /// Timing profile [default: the scenario's, or lan; wan beside a demo on a small machine]
     #[arg(long, value_enum)]
     pub profile: Option<ProfileArgument>,
     /// Keep session placement in the replicated state, without Redis
