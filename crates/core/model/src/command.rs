@@ -76,7 +76,7 @@ impl Proposal {
 
     /// Whether a node proposed the command on its own initiative.
     pub(crate) fn by_node(&self) -> bool {
-        self.by.starts_with("node ")
+        crate::released_text::is_node_author(&self.by)
     }
 
     /// Whether the proposal carries the leader's clock. Session store proposals can come from any

@@ -14,6 +14,19 @@ pub fn is_attempt(evidence: &[String]) -> bool {
     evidence.iter().any(|line| line == ATTEMPT)
 }
 
+/// The start of a proposal's author, if the author is a node and no person.
+const NODE_AUTHOR_PREFIX: &str = "node ";
+
+/// Returns the author to store for a proposal that this node makes on its own initiative.
+pub fn node_as_author(name: impl std::fmt::Display) -> String {
+    format!("{NODE_AUTHOR_PREFIX}{name}")
+}
+
+/// Whether a proposal's author comes from [`node_as_author`].
+pub(crate) fn is_node_author(author: &str) -> bool {
+    author.starts_with(NODE_AUTHOR_PREFIX)
+}
+
 /// The kind of a switch of the primary Redis. The start of the switch's stored reason gives the
 /// kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -170,6 +183,13 @@ mod tests {
             "only probes from outside show this fault".to_owned()
         ]));
         assert!(!is_attempt(&["a person asked for it".to_owned()]));
+    }
+
+    #[test]
+    fn stored_authors_keep_their_meaning() {
+        assert_eq!(node_as_author("gra-1"), "node gra-1");
+        assert!(is_node_author("node gra-1"));
+        assert!(!is_node_author("admin node"));
     }
 
     #[test]

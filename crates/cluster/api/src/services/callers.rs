@@ -4,6 +4,7 @@ use super::context::Context;
 use crate::caller::ForwardedCaller;
 use crate::error::{ApiError, ErrorReason, LeaderHint};
 use tonic::{Request, Status};
+use twinsite_model::released_text::node_as_author;
 use twinsite_model::{Principal, Role};
 
 /// An authorised caller.
@@ -65,10 +66,7 @@ impl Context {
         } else {
             None
         };
-        let name = node.map_or_else(
-            || principal.to_string(),
-            |node| format!("node {}", node.name),
-        );
+        let name = node.map_or_else(|| principal.to_string(), |node| node_as_author(&node.name));
         let description = address.map_or_else(|| name.clone(), |ip| format!("{name} from {ip}"));
         Ok(Caller {
             principal,

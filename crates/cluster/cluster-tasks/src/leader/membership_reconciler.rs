@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{
     Consensus, ProposeError, RaftStatus, ReadError, StateSubscription, SubscriptionEnd, WaitError,
 };
+use twinsite_model::released_text::node_as_author;
 use twinsite_model::{ClusterSpec, Command, Event, NodeId, NodeName, Proposal, Refusal};
 
 /// Interval between comparisons of the membership with the specification.
@@ -118,8 +119,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
     }
 
     async fn propose(&self, command: Command) -> Result<(), ReconcileError> {
-        self.propose_as(format!("node {}", self.name), command)
-            .await
+        self.propose_as(node_as_author(&self.name), command).await
     }
 
     async fn propose_as(&self, by: String, command: Command) -> Result<(), ReconcileError> {

@@ -10,6 +10,7 @@ use twinsite_consensus::grpc::PeerIdentityCache;
 use twinsite_consensus::{ProposeError, ReadError, TokioRuntime};
 use twinsite_model::acme::AcmeCommand;
 use twinsite_model::released_text::PeerRefusal;
+use twinsite_model::released_text::node_as_author;
 use twinsite_model::{ClusterName, Command, NodeId, Proposal, encoding};
 use twinsite_notify::LocalTargets;
 use twinsite_proxy::Proxy;
@@ -278,7 +279,7 @@ impl NodeService for NodePeerService {
             .controller_task
             .proposal_time::<TokioRuntime>()
             .await;
-        let by = format!("node {}", self.raft().state().node_name(caller));
+        let by = node_as_author(self.raft().state().node_name(caller));
         let proposal = Proposal {
             by,
             ..Proposal::by_controller(at, command)

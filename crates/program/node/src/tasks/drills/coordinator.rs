@@ -10,6 +10,7 @@ use twinsite_api::{ApiError, ErrorReason};
 use twinsite_cluster_tasks::{ControllerHandle, NodeRuntime, timing};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
+use twinsite_model::released_text::node_as_author;
 use twinsite_model::{Command, DrillId, NodeId, RequestId};
 
 /// Pause before retrying with the current leader.
@@ -117,7 +118,7 @@ impl DrillCoordinator {
         request: RequestId,
         action: OperatorAction,
     ) -> Result<OperatorAnswer, ApiError> {
-        let by = format!("node {}", self.raft.state().node_name(runner));
+        let by = node_as_author(self.raft.state().node_name(runner));
         let request = OperatorRequest {
             by,
             request: Some(request),

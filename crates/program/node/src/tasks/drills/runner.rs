@@ -32,6 +32,7 @@ use twinsite_drill::live::{
 };
 use twinsite_drill::scenario::{Scenario, ScenarioError, builtin, builtins};
 use twinsite_model::dial::DialMap;
+use twinsite_model::released_text::node_as_author;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{ClusterName, ClusterSpec, DrillId, FloatingIpName, RequestId, State};
 use twinsite_node_config::identity::server_name;
@@ -409,7 +410,7 @@ async fn execute_drill(
         // A drill may pause automatic moves, and tells its own pause from an operator's by the
         // author. The leader records this node's name as the author, and an older leader its id.
         me: [shared.name.to_string(), shared.node.me.to_string()]
-            .map(|me| format!("node {me}"))
+            .map(node_as_author)
             .into(),
         spec,
         ip,

@@ -3,7 +3,7 @@
 
 use super::gauges;
 use super::metric_help::with_help;
-use super::readiness::Readiness;
+use super::readiness::{Readiness, ReadinessState};
 use crate::tasks::api::headline;
 use crate::tasks::shared::NodeShared;
 use bytes::Bytes;
@@ -89,11 +89,11 @@ async fn respond(
         }
         "/live" => (StatusCode::OK, "live\n".to_owned()),
         "/ready" => match readiness.get() {
-            Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
-            Err(why) if why.is_empty() => {
+            ReadinessState::Ready => (StatusCode::OK, "ready\n".to_owned()),
+            ReadinessState::StartingOrStopping => {
                 (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned())
             }
-            Err(why) => (
+            ReadinessState::NotReady(why) => (
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!("not ready: {why}\n"),
             ),

@@ -46,24 +46,28 @@ struct Inner {
     problem: ArcSwapOption<String>,
 }
 
+/// The present value of a [`Readiness`].
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ReadinessState {
+    Ready,
+    StartingOrStopping,
+    /// The node runs, and has this problem.
+    NotReady(String),
+}
+
 impl Readiness {
     /// Sets whether the node is running, rather than starting or stopping.
     pub(crate) fn set(&self, running: bool) {
         self.0.running.store(running, Ordering::Relaxed);
     }
 
-    /// Checks whether the node is ready.
-    ///
-    /// # Errors
-    ///
-    /// Returns the reason why it is not, which is empty during start-up and shutdown.
-    pub(crate) fn get(&self) -> Result<(), String> {
+    pub(crate) fn get(&self) -> ReadinessState {
         if !self.0.running.load(Ordering::Relaxed) {
-            return Err(String::new());
+            return ReadinessState::StartingOrStopping;
         }
         match self.0.problem.load().as_ref() {
-            Some(problem) => Err(problem.to_string()),
-            None => Ok(()),
+            Some(problem) => ReadinessState::NotReady(problem.to_string()),
+            None => ReadinessState::Ready,
         }
     }
 
@@ -230,15 +234,18 @@ mod tests {
     #[test]
     fn a_running_node_without_problems_is_ready() {
         let readiness = Readiness::default();
-        assert_eq!(readiness.get(), Err(String::new()));
+        assert_eq!(readiness.get(), ReadinessState::StartingOrStopping);
         readiness.set(true);
-        assert_eq!(readiness.get(), Ok(()));
+        assert_eq!(readiness.get(), ReadinessState::Ready);
         readiness
             .clone()
             .set_problem(Some("its clock is wrong".to_owned()));
-        assert_eq!(readiness.get(), Err("its clock is wrong".to_owned()));
+        assert_eq!(
+            readiness.get(),
+            ReadinessState::NotReady("its clock is wrong".to_owned())
+        );
         readiness.set_problem(None);
-        assert_eq!(readiness.get(), Ok(()));
+        assert_eq!(readiness.get(), ReadinessState::Ready);
     }
 
     #[test]

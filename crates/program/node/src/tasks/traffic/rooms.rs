@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use twinsite_cluster_tasks::{NodeRuntime, PeerRpc as _};
 use twinsite_consensus::TokioRuntime;
+use twinsite_model::released_text::node_as_author;
 use twinsite_model::spec::SessionStoreKind;
 use twinsite_model::{
     ApplyResult, Command, NodeId, NodeName, Proposal, RoomKey, State, UpstreamName,
@@ -89,7 +90,7 @@ impl Proposer for LogProposer {
 
             let proposal = Proposal {
                 at: TokioRuntime::wall_now(),
-                by: format!("node {}", self.name),
+                by: node_as_author(&self.name),
                 request: None,
                 expected_revision: None,
                 preconditions: Vec::new(),
