@@ -466,8 +466,7 @@ impl Controller {
                 EvaluationScope::Everything
             }
             Input::Tick => {
-                // Abandons the running quorum round only if it is overdue.
-                self.give_up_round(now, effects);
+                self.abandon_overdue_round(now, effects);
                 EvaluationScope::Everything
             }
             Input::Report(report) => self.take_report(now, wall, state, *report, effects),
@@ -648,14 +647,14 @@ impl Controller {
         push_lease_effects(outcome, &self.timing, effects);
     }
 
-    fn give_up_round(&mut self, now: BootTime, effects: &mut Vec<ControllerEffect>) {
+    fn abandon_overdue_round(&mut self, now: BootTime, effects: &mut Vec<ControllerEffect>) {
         let next = self.next_round();
         let Some(leader_term) = &mut self.leader_term else {
             return;
         };
 
         let leases = &mut leader_term.lease_manager;
-        let outcome = leases.give_up_round(now, &self.timing, next);
+        let outcome = leases.abandon_overdue_round(now, &self.timing, next);
         push_lease_effects(outcome, &self.timing, effects);
     }
 

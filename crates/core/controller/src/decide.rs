@@ -12,19 +12,24 @@ use crate::duties::{drills, format, longer_leases, pause, rooms};
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
 use crate::evidence::{grade, site_health};
-use crate::feedback::notice::Notice;
+use crate::feedback::notice::{Alarm, Notice};
 use crate::feedback::{alarms, certificates};
 use crate::input::ControllerEffect;
 use crate::moves::placement::{self, PlacementDecision};
 use crate::moves::{journal, provider_calls, withdrawal};
 use crate::redis;
 use crate::report::report_freshness;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{BootTime, ClusterSpec, Command, State, Verdict, WallTime};
 
 impl Controller {
-    /// Re-evaluates everything in the affected scope.
+    /// Re-evaluates everything in the affected scope, and schedules the next tick. Does nothing on
+    /// a follower.
+    ///
+    /// Routine reports and an owner's own release have the scope `Addresses`, and skip the periodic
+    /// duties. Each tick has the scope `Everything`, and so runs them.
     pub(crate) fn decide(
         &mut self,
         now: BootTime,
@@ -48,7 +53,7 @@ impl Controller {
         };
         if !matches!(affected, EvaluationScope::Nothing) {
             // The end of an outage enters the log before the end of its move.
-            pass.outages();
+            pass.measure_outages();
         }
 
         match affected {
@@ -62,28 +67,28 @@ impl Controller {
                     // A running move also waits for facts beyond its address, such as the
                     // announcements of the meeting instances.
                     if moving || seen.contains(&ip.name) {
-                        pass.address(ip);
-                        pass.routing(ip);
+                        pass.place_address(ip);
+                        pass.reconcile_routing(ip);
                     }
                 }
 
-                pass.withdrawals();
-                pass.redis();
-                pass.verdicts();
+                pass.withdraw_addresses();
+                pass.choose_redis_primary();
+                pass.propose_verdicts();
             }
             EvaluationScope::Everything => {
                 for ip in &spec.floating_ips {
-                    pass.address(ip);
-                    pass.routing(ip);
+                    pass.place_address(ip);
+                    pass.reconcile_routing(ip);
                 }
-                pass.withdrawals();
-                pass.redis();
-                pass.verdicts();
-                pass.entrances();
-                pass.maintenance();
-                pass.alarms();
-                pass.trial();
-                pass.leadership();
+                pass.withdraw_addresses();
+                pass.choose_redis_primary();
+                pass.propose_verdicts();
+                pass.judge_entrances();
+                pass.maintain_state();
+                pass.update_alarms();
+                pass.judge_trial();
+                pass.place_leadership();
             }
         }
 
@@ -161,13 +166,13 @@ impl EvaluationPass<'_> {
     }
 
     /// Advances the running move of an address, or decides whether to begin one.
-    fn address(&mut self, ip: &FloatingIpSpec) {
+    fn place_address(&mut self, ip: &FloatingIpSpec) {
         let subject = Subject::Journal(ip.name.clone());
         let Some(view) = self.view_unless_busy(&subject) else {
             return;
         };
         if withdrawal::concerns(&view, &ip.name) {
-            return; // `withdrawals` first takes the address from its owner.
+            return; // `withdraw_addresses` first takes the address from its owner.
         }
 
         if let Some(operation) = view.operation(&ip.name) {
@@ -181,7 +186,7 @@ impl EvaluationPass<'_> {
     }
 
     /// Reconciles the provider's routing of an address.
-    fn routing(&mut self, ip: &FloatingIpSpec) {
+    fn reconcile_routing(&mut self, ip: &FloatingIpSpec) {
         if !ip.provider.needs_calls() {
             return;
         }
@@ -199,7 +204,7 @@ impl EvaluationPass<'_> {
     }
 
     /// Decides which server of the managed Redis is the primary.
-    fn redis(&mut self) {
+    fn choose_redis_primary(&mut self) {
         let is_down = self
             .view()
             .is_some_and(|view| site_health::is_redis_down(&view));
@@ -219,7 +224,7 @@ impl EvaluationPass<'_> {
     }
 
     /// Withdraws addresses that are held but no longer wanted.
-    fn withdrawals(&mut self) {
+    fn withdraw_addresses(&mut self) {
         let Some(view) = self.view() else { return };
         let due: Vec<_> = withdrawal::due(&view)
             .map(|(ip, entry)| {
@@ -306,7 +311,7 @@ impl EvaluationPass<'_> {
 
     /// Proposes the verdicts that differ from the committed ones. A new leader first waits for all
     /// reports.
-    fn verdicts(&mut self) {
+    fn propose_verdicts(&mut self) {
         let Some(view) = self.view() else { return };
 
         // The site at which clients arrive decides a tie of the votes. A closed address refuses its
@@ -318,7 +323,7 @@ impl EvaluationPass<'_> {
             .filter(|ip| view.state.closure(&ip.name).is_none());
         let receivers = open.filter_map(|ip| provider_calls::receiver(&view, ip));
         let observers = view.voting_observers(receivers);
-        if let Some(until) = view.awaits(view.serving_nodes()) {
+        if let Some(until) = view.awaits_first_reports(view.serving_nodes()) {
             self.wake_at(Some(until));
             return;
         }
@@ -331,6 +336,7 @@ impl EvaluationPass<'_> {
             return;
         }
 
+        // The count consumes the record of changed votes, so it comes after these checks.
         let due = {
             let controller = &mut *self.controller;
             let index = &controller.index;
@@ -370,7 +376,7 @@ impl EvaluationPass<'_> {
 
     /// Maintains pauses, drills, the storage format, the lease bound and rooms, and resolves
     /// revocations with an unknown outcome.
-    fn maintenance(&mut self) {
+    fn maintain_state(&mut self) {
         let Some(view) = self.view() else { return };
         let wakes = [pause::wake(&view), drills::wake(&view)];
         let ends = pause::expiry(&view)
@@ -417,8 +423,10 @@ impl EvaluationPass<'_> {
         }
     }
 
-    /// Raises alarms for persistent conditions and clears those that have ended.
-    fn alarms(&mut self) {
+    /// Raises alarms for persistent conditions, clears those that have ended, and samples the
+    /// grades at the same pace. A new leader first settles, because missing reports would look like
+    /// failures.
+    fn update_alarms(&mut self) {
         let Some(view) = self.view() else { return };
         if !view.settled() {
             let settled = view.settled_at();
@@ -437,37 +445,16 @@ impl EvaluationPass<'_> {
             return;
         }
 
-        let mut conditions = alarms::conditions(&view, self.controller.me);
-        // Every result of `alarms::conditions` also forbids drills. These alarms should not, so
-        // they are added only here.
-        conditions.extend(certificates::alarm(&view));
-        conditions.extend(certificates::order_alarms(&view));
-        conditions.extend(alarms::awaiting_moves(&view));
-        if !alarms::hears_majority(&view, self.controller.me) {
-            // The other voters may have another leader, and this node's state may be outdated. So
-            // this node raises no new critical alarm.
-            conditions.retain(|alarm| {
-                !alarm.is_critical() || view.leader_term.alarms.raised.contains(alarm)
-            });
-        }
+        let conditions = self.alarm_conditions(&view);
+        self.sample_grades();
 
-        // The grades are sampled at the same pace, so that `explain` can show their age.
-        let candidates = view
-            .spec
-            .floating_ips
-            .iter()
-            .flat_map(|ip| view.spec.candidates(ip).map(move |node| (ip, node.id)));
-        let grades = candidates
-            .map(|(ip, node)| ((ip.name.clone(), node), grade::of(&view, ip, node)))
-            .collect();
-
-        // The former leader's alarms have stood in until this first evaluation.
+        // The former leader's alarms have stood in until this term's first evaluation. Those whose
+        // conditions still hold are raised without the delay.
         let inherited = std::mem::take(&mut self.controller.inherited_alarms);
         let Some(leader_term) = &mut self.controller.leader_term else {
             return;
         };
 
-        leader_term.placement.grades = grades;
         let notices = leader_term
             .alarms
             .update(self.now, conditions, delay, &inherited);
@@ -477,8 +464,45 @@ impl EvaluationPass<'_> {
         self.wake_at(Some(self.now + interval));
     }
 
+    /// Returns the conditions for which an alarm may be raised, or stays raised.
+    fn alarm_conditions(&self, view: &View<'_>) -> BTreeSet<Alarm> {
+        let mut conditions = alarms::conditions(view, self.controller.me);
+        // Every result of `alarms::conditions` also forbids drills. These alarms should not, so
+        // they are added only here.
+        conditions.extend(certificates::alarm(view));
+        conditions.extend(certificates::order_alarms(view));
+        conditions.extend(alarms::kept_during_moves(view));
+        if !alarms::hears_majority(view, self.controller.me) {
+            // The other voters may have another leader, and this node's state may be outdated. So
+            // this node raises no new critical alarm.
+            conditions.retain(|alarm| {
+                !alarm.is_critical() || view.leader_term.alarms.raised.contains(alarm)
+            });
+        }
+
+        conditions
+    }
+
+    /// Stores how well each candidate could serve each address, and since when. `explain` shows
+    /// that age.
+    fn sample_grades(&mut self) {
+        let Some(view) = self.view() else { return };
+        let candidates = view
+            .spec
+            .floating_ips
+            .iter()
+            .flat_map(|ip| view.spec.candidates(ip).map(move |node| (ip, node.id)));
+        let grades = candidates
+            .map(|(ip, node)| ((ip.name.clone(), node), grade::of(&view, ip, node)))
+            .collect();
+
+        if let Some(leader_term) = &mut self.controller.leader_term {
+            leader_term.placement.grades = grades;
+        }
+    }
+
     /// Measures the outages, and records them.
-    fn outages(&mut self) {
+    fn measure_outages(&mut self) {
         let Some(leader_term) = &mut self.controller.leader_term else {
             return;
         };
@@ -503,7 +527,7 @@ impl EvaluationPass<'_> {
     }
 
     /// Closes and opens second entrances.
-    fn entrances(&mut self) {
+    fn judge_entrances(&mut self) {
         let has_any = self.spec.floating_ips.iter().any(|ip| ip.joins.is_some());
         if !has_any {
             return;
@@ -524,7 +548,7 @@ impl EvaluationPass<'_> {
     }
 
     /// Keeps or undoes the specification that is on trial.
-    fn trial(&mut self) {
+    fn judge_trial(&mut self) {
         let Some(view) = self
             .view()
             .filter(|view| view.state.running_trial().is_some())
@@ -543,7 +567,7 @@ impl EvaluationPass<'_> {
         }
     }
 
-    fn leadership(&mut self) {
+    fn place_leadership(&mut self) {
         let mut planner = std::mem::take(&mut self.controller.transfer_planner);
         let next = self
             .view()

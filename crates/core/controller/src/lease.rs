@@ -136,15 +136,16 @@ pub struct LeaseClient {
     timing: Timing,
     phase: Phase,
     /// The highest token that this incarnation has given up. It is never renewed again.
-    ended: Option<Token>,
+    highest_given_up: Option<Token>,
     seq: u64,
     /// Send times of the unanswered renewals.
     sent: BTreeMap<u64, BootTime>,
+    /// Time of the last renewal or release. `None` makes the next one due immediately.
     last_sent: Option<BootTime>,
     /// Time at which the renewal after the last granted one was due, unless the leader or the token
     /// has changed since.
-    due: Option<BootTime>,
-    /// The time from `due` to the last grant, until the caller takes it.
+    renewal_due_at: Option<BootTime>,
+    /// The time from `renewal_due_at` to the last grant, until the caller takes it.
     renewal_delay: Option<Duration>,
     /// Whether a held lease is renewed at the multiples of the interval.
     is_aligned: bool,
@@ -162,11 +163,11 @@ impl LeaseClient {
             incarnation,
             timing,
             phase: Phase::Idle,
-            ended: None,
+            highest_given_up: None,
             seq: 0,
             sent: BTreeMap::new(),
             last_sent: None,
-            due: None,
+            renewal_due_at: None,
             renewal_delay: None,
             is_aligned: false,
             stops: 0,
@@ -177,7 +178,7 @@ impl LeaseClient {
     /// Sets the timing. Leases already granted are unchanged.
     pub fn set_timing(&mut self, timing: Timing) {
         self.timing = timing;
-        self.due = None;
+        self.renewal_due_at = None;
     }
 
     /// Returns the time by which the last grant was late, once. An election does not count, because
@@ -201,7 +202,7 @@ impl LeaseClient {
         let is_tick = matches!(input, LeaseClientInput::Tick);
         let checks_expiry = DisabledRule::IgnoreSuspend.hook(true, is_tick);
         if checks_expiry {
-            self.expire(now, &mut actions);
+            self.stop_if_expired(now, &mut actions);
         }
         self.measure_lapse(now, &input);
 
@@ -215,19 +216,19 @@ impl LeaseClient {
             }
             LeaseClientInput::Suspended { gap } => self.suspended(now, gap, &mut actions),
             LeaseClientInput::Stopped { token, number } => self.stopped(token, number),
-            LeaseClientInput::Release => self.end(&mut actions),
+            LeaseClientInput::Release => self.give_up_gracefully(&mut actions),
             LeaseClientInput::Shutdown => {
                 self.shutting_down = true;
-                self.end(&mut actions);
+                self.give_up_gracefully(&mut actions);
             }
             // Renew immediately, and do not measure the election as a late renewal.
             LeaseClientInput::NewLeader => {
                 self.last_sent = None;
-                self.due = None;
+                self.renewal_due_at = None;
             }
             LeaseClientInput::Tick => {}
         }
-        self.send(now, &mut actions);
+        self.send_if_due(now, &mut actions);
         actions
     }
 
@@ -239,7 +240,7 @@ impl LeaseClient {
         let is_from_cluster = matches!(input, NewLeader | Refused { .. } | State { .. });
         if lacks_lease
             && is_from_cluster
-            && let Some(due) = self.due.take()
+            && let Some(due) = self.renewal_due_at.take()
         {
             // An outage that no profile would bridge tells no profile from another.
             let longest = Timing::of(Profile::Wan).renewal_delay_max();
@@ -247,7 +248,7 @@ impl LeaseClient {
         }
     }
 
-    fn expire(&mut self, now: BootTime, actions: &mut Vec<LeaseClientAction>) {
+    fn stop_if_expired(&mut self, now: BootTime, actions: &mut Vec<LeaseClientAction>) {
         if let Phase::Holding { token, until } = self.phase
             && now >= until
         {
@@ -281,18 +282,21 @@ impl LeaseClient {
         match self.mine(owner) {
             Some(owner) if self.token() == Some(owner.token) => {
                 if owner.revoked {
-                    self.end(actions);
+                    self.give_up_gracefully(actions);
                 }
             }
             // This incarnation has another token now. Drop all that belongs to the former one.
             Some(owner) => {
-                self.stop_immediately(actions);
+                self.give_up_immediately(actions);
                 self.sent.clear();
                 self.last_sent = None;
-                self.due = None;
+                self.renewal_due_at = None;
                 // A token that was given up is never acquired again, because the leader may rely on
                 // its release.
-                self.phase = if self.ended.is_some_and(|ended| owner.token <= ended) {
+                let was_given_up = self
+                    .highest_given_up
+                    .is_some_and(|highest| owner.token <= highest);
+                self.phase = if was_given_up {
                     Phase::Released { token: owner.token }
                 } else {
                     Phase::Acquiring {
@@ -303,20 +307,20 @@ impl LeaseClient {
                 // Even an unused token is released, which spares the next move the wait for a
                 // lease.
                 if owner.revoked || self.shutting_down {
-                    self.end(actions);
+                    self.give_up_gracefully(actions);
                 }
             }
             None => {
-                self.stop_immediately(actions);
+                self.give_up_immediately(actions);
                 self.sent.clear();
                 self.phase = Phase::Idle;
             }
         }
     }
 
-    /// Stops immediately because there is a new owner. Resources under the former token must not
-    /// remain.
-    fn stop_immediately(&mut self, actions: &mut Vec<LeaseClientAction>) {
+    /// Stops immediately and marks the token as given up, because the state no longer assigns it.
+    /// Resources under the former token must not remain.
+    fn give_up_immediately(&mut self, actions: &mut Vec<LeaseClientAction>) {
         if let Phase::Holding { token, .. }
         | Phase::Acquiring {
             token,
@@ -326,7 +330,7 @@ impl LeaseClient {
         {
             self.stop(token, LeaseStopReason::Involuntary, actions);
         }
-        self.ended = self.ended.max(self.token());
+        self.highest_given_up = self.highest_given_up.max(self.token());
     }
 
     fn stop(&mut self, token: Token, why: LeaseStopReason, actions: &mut Vec<LeaseClientAction>) {
@@ -339,7 +343,7 @@ impl LeaseClient {
     }
 
     /// Gives up the token permanently: first stops serving, then releases it.
-    fn end(&mut self, actions: &mut Vec<LeaseClientAction>) {
+    fn give_up_gracefully(&mut self, actions: &mut Vec<LeaseClientAction>) {
         let (Phase::Acquiring { token, .. } | Phase::Holding { token, .. }) = self.phase else {
             return;
         };
@@ -347,7 +351,7 @@ impl LeaseClient {
         // Stop even if the address was never held, so that `Released` always rests on an
         // observation.
         self.stop(token, LeaseStopReason::Planned, actions);
-        self.ended = self.ended.max(Some(token));
+        self.highest_given_up = self.highest_given_up.max(Some(token));
         self.last_sent = None;
         self.sent.clear();
         self.phase = Phase::Ending { token };
@@ -389,7 +393,7 @@ impl LeaseClient {
 
         if extends_lease && now < until {
             self.renewal_delay = self
-                .due
+                .renewal_due_at
                 .replace(sent + self.timing.renew)
                 .map(|due| now.since(due));
             self.phase = Phase::Holding { token, until };
@@ -408,7 +412,7 @@ impl LeaseClient {
             return;
         }
         if why.is_final() {
-            self.end(actions);
+            self.give_up_gracefully(actions);
         }
     }
 
@@ -431,7 +435,7 @@ impl LeaseClient {
             if now < until {
                 actions.push(LeaseClientAction::Hold { token, until });
             } else {
-                self.expire(now, actions);
+                self.stop_if_expired(now, actions);
             }
         }
     }
@@ -459,7 +463,7 @@ impl LeaseClient {
     }
 
     /// Sends the next renewal, or repeats the release, if the interval has passed.
-    fn send(&mut self, now: BootTime, actions: &mut Vec<LeaseClientAction>) {
+    fn send_if_due(&mut self, now: BootTime, actions: &mut Vec<LeaseClientAction>) {
         if now < self.next_send() {
             return;
         }

@@ -7,15 +7,15 @@
 
 use crate::controller::Controller;
 use crate::duties::{drills, records};
-use crate::evidence::leader_term::{PendingProposal, Subject};
+use crate::evidence::leader_term::{LeaderTerm, PendingProposal, Subject};
 use crate::evidence::view::View;
 use crate::input::{CallId, ControllerEffect, ProposalFailure, ProposalId};
 use crate::moves::{journal, manual_moves};
 use crate::operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 use crate::{quorum_guard, redis};
 use twinsite_model::{
-    ApplyResult, BootTime, Command, Format, MoveKind, NodeId, OperationKind, Proposal, Reason,
-    Refusal, State, WallTime, apply,
+    ApplyResult, BootTime, Command, FloatingIpName, Format, MoveKind, NodeId, OperationKind,
+    Proposal, Reason, Refusal, State, WallTime, apply,
 };
 
 impl Controller {
@@ -76,7 +76,8 @@ impl Controller {
         });
     }
 
-    /// Handles the outcome of a proposal, which may be "unknown".
+    /// Records the outcome of a proposal, which may be "unknown", and answers the operator who
+    /// waits for it.
     pub(crate) fn proposal_done(
         &mut self,
         now: BootTime,
@@ -84,65 +85,30 @@ impl Controller {
         outcome: Result<ApplyResult, ProposalFailure>,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        let next = ProposalId(self.tickets + 1);
+        let next_ticket = ProposalId(self.tickets + 1);
         let Some(leader_term) = &mut self.leader_term else {
             return;
         };
-        let Some(pending) = leader_term.proposals.remove(ticket) else {
-            return;
+        let Some(mut pending) = leader_term.proposals.remove(ticket) else {
+            return; // The proposal belongs to an earlier term.
         };
 
         // An `Ok` outcome means that the command is in the log. The state may still have refused
         // it.
-        let done = matches!(&outcome, Ok(ApplyResult { result: Ok(_), .. }));
         if let Ok(applied) = &outcome {
+            // The log is ordered, so the state now shows whether earlier proposals with an unknown
+            // outcome took effect.
             leader_term.settle_earlier_proposals(ticket);
-            if let (Ok(apply::Effect::Began(operation)), Some(ip)) =
-                (&applied.result, &pending.attests)
-            {
-                leader_term
-                    .placement
-                    .attested
-                    .insert(ip.clone(), *operation);
-            }
+            note_attestation(leader_term, &pending, applied);
+        }
+        if let Some(ip) = pending.revokes.take() {
+            track_revocation(leader_term, ip, ticket, next_ticket, &outcome);
         }
 
-        // A proposed revocation blocks grants until the local state shows it, or until it has
-        // certainly failed.
-        if let Some(ip) = pending.revokes {
-            match &outcome {
-                Ok(applied) if done => {
-                    leader_term
-                        .proposals
-                        .revocation_applied(ip, ticket, applied.revision);
-                }
-                Ok(_) | Err(ProposalFailure::NotDone) => {
-                    leader_term.lease_manager.revocation_settled(&ip, ticket);
-                }
-                Err(ProposalFailure::Unknown) => {
-                    // The outcome of any proposal from `next` on will show whether the revocation
-                    // is in the log.
-                    leader_term.proposals.revocation_unknown(ip, ticket, next);
-                }
-            }
-        }
-
-        if done {
-            leader_term.proposals.succeeded(&pending.subject);
-            if pending.subject == Subject::Outages {
-                leader_term.duties.outages.recorded();
-            }
-            // Placement reads this time, so that it does not repeat the aborted move immediately.
-            if let Some(ip) = pending.aborts {
-                leader_term.placement.aborted_at.insert(ip, now);
-            }
+        if matches!(&outcome, Ok(ApplyResult { result: Ok(_), .. })) {
+            note_success(leader_term, now, &pending);
         } else {
-            // The subject backs off before its next proposal.
-            leader_term.proposals.failed(now, &pending.subject);
-            // Only changed votes are counted, so the lost verdicts would not be proposed again.
-            if pending.subject == Subject::Verdicts {
-                leader_term.health_votes.count_all_again();
-            }
+            prepare_retry(leader_term, now, &pending.subject);
         }
 
         if let Some(call) = pending.call {
@@ -353,7 +319,7 @@ impl Controller {
             }
             // This request changes nothing. It succeeds once a new leader no longer waits for first
             // reports.
-            OperatorAction::AwaitReports => match view.awaits(&spec.nodes) {
+            OperatorAction::AwaitReports => match view.awaits_first_reports(&spec.nodes) {
                 Some(_) => Err(OperatorRefusal::LeaderYoung),
                 None => Ok(PreparedRequest::Known(OperatorAnswer::Unchanged {
                     revision: state.revision,
@@ -387,6 +353,70 @@ impl Controller {
             }
             OperatorAction::StopDrill { reason } => plain(drills::stop(&view, self.me, reason)?),
         }
+    }
+}
+
+/// Attaches an operator's attestation to the move that the proposal has begun.
+fn note_attestation(
+    leader_term: &mut LeaderTerm,
+    pending: &PendingProposal,
+    applied: &ApplyResult,
+) {
+    if let Ok(apply::Effect::Began(operation)) = &applied.result
+        && let Some(ip) = &pending.attests
+    {
+        leader_term
+            .placement
+            .attested
+            .insert(ip.clone(), *operation);
+    }
+}
+
+/// Decides for how long a proposed revocation still blocks the grants for its address.
+fn track_revocation(
+    leader_term: &mut LeaderTerm,
+    ip: FloatingIpName,
+    ticket: ProposalId,
+    next_ticket: ProposalId,
+    outcome: &Result<ApplyResult, ProposalFailure>,
+) {
+    let proposals = &mut leader_term.proposals;
+    match outcome {
+        // It blocks them until the local state shows this revision.
+        Ok(applied) if applied.result.is_ok() => {
+            proposals.revocation_applied(ip, ticket, applied.revision);
+        }
+        // It has certainly failed, and blocks them no longer.
+        Ok(_) | Err(ProposalFailure::NotDone) => {
+            leader_term.lease_manager.revocation_settled(&ip, ticket);
+        }
+        // It blocks them until a proposal from `next_ticket` on is in the log. The state then shows
+        // whether the revocation is there too.
+        Err(ProposalFailure::Unknown) => proposals.revocation_unknown(ip, ticket, next_ticket),
+    }
+}
+
+/// Ends the back-off of an accepted proposal's subject, and notes recorded outages or an aborted
+/// move.
+fn note_success(leader_term: &mut LeaderTerm, now: BootTime, pending: &PendingProposal) {
+    leader_term.proposals.succeeded(&pending.subject);
+    if pending.subject == Subject::Outages {
+        leader_term.duties.outages.recorded();
+    }
+
+    // Placement reads this time, so that it does not repeat the aborted move immediately.
+    if let Some(ip) = &pending.aborts {
+        leader_term.placement.aborted_at.insert(ip.clone(), now);
+    }
+}
+
+/// Lets a later evaluation propose on this subject again, after a back-off.
+fn prepare_retry(leader_term: &mut LeaderTerm, now: BootTime, subject: &Subject) {
+    leader_term.proposals.failed(now, subject);
+
+    // Only changed votes are counted, so the lost verdicts would not be proposed again.
+    if *subject == Subject::Verdicts {
+        leader_term.health_votes.count_all_again();
     }
 }
 

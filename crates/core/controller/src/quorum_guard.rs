@@ -91,7 +91,7 @@ fn is_running(view: &View<'_>, me: NodeId, voter: NodeId) -> bool {
 }
 
 fn require_first_reports(view: &View<'_>) -> Result<(), OperatorRefusal> {
-    match view.awaits(view.voters()) {
+    match view.awaits_first_reports(view.voters()) {
         Some(_) => Err(OperatorRefusal::LeaderYoung),
         None => Ok(()),
     }

@@ -8,7 +8,9 @@
 //! An *endpoint* is the process through which a host's clients reach the primary. It needs a
 //! short-lived *permit* for the primary's *token*, which grows with each appointment. A primary is
 //! *fenced* once no endpoint can use it. It is *paired* while it has a replica, and *solo*
-//! otherwise. An *incarnation* is one run of a server.
+//! otherwise. An *incarnation* is one run of a server. A *switch* revokes the primary, fences it,
+//! and appoints the next. The *owner* is the node that has the floating IP. `DisabledRule::hook`
+//! returns its first argument, unless the simulation seeds that bug.
 
 mod copies;
 mod forecast;
@@ -29,8 +31,8 @@ use std::time::Duration;
 use twinsite_model::released_text::RedisSwitchKind;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    Command, DisabledRule, Format, NodeId, RedisCommand, RedisLoss, RedisMode, RedisPrimary,
-    RedisSwitch, Token,
+    BootTime, Command, DisabledRule, Format, NodeId, RedisCommand, RedisLoss, RedisMode,
+    RedisPrimary, RedisSwitch, Token,
 };
 
 /// Timeout for two servers to swap roles gracefully, after which the old primary continues.
@@ -245,6 +247,18 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         })]);
     }
 
+    switch_from_running(view, primary, seen, is_automatic)
+}
+
+/// Begins a switch from a primary that still responds: if its node is stopping, if it is impaired,
+/// or if it should follow the floating IP. `is_automatic` tells whether the leader may switch
+/// without an operator.
+fn switch_from_running(
+    view: &View<'_>,
+    primary: &RedisPrimary,
+    seen: RedisServerView,
+    is_automatic: bool,
+) -> NextAction {
     let is_stopping = view
         .contact(primary.node)
         .heard()
@@ -268,7 +282,7 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         return begin(primary, Some(to), why);
     }
 
-    match follower(view, primary) {
+    match replica_at_new_owner_site(view, primary) {
         Some(to) if is_automatic => begin(
             primary,
             Some(to),
@@ -303,7 +317,7 @@ fn begin(primary: &RedisPrimary, to: Option<NodeId>, why: String) -> NextAction 
 /// Returns a replica at the site to which the floating IP moved after this primary's appointment,
 /// so that sessions follow the meetings. A primary that an operator or a failover moved elsewhere
 /// stays there.
-fn follower(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
+fn replica_at_new_owner_site(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
     let ip = view.spec.floating_ips.first()?;
     let is_moving = view.operation(&ip.name).is_some();
     let owner = view
@@ -353,8 +367,8 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     let wait = view.timing.outlast(primary.permit);
 
     // Every permit stems from a request made before the primary was revoked. This leader saw the
-    // revocation by `redis_since`, and `outlast` has added the drift of the clocks.
-    let ended = view.leader_term.timeline.redis_since() + wait;
+    // revocation by `redis_changed_at`, and `outlast` has added the drift of the clocks.
+    let ended = view.leader_term.timeline.redis_changed_at() + wait;
     let permits_may_hold = view.now < ended;
     let permits_may_hold = DisabledRule::RedisNotWaitedFor.hook(permits_may_hold, false);
     if permits_may_hold {
@@ -391,31 +405,14 @@ fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch)
         return NextAction::wait(Some(until), "everybody to be heard");
     }
 
-    let after = Some(last.token);
-    if let Some(to) = switch.to.filter(|to| *to != last.node)
-        && let Some(target) = server(view, to)
-    {
-        if matches!(target.part, RedisRole::Primary { .. }) && has_handed_over(view, last) {
-            return appoint(view, after, (to, target), None);
-        }
-
-        let limit = view.leader_term.timeline.redis_since() + ROLE_SWAP_TIMEOUT;
-
-        // A swap of roles loses no write, so it gets some time while the last primary responds. A
-        // switch is forced if the owner's host reaches only the target. It then waits only for a
-        // swap that can succeed, and otherwise accepts the loss.
-        let is_forced = impairment::is_forced(view, last, switch, to);
-        let may_swap = !is_forced
-            || follows_closely(target)
-            || matches!(target.part, RedisRole::Primary { .. });
-        if view.now < limit && server(view, last.node).is_some() && may_swap {
-            return NextAction::wait(Some(limit), "the servers to swap roles");
-        }
-        if is_forced {
-            return appoint(view, after, (to, target), loss(view, last, (to, target)));
-        }
+    // The last change that this leader saw is the fence. Clients' commands wait for a primary
+    // meanwhile, so the swap and the restart share one deadline.
+    let deadline = view.leader_term.timeline.redis_changed_at() + ROLE_SWAP_TIMEOUT;
+    if let Some(action) = hand_over_to_target(view, last, switch, deadline) {
+        return action;
     }
 
+    let after = Some(last.token);
     if let Some(silent) = copies::silent_host_to_await(view) {
         // The silent server may have the only good copy, which only an operator may give up.
         let may_discard = RedisSwitchKind::of(&switch.why) == RedisSwitchKind::Discard;
@@ -430,17 +427,50 @@ fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch)
 
     // A solo primary has more data on its disk than any other server, and restarts quickly if its
     // host is alive.
-    let limit = view.leader_term.timeline.redis_since() + ROLE_SWAP_TIMEOUT;
     let may_return =
-        last.mode == RedisMode::Solo && view.contact(last.node).is_heard() && view.now < limit;
+        last.mode == RedisMode::Solo && view.contact(last.node).is_heard() && view.now < deadline;
     match best(view, Some(last)) {
         Some((node, _)) if may_return && node != last.node => NextAction::wait(
-            Some(limit),
+            Some(deadline),
             format!("the Redis beside {} to come back", view.name(last.node)),
         ),
         Some(best) => appoint(view, after, best, loss(view, last, best)),
         None => NextAction::wait(None, "a Redis that answers"),
     }
+}
+
+/// Appoints the switch's target, or waits until `deadline` for the servers to swap roles. Returns
+/// `None` if the switch names no other server that responds, or if the swap has failed and the
+/// switch is not forced.
+fn hand_over_to_target(
+    view: &View<'_>,
+    last: &RedisPrimary,
+    switch: &RedisSwitch,
+    deadline: BootTime,
+) -> Option<NextAction> {
+    let to = switch.to.filter(|to| *to != last.node)?;
+    let target = server(view, to)?;
+    let appoint_target = |loss| appoint(view, Some(last.token), (to, target), loss);
+
+    let is_promoted = matches!(target.part, RedisRole::Primary { .. });
+    if is_promoted && has_handed_over(view, last) {
+        return Some(appoint_target(None));
+    }
+
+    // A swap of roles loses no write, so it gets some time while the last primary responds. A
+    // switch is forced if the owner's host reaches only the target. It then waits only for a swap
+    // that can succeed, and otherwise accepts the loss.
+    let is_forced = impairment::is_forced(view, last, switch, to);
+    let may_swap = !is_forced || follows_closely(target) || is_promoted;
+    let last_responds = server(view, last.node).is_some();
+    if view.now < deadline && last_responds && may_swap {
+        return Some(NextAction::wait(
+            Some(deadline),
+            "the servers to swap roles",
+        ));
+    }
+
+    is_forced.then(|| appoint_target(loss(view, last, (to, target))))
 }
 
 /// Whether the last primary has promoted its replica, which then has all of its data. The other
@@ -452,8 +482,8 @@ fn has_handed_over(view: &View<'_>, last: &RedisPrimary) -> bool {
         .is_some_and(|(at, server)| {
             // The server was also a replica before it became primary. In paired mode it has since
             // been seen as primary.
-            let has_led =
-                last.mode == RedisMode::Paired || at >= view.leader_term.timeline.redis_since();
+            let has_led = last.mode == RedisMode::Paired
+                || at >= view.leader_term.timeline.redis_changed_at();
             has_led && matches!(server.part, RedisRole::Replica { .. })
         })
 }
@@ -470,39 +500,41 @@ fn loss(
         return None;
     }
 
-    // At its last observation, the server had all writes of the last primary that were older than
-    // `behind`. Without such a record, the length of the loss is unknown.
-    let window = view
-        .leader_term
-        .reports
-        .redis_last_seen(node, server.incarnation)
-        .and_then(|(seen, server)| {
-            let progress = server.condition.progress;
-            let behind = progress
-                .filter(|progress| progress.token == last.token)
-                .map(|progress| progress.behind);
-            let behind = DisabledRule::RedisLossFromContact.hook(
-                behind,
-                server.silence.map(|silence| silence + REPLICA_SILENCE_MAX),
-            )?;
-
-            // The observation may be older than its arrival at `seen` by up to a lease, after which
-            // a report times out. `outlast` adds the drift of the clocks.
-            let age = view.timing.outlast(behind) + view.timing.lease;
-
-            // The lost interval runs from `seen - age` to the fence, after which no write was
-            // acknowledged. `since` stops at zero, so the two terms cover both orders of `seen` and
-            // `fenced`.
-            let fenced = view.leader_term.timeline.redis_since();
-            Some(
-                (age + fenced.since(seen))
-                    .saturating_sub(seen.since(fenced))
-                    .max(view.timing.lease),
-            )
-        });
-
+    // The interval covers the whole loss, so no bytes from before it are missing.
     Some(RedisLoss {
-        last: window,
+        last: lost_interval(view, last, (node, server)),
         bytes: 0,
     })
+}
+
+/// Returns the length of the fenced primary's final interval, whose writes a server may lack. It is
+/// at least a lease, the uncertainty of a report's age. Returns `None` if the server's progress is
+/// unknown.
+fn lost_interval(
+    view: &View<'_>,
+    last: &RedisPrimary,
+    (node, server): (NodeId, RedisServerView),
+) -> Option<Duration> {
+    let reports = &view.leader_term.reports;
+    let (reported_at, seen) = reports.redis_last_seen(node, server.incarnation)?;
+
+    // The server then had all writes of the last primary that were older than `behind`.
+    let progress = seen.condition.progress;
+    let behind = progress
+        .filter(|progress| progress.token == last.token)
+        .map(|progress| progress.behind);
+    let behind = DisabledRule::RedisLossFromContact.hook(
+        behind,
+        seen.silence.map(|silence| silence + REPLICA_SILENCE_MAX),
+    )?;
+
+    // The observation may be older than its arrival by up to a lease, after which a report times
+    // out. `outlast` adds the drift of the clocks.
+    let age = view.timing.outlast(behind) + view.timing.lease;
+
+    // The interval runs from `reported_at - age` to the fence, after which no write was
+    // acknowledged. `since` stops at zero, so the two terms cover both orders of these times.
+    let fenced_at = view.leader_term.timeline.redis_changed_at();
+    let length = (age + fenced_at.since(reported_at)).saturating_sub(reported_at.since(fenced_at));
+    Some(length.max(view.timing.lease))
 }

@@ -25,7 +25,7 @@ pub(crate) fn forbidden(view: &View<'_>, me: NodeId, timeout: Duration) -> Optio
     if let Some(why) = view.state.drill_block(view.wall(), until(view, timeout)) {
         return Some(Refusal::DrillBlocked(why).into());
     }
-    if view.awaits(&view.spec.nodes).is_some() {
+    if view.awaits_first_reports(&view.spec.nodes).is_some() {
         return Some(OperatorRefusal::LeaderYoung);
     }
 

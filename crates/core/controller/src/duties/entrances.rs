@@ -25,9 +25,15 @@ const BACK_OFF_MAX: Duration = Duration::from_mins(10);
 /// The leader's observation of the second entrances. A new leader begins again.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct EntranceJudge {
-    /// Whether each entrance is cut off, and since when that is so.
-    links: BTreeMap<FloatingIpName, (bool, BootTime)>,
+    links: BTreeMap<FloatingIpName, LinkState>,
     pub(crate) next_judgement: BootTime,
+}
+
+/// Whether a link is cut, and since when every judgement has found the same.
+#[derive(Debug, Clone, Copy)]
+struct LinkState {
+    is_cut: bool,
+    since: BootTime,
 }
 
 impl EntranceJudge {
@@ -42,62 +48,58 @@ impl EntranceJudge {
         let before = std::mem::take(&mut self.links);
 
         // A new leader first waits for the nodes' reports.
-        if view.awaits(&view.spec.nodes).is_some() {
+        if view.awaits_first_reports(&view.spec.nodes).is_some() {
             return Vec::new();
         }
 
-        let mut commands = Vec::new();
-        for ip in view
-            .spec
-            .floating_ips
-            .iter()
-            .filter(|ip| view.spec.may_close(ip))
-        {
-            let Some(first) = view.spec.first_entrance(ip) else {
-                continue;
-            };
-            let Some((owner, second)) = reports_of_both(view, ip, first) else {
-                // A missing report shows neither a cut nor a working link. A closed entrance still
-                // opens if the first has failed.
-                let why = view
-                    .state
-                    .closure(&ip.name)
-                    .and_then(|closure| reason_to_open(view, first, closure, None));
-                commands.extend(why.map(|why| Command::OpenEntrance {
-                    ip: ip.name.clone(),
-                    why,
-                }));
-                continue;
-            };
+        let ips = view.spec.floating_ips.iter();
+        ips.filter(|ip| view.spec.may_close(ip))
+            .filter_map(|ip| self.judge_entrance(view, ip, before.get(&ip.name).copied()))
+            .collect()
+    }
 
-            let cut = cut_off(view, owner, second);
-            let unchanged = before
-                .get(&ip.name)
-                .filter(|(was_cut, _)| *was_cut == cut.is_some());
-            let since = unchanged.map_or(view.now, |(_, since)| *since);
-            self.links.insert(ip.name.clone(), (cut.is_some(), since));
-            let lasted = view.now.since(since);
+    /// Records the state of a second entrance's link, and returns the command that opens or closes
+    /// the entrance, if one is due. `before` is the state at the last judgement.
+    fn judge_entrance(
+        &mut self,
+        view: &View<'_>,
+        ip: &FloatingIpSpec,
+        before: Option<LinkState>,
+    ) -> Option<Command> {
+        let first = view.spec.first_entrance(ip)?;
+        let closure = view.state.closure(&ip.name);
+        let open = |why| Command::OpenEntrance {
+            ip: ip.name.clone(),
+            why,
+        };
 
-            if let Some(closure) = view.state.closure(&ip.name) {
-                let working_for = cut.is_none().then_some(lasted);
-                if let Some(why) = reason_to_open(view, first, closure, working_for) {
-                    commands.push(Command::OpenEntrance {
-                        ip: ip.name.clone(),
-                        why,
-                    });
-                }
-            } else if let Some(why) = cut
-                && lasted >= view.timing.detection_time()
-                && may_close_beside(view, first)
-            {
-                commands.push(Command::CloseEntrance {
-                    ip: ip.name.clone(),
-                    why,
-                    is_manual: false,
-                });
-            }
+        let Some((owner, second)) = reports_of_both(view, ip, first) else {
+            // A missing report shows neither a cut nor a working link. A closed entrance still
+            // opens if the first has failed.
+            return reason_to_open(view, first, closure?, None).map(open);
+        };
+
+        let cut = cut_off(view, owner, second);
+        let is_cut = cut.is_some();
+        let unchanged = before.filter(|link| link.is_cut == is_cut);
+        let since = unchanged.map_or(view.now, |link| link.since);
+        self.links
+            .insert(ip.name.clone(), LinkState { is_cut, since });
+        let lasted = view.now.since(since);
+
+        if let Some(closure) = closure {
+            let working_for = (!is_cut).then_some(lasted);
+            return reason_to_open(view, first, closure, working_for).map(open);
         }
-        commands
+
+        // A closure makes clients reconnect, so a brief cut causes none.
+        let why = cut?;
+        let is_due = lasted >= view.timing.detection_time() && may_send_clients_to(view, first);
+        is_due.then(|| Command::CloseEntrance {
+            ip: ip.name.clone(),
+            why,
+            is_manual: false,
+        })
     }
 }
 
@@ -166,7 +168,7 @@ fn reaches_redis(view: &View<'_>, report: &NodeReport) -> Option<bool> {
 }
 
 /// Whether the clients can be sent to the first entrance.
-fn may_close_beside(view: &View<'_>, first: &FloatingIpSpec) -> bool {
+fn may_send_clients_to(view: &View<'_>, first: &FloatingIpSpec) -> bool {
     let is_automatic = view.state.pause.is_none() && !view.spec.policy.observe_only;
     let first_serves = view.operation(&first.name).is_none()
         && matches!(service::of(view, first), Service::Served(_))

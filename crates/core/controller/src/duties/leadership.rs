@@ -77,10 +77,19 @@ pub(crate) struct Transfer {
     pub(crate) why: String,
 }
 
-/// Returns a node's cost as leader; lower is better. It compares the number of addresses owned at
-/// its site, then whether it is a witness.
-fn leader_cost(view: &View<'_>, node: &NodeSpec) -> (u32, bool) {
-    (view.index.owned(&node.site), node.kind == NodeKind::Witness)
+/// A node's cost as leader. The fields are compared in this order, and lower is better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct LeaderCost {
+    /// Number of addresses whose failover would need an election if the node's site were lost.
+    owned_at_site: u32,
+    is_witness: bool,
+}
+
+fn leader_cost(view: &View<'_>, node: &NodeSpec) -> LeaderCost {
+    LeaderCost {
+        owned_at_site: view.index.owned(&node.site),
+        is_witness: node.kind == NodeKind::Witness,
+    }
 }
 
 /// Decides when the leadership moves. It remembers this node's earlier terms.
@@ -108,19 +117,17 @@ impl TransferPlanner {
         let interval = transfer_interval(view);
 
         // A failed transfer leaves the cluster leaderless for up to two elections, which must fit
-        // into a lease.
+        // into a lease. Otherwise the owners could not renew in time, and would stop serving.
         let leaderless_max = 2 * timing.election_max + timing.renew + timing.slack;
         if leaderless_max >= timing.lease {
             return TransferDecision::Stay { check_at: None };
         }
 
-        let since = self
-            .tried_at
-            .unwrap_or_default()
-            .max(view.leader_term.elected_at);
-        if view.now < since + interval {
+        let last_attempt = self.tried_at.unwrap_or_default();
+        let next_attempt = last_attempt.max(view.leader_term.elected_at) + interval;
+        if view.now < next_attempt {
             return TransferDecision::Stay {
-                check_at: Some(since + interval),
+                check_at: Some(next_attempt),
             };
         }
 
@@ -132,10 +139,22 @@ impl TransferPlanner {
             .and(self.own_fault_since)
             .map(|since| since + interval);
         let is_quiet = view.leader_term.proposals.is_idle() && owners_are_healthy(view);
-        if !is_quiet && deadline.is_none_or(|deadline| view.now < deadline) {
+        let is_overdue = deadline.is_some_and(|deadline| view.now >= deadline);
+        if !is_quiet && !is_overdue {
             return TransferDecision::Stay { check_at: deadline };
         }
 
+        self.transfer_to_best(view, me, fault)
+    }
+
+    /// Chooses the eligible successor with the lowest cost, and records the attempt. `fault` is
+    /// this leader's reason to step down, if it has one.
+    fn transfer_to_best(
+        &mut self,
+        view: &View<'_>,
+        me: NodeId,
+        fault: Option<(FaultKind, &str)>,
+    ) -> TransferDecision {
         let Some(own_node) = view.node(me) else {
             return TransferDecision::Stay { check_at: None };
         };
@@ -163,8 +182,8 @@ impl TransferPlanner {
             Some((_, fault)) => format!("{} steps down: {fault}", view.name(me)),
             None => format!(
                 "{} addresses are owned at the leader's site, {} at the site of {}",
-                own_cost.0,
-                leader_cost(view, best).0,
+                own_cost.owned_at_site,
+                leader_cost(view, best).owned_at_site,
                 best.name
             ),
         };

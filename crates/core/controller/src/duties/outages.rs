@@ -4,7 +4,8 @@
 //! A move first *fences* the old owner, which stops its service, and later *observes* that the
 //! target holds the address. A *token* identifies one assignment of an address. For a *routed*
 //! address, the provider brings the packets to one node, the *receiver*, which serves them without
-//! a lease.
+//! a lease. A *judgement* tells from the leader's evidence whether an address is served, down or
+//! unknown.
 
 use crate::evidence::service::{self, Failure, Service};
 use crate::evidence::view::View;
@@ -12,6 +13,7 @@ use crate::feedback::alarms;
 use crate::moves::provider_calls;
 use crate::report::report_interval;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
@@ -42,14 +44,21 @@ pub(crate) struct OutageMeter {
 #[derive(Debug, Clone, Default)]
 struct AddressMeter {
     /// Whether the address has not been served since its first placement.
-    is_new: bool,
-    /// The last evidence of service.
+    awaits_first_service: bool,
+    /// The last evidence of service. `None` until this meter has seen any, as after an election.
     served_at: Option<BootTime>,
     /// Whether the last judgement found the address served.
     was_served: bool,
-    /// Time since which the owner with this token has had the address.
-    held_since: Option<(Token, BootTime)>,
+    /// `None` while no owner holds the address and gets its packets.
+    arrival: Option<Arrival>,
     running: Option<RunningOutage>,
+}
+
+/// The first judgement at which the owner with this token held the address and got its packets.
+#[derive(Debug, Clone, Copy)]
+struct Arrival {
+    token: Token,
+    at: BootTime,
 }
 
 #[derive(Debug, Clone)]
@@ -63,8 +72,18 @@ struct RunningOutage {
     is_recorded: bool,
 }
 
+/// The best estimate of an outage's start.
+#[derive(Debug, Clone, Copy)]
+enum OutageStart {
+    At(WallTime),
+    /// The true start may be earlier, so the outage's length is a lower bound.
+    NoLaterThan(WallTime),
+}
+
 impl OutageMeter {
-    /// Judges the addresses that are due. Returns the time of the next round.
+    /// Judges the addresses, and queues the starts and ends of their outages for [`Self::command`].
+    /// A steadily served address is judged only once in each round. Returns the time of the next
+    /// round.
     pub(crate) fn measure(&mut self, view: &View<'_>, me: NodeId) -> BootTime {
         let is_due = view.now >= self.next_round;
         if is_due {
@@ -106,7 +125,7 @@ impl OutageMeter {
             }
 
             let outage = meter.measure(view, ip);
-            // This format has also introduced the record of outages.
+            // The state has a record of outages only from this format on.
             let can_be_stored = view.state.format >= Format::EXCLUSIONS;
             if can_be_stored {
                 self.unrecorded.extend(outage);
@@ -153,6 +172,8 @@ impl RunningOutage {
         let fence = operation.step(Step::Fence)?;
         let began = fence.started.minus(operation.detection);
         let last = view.state.outages.last(&ip.name);
+
+        // A recorded outage that ended after this start covers the move already.
         let is_recorded = last.is_some_and(|last| last.ended > Some(began));
         let has_arrived = operation
             .step(Step::Observe)
@@ -188,7 +209,8 @@ impl AddressMeter {
     /// Continues the outage that an earlier leader has recorded, or whose failover it has begun.
     fn new(view: &View<'_>, ip: &FloatingIpSpec) -> Self {
         let operation = view.operation(&ip.name);
-        let is_new = operation.map_or(view.owner(&ip.name).is_none(), |it| it.from.is_none());
+        let awaits_first_service =
+            operation.map_or(view.owner(&ip.name).is_none(), |it| it.from.is_none());
         let last = view.state.outages.last(&ip.name);
         let recorded = last.filter(|last| last.ended.is_none());
         let recorded = recorded.map(|it| RunningOutage {
@@ -200,7 +222,7 @@ impl AddressMeter {
 
         let running = recorded.or_else(|| RunningOutage::of_inherited_move(view, ip));
         Self {
-            is_new: is_new && running.is_none(),
+            awaits_first_service: awaits_first_service && running.is_none(),
             running,
             ..Self::default()
         }
@@ -209,22 +231,11 @@ impl AddressMeter {
     /// Begins, continues or ends the running outage. Returns the outage if its start or its end is
     /// to be recorded now.
     fn measure(&mut self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<Outage> {
-        // Note since when the owner has held the address and got its packets. `end` dates the
-        // outage's end by that.
-        let owner = view.owner(&ip.name).filter(|owner| {
-            service::holds(view, ip, owner)
-                && provider_calls::receiver(view, ip) == Some(owner.node)
-        });
-        let since = |token| {
-            self.held_since
-                .filter(|(known, _)| *known == token)
-                .unwrap_or((token, view.now))
-        };
-        self.held_since = owner.map(|owner| since(owner.token));
+        self.note_arrival(view, ip);
 
         let service = service::of(view, ip);
-        if self.running.is_none() && !self.is_new {
-            let outage = self.begin(view, ip, &service);
+        if self.running.is_none() && !self.awaits_first_service {
+            let outage = self.evident_outage(view, ip, &service);
             let is_gap_of_move = self.was_served && view.operation(&ip.name).is_some();
             self.running = outage.map(|outage| RunningOutage {
                 outage,
@@ -233,64 +244,102 @@ impl AddressMeter {
                 is_recorded: false,
             });
         }
-
-        // After a power cut, the failover can begin before the reports show the time without a
-        // quorum. The outage's start then moves back to that time.
-        let may_backdate = self.served_at.is_none()
-            && self
-                .running
-                .as_ref()
-                .is_some_and(|running| !running.is_recorded);
-        if may_backdate
-            && let Some(earlier) = self.begin(view, ip, &service)
-            && earlier.is_lower_bound
-            && let Some(running) = &mut self.running
-            && earlier.began < running.outage.began
-        {
-            running.outage = earlier;
-        }
+        self.backdate_outage(view, ip, &service);
 
         self.was_served = matches!(service, Service::Served(_));
         if let Service::Served(at) = service {
             self.served_at = Some(at);
-            self.is_new = false;
-            return self.end(view);
+            self.awaits_first_service = false;
+            return self.end_outage(view);
         }
 
+        self.continue_outage(view, ip)
+    }
+
+    /// Notes since when the owner has held the address and got its packets. That time dates the end
+    /// of an outage.
+    fn note_arrival(&mut self, view: &View<'_>, ip: &FloatingIpSpec) {
+        let owner = view.owner(&ip.name).filter(|owner| {
+            service::holds(view, ip, owner)
+                && provider_calls::receiver(view, ip) == Some(owner.node)
+        });
+        self.arrival = owner.map(|owner| match self.arrival {
+            Some(arrival) if arrival.token == owner.token => arrival,
+            _ => Arrival {
+                token: owner.token,
+                at: view.now,
+            },
+        });
+    }
+
+    /// Moves the start of the running outage back, if later reports show an earlier one. After a
+    /// power cut, a new leader can begin the failover before it learns of the time without a
+    /// quorum.
+    fn backdate_outage(&mut self, view: &View<'_>, ip: &FloatingIpSpec, service: &Service) {
+        let Some(running) = &self.running else {
+            return;
+        };
+        let has_seen_service = self.served_at.is_some();
+        if has_seen_service || running.is_recorded {
+            return;
+        }
+
+        let Some(evident) = self.evident_outage(view, ip, service) else {
+            return;
+        };
+        let began_certainly_earlier =
+            evident.is_lower_bound && evident.began < running.outage.began;
+        if began_certainly_earlier && let Some(running) = &mut self.running {
+            running.outage = evident;
+        }
+    }
+
+    /// Notes a failover during the running outage. Returns the outage once, when it has lasted as
+    /// long as the condition of an alarm must, so that its start is recorded.
+    ///
+    /// A shorter outage is recorded only at its end, if it counts. An entry for its start would
+    /// delay the entries of the move.
+    fn continue_outage(&mut self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<Outage> {
         let running = self.running.as_mut()?;
         let operation = view.operation(&ip.name);
         running.has_failover |= operation.is_some_and(|it| !it.is_planned());
 
-        // The start of a short outage gets no entry of its own, which would delay the entries of
-        // the move.
-        let is_due =
-            !running.is_recorded && running.outage.length(view.wall()) >= alarms::delay(view);
-        running.is_recorded |= is_due;
-        is_due.then(|| running.outage.clone())
+        if running.is_recorded || running.outage.length(view.wall()) < alarms::delay(view) {
+            return None;
+        }
+        running.is_recorded = true;
+        Some(running.outage.clone())
     }
 
-    /// Returns the outage that the evidence shows, with the best estimate of its start. If the true
-    /// start may be earlier, the outage's length is marked as a lower bound.
-    fn begin(&self, view: &View<'_>, ip: &FloatingIpSpec, service: &Service) -> Option<Outage> {
+    /// Returns the outage that the evidence shows: a past time without a quorum, or else a present
+    /// failure. The outage never overlaps the last recorded one.
+    fn evident_outage(
+        &self,
+        view: &View<'_>,
+        ip: &FloatingIpSpec,
+        service: &Service,
+    ) -> Option<Outage> {
         let last_end = view
             .state
             .outages
             .last(&ip.name)
             .and_then(|last| last.ended)
             .unwrap_or_default();
-        let outage = |began: WallTime, is_lower_bound, cause| {
-            Some(Outage {
+        let outage = |start: OutageStart, cause| {
+            let (OutageStart::At(began) | OutageStart::NoLaterThan(began)) = start;
+            Outage {
                 ip: ip.name.clone(),
                 began: began.max(last_end),
                 ended: None,
-                is_lower_bound,
+                is_lower_bound: matches!(start, OutageStart::NoLaterThan(_)),
                 cause,
-            })
+            }
         };
 
-        // A time without a quorum can only have been missed if the last judgement found no service.
-        // One from before the end of the last outage is recorded already.
-        let gap = if self.was_served {
+        // No leader measures while there is no quorum, so the voters report that time afterwards.
+        // It is no news if the last judgement found service, or if it precedes the end of the last
+        // recorded outage.
+        let without_quorum_since = if self.was_served {
             None
         } else {
             self.unserved_without_quorum(view, ip)
@@ -298,89 +347,83 @@ impl AddressMeter {
         };
 
         // The owner of a routed address may have served without a quorum, and only it can tell.
-        let is_certain = !ip.provider.is_routed()
-            || view
-                .owner(&ip.name)
-                .is_some_and(|owner| view.leader_term.reports.latest(owner.node).is_some());
-        if is_certain && let Some(began) = gap {
-            return outage(began, true, "there was no quorum".to_owned());
+        let has_owner_reported = view
+            .owner(&ip.name)
+            .is_some_and(|owner| view.leader_term.reports.latest(owner.node).is_some());
+        let may_have_served = ip.provider.is_routed() && !has_owner_reported;
+        if !may_have_served && let Some(began) = without_quorum_since {
+            let start = OutageStart::NoLaterThan(began);
+            return Some(outage(start, "there was no quorum".to_owned()));
         }
+
         let Service::Down(failure) = service else {
             return None;
         };
-
-        let (began, is_lower_bound) = match self.served_at {
-            // The routed address may have been served without a quorum, so only the present failure
-            // is certain.
-            _ if gap.is_some() => (view.now, true),
-            // The owner has served until this very release.
-            _ if self.was_served && is_released(view, ip) && !ip.provider.is_routed() => {
-                (view.now, false)
-            }
-            Some(at) => (at, false),
-            // The former leader has fallen silent together with the owner.
-            None if was_lost_with_leader(view, ip) => (
-                view.leader_term.elected_at - view.timing.election_max,
-                false,
-            ),
-            None => (view.now, true),
+        let start = if without_quorum_since.is_some() {
+            // The owner may have failed at any time since, so only the present failure is certain.
+            OutageStart::NoLaterThan(view.wall_at(view.now))
+        } else {
+            self.start_of_failure(view, ip)
         };
-
-        outage(
-            view.wall_at(began),
-            is_lower_bound,
-            cause(view, ip, failure),
-        )
+        Some(outage(start, cause(view, ip, failure)))
     }
 
-    /// Returns the time at which the owner's lease had ended, if no voter knew of a quorum since
-    /// the last evidence of service.
-    fn unserved_without_quorum(&self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<WallTime> {
-        // The cluster had no quorum in the intersection of all voters' gaps.
-        let mut from = WallTime(0);
-        let mut until = view.wall();
-        let reports = view
-            .voters()
-            .filter_map(|node| view.leader_term.reports.latest(node.id));
-
-        // The last report of a lost node is from before the gap.
-        for (at, report) in reports.filter(|(at, _)| view.now.since(*at) <= view.timing.lease) {
-            // A voter without a gap knew of a quorum throughout. A gap's bounds are ages at the
-            // time of the report.
-            let gap = report.quorum_gap?;
-            from = from.max(view.wall_at(at).minus(gap.began));
-            until = until.min(view.wall_at(at).minus(gap.ended));
+    /// Estimates when an address that is down now was last served.
+    fn start_of_failure(&self, view: &View<'_>, ip: &FloatingIpSpec) -> OutageStart {
+        let now = view.wall_at(view.now);
+        let has_served_until_release =
+            self.was_served && is_released(view, ip) && !ip.provider.is_routed();
+        if has_served_until_release {
+            return OutageStart::At(now);
+        }
+        if let Some(served_at) = self.served_at {
+            return OutageStart::At(view.wall_at(served_at));
         }
 
+        // The owner fell silent together with the former leader, whose silence caused the election.
+        if was_lost_with_leader(view, ip) {
+            let lost_at = view.leader_term.elected_at - view.timing.election_max;
+            return OutageStart::At(view.wall_at(lost_at));
+        }
+
+        OutageStart::NoLaterThan(now)
+    }
+
+    /// Returns the latest time at which a lost quorum has stopped the service. Returns `None`
+    /// unless the voters report such a loss since the last evidence of service.
+    fn unserved_without_quorum(&self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<WallTime> {
+        let gap = common_quorum_gap(view)?;
         let timing = view.timing;
-        // A node learns of a quorum only with the response to a report.
+
+        // A node learns of a quorum only with the response to a report, so the quorum may have
+        // lasted this much longer.
         let uncertainty = report_interval(timing) + timing.heartbeat;
 
         // An owner serves until its lease ends. A routed address needs no lease, and is served at
-        // least until its node counts the quorum as lost (`quorum_timeout`).
+        // least until its node counts the quorum as lost.
+        let quorum_timeout = 2 * timing.lease + timing.election_max;
         let serves_for = if ip.provider.is_routed() {
-            2 * timing.lease + timing.election_max
+            quorum_timeout
         } else {
             timing.lease
         };
-        let began = from.plus(uncertainty + serves_for).min(until);
+        let began = gap.start.plus(uncertainty + serves_for).min(gap.end);
 
         // A gap from before the last evidence of service, or from long before this term, is over.
         let is_news = match self.served_at {
             Some(at) => view.wall_at(at) <= began,
-            None => until.plus(timing.lease) >= view.wall_at(view.leader_term.elected_at),
+            None => gap.end.plus(timing.lease) >= view.wall_at(view.leader_term.elected_at),
         };
-        let has_common_gap = from > WallTime(0) && from <= until;
-        (has_common_gap && is_news).then_some(began)
+        is_news.then_some(began)
     }
 
     /// Ends the running outage, and returns it if it counts. Probes confirm a new owner late, so
     /// the outage ends when that owner took the address.
-    fn end(&mut self, view: &View<'_>) -> Option<Outage> {
+    fn end_outage(&mut self, view: &View<'_>) -> Option<Outage> {
         let running = self.running.take()?;
         let arrived = self
-            .held_since
-            .map(|(_, at)| at)
+            .arrival
+            .map(|arrival| arrival.at)
             .filter(|at| view.now.since(*at) <= PROBE_DELAY_MAX);
         let arrived = arrived
             .map(|at| view.wall_at(at))
@@ -393,6 +436,28 @@ impl AddressMeter {
     }
 }
 
+/// Returns the time in which none of the reporting voters knew of a quorum, if there was one.
+fn common_quorum_gap(view: &View<'_>) -> Option<Range<WallTime>> {
+    let mut from = WallTime(0);
+    let mut until = view.wall();
+    let reports = view
+        .voters()
+        .filter_map(|node| view.leader_term.reports.latest(node.id));
+
+    // The last report of a lost node is from before the gap.
+    for (at, report) in reports.filter(|(at, _)| view.now.since(*at) <= view.timing.lease) {
+        // A voter without a gap knew of a quorum throughout. A gap's bounds are ages at the time of
+        // the report.
+        let gap = report.quorum_gap?;
+        from = from.max(view.wall_at(at).minus(gap.began));
+        until = until.min(view.wall_at(at).minus(gap.ended));
+    }
+
+    let is_reported = from > WallTime(0);
+    (is_reported && from <= until).then_some(from..until)
+}
+
+/// Whether the owner has never reported to this leader, and no move has begun.
 fn was_lost_with_leader(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
     let is_silent = view
         .owner(&ip.name)

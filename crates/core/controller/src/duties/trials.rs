@@ -27,7 +27,8 @@ pub(crate) struct TrialJudge {
 }
 
 impl TrialJudge {
-    /// Returns the command that ends the trial, if that is due.
+    /// Returns the command that ends the trial: as failed once a failure has lasted, or as passed
+    /// once its time is over without a present failure.
     pub(crate) fn judge(&mut self, view: &View<'_>, me: NodeId) -> Option<Command> {
         let trial = view.state.running_trial()?;
         if view.now < self.next_judgement {
@@ -53,19 +54,7 @@ impl TrialJudge {
                 self.failing = None;
             }
 
-            // The trial passes at its end, or somewhat later if the service is not confirmed then.
-            let is_unknown = view
-                .spec
-                .floating_ips
-                .iter()
-                .any(|ip| service::of(view, ip) == Service::Unknown);
-
-            let wait = if is_unknown || is_moving {
-                EVIDENCE_WAIT_MAX
-            } else {
-                Duration::ZERO
-            };
-            let is_over = view.wall() >= trial.until.plus(wait);
+            let is_over = view.wall() >= trial.until.plus(evidence_wait(view, is_moving));
             return is_over.then_some(Command::EndTrial {
                 trial: trial.revision,
                 failure: None,
@@ -74,9 +63,11 @@ impl TrialJudge {
 
         let since = self
             .failing
-            .filter(|(of, _)| *of == trial.revision)
+            .filter(|(revision, _)| *revision == trial.revision)
             .map_or(view.now, |(_, since)| since);
         self.failing = Some((trial.revision, since));
+
+        // The delay of alarms outlasts a normal failover, which may still end the failure.
         if view.now < since + FAILURE_MIN.max(alarms::delay(view)) {
             return None;
         }
@@ -88,7 +79,20 @@ impl TrialJudge {
     }
 }
 
-/// The first certificate is no failure while its order runs.
+/// Returns the time by which a trial without a failure is prolonged, because the service is not
+/// confirmed now.
+fn evidence_wait(view: &View<'_>, is_moving: bool) -> Duration {
+    let mut ips = view.spec.floating_ips.iter();
+    let is_unknown = ips.any(|ip| service::of(view, ip) == Service::Unknown);
+    if is_unknown || is_moving {
+        EVIDENCE_WAIT_MAX
+    } else {
+        Duration::ZERO
+    }
+}
+
+/// Whether a problem is critical, and blamed on the newest change, which is the one on trial. The
+/// first certificate is no failure while its order runs.
 fn is_failure(problem: &Problem) -> bool {
     let Cause::Change {
         effects,

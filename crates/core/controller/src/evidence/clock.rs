@@ -64,8 +64,41 @@ impl ClusterClock {
         }))
     }
 
-    /// Updates the estimate from the state and this node's clocks.
+    /// Updates the estimate from the state and this node's clocks, and times a disagreement of the
+    /// leader's wall clock with that estimate.
     pub(crate) fn observe(
+        &mut self,
+        now: BootTime,
+        wall: WallTime,
+        state: &State,
+        me: NodeId,
+        leads: bool,
+    ) {
+        let is_corrected = state.clock_corrections != self.corrections;
+        self.follow_state(now, wall, state, me, leads);
+        if is_corrected || !leads {
+            self.is_correcting = false;
+        }
+
+        let agrees = self.time(now, wall) == wall;
+        if agrees && self.can_correct {
+            // The drift between the two clocks must not add up to a step.
+            self.anchor = Some((wall, now));
+        }
+
+        // `correct_clock` acts on a lasting disagreement. One that remains after a correction is
+        // timed anew.
+        let differs = leads && self.can_correct && !agrees;
+        if !differs {
+            self.differs_since = None;
+        } else if is_corrected || self.differs_since.is_none() {
+            self.differs_since = Some(now);
+        }
+    }
+
+    /// Restarts the estimate from the state's time, if that time is current or ahead of the
+    /// estimate.
+    fn follow_state(
         &mut self,
         now: BootTime,
         wall: WallTime,
@@ -84,33 +117,20 @@ impl ClusterClock {
         // these commands: a correction, the upgrade to a format with corrections, and the record of
         // this follower's start.
         let has_joined = can_correct && !leads && is_newly_recorded;
-        let is_current = is_corrected || can_correct != self.can_correct || has_joined;
+        let is_upgraded = can_correct != self.can_correct;
+        let is_state_time_current = is_corrected || is_upgraded || has_joined;
         let anchor = match self.anchor {
             // The stored state does not show how long the node was down, so a node begins with its
             // wall clock.
             None if can_correct => (wall.max(state.wall), now),
             // An old time in the state is only a lower bound, so an estimate beyond it stands.
-            Some(anchor) if !is_current && self.estimate(now) >= Some(state.wall) => anchor,
+            Some(anchor) if !is_state_time_current && self.estimate(now) >= Some(state.wall) => {
+                anchor
+            }
             _ => (state.wall, now),
         };
         self.anchor = Some(anchor);
         self.can_correct = can_correct;
-        self.is_correcting &= leads && !is_corrected;
-
-        let agrees = self.time(now, wall) == wall;
-        if agrees && can_correct {
-            // The drift between the two clocks must not add up to a step.
-            self.anchor = Some((wall, now));
-        }
-
-        // `correct_clock` acts on a lasting disagreement. One that remains after a correction is
-        // timed anew.
-        let differs = leads && can_correct && !agrees;
-        if !differs {
-            self.differs_since = None;
-        } else if is_corrected || self.differs_since.is_none() {
-            self.differs_since = Some(now);
-        }
     }
 
     /// Whether other proposals must wait. Their times would be wrong after the pending correction.
@@ -146,11 +166,11 @@ impl Controller {
 
         // The node reports this fault if a majority has another time.
         let own_report = leader_term.reports.latest(self.me);
-        let is_wrong =
+        let is_own_clock_wrong =
             own_report.is_some_and(|(_, report)| report.faults.contains_key(&FaultKind::Clock));
 
         // A pending proposal carries the former time, and could enter the log after the correction.
-        let may_begin = has_lasted && !is_wrong && leader_term.proposals.is_idle();
+        let may_begin = has_lasted && !is_own_clock_wrong && leader_term.proposals.is_idle();
         if !may_begin && !self.clock.is_correcting {
             return;
         }
@@ -158,12 +178,14 @@ impl Controller {
         // Other proposals wait until a begun correction is applied. If this node's clock turns out
         // to be wrong meanwhile, the correction keeps the time as it is.
         let time = self.clock.time(now, wall);
-        let to = if is_wrong { time } else { wall };
+        let to = if is_own_clock_wrong { time } else { wall };
         let command = Command::CorrectClock {
             after: state.clock_corrections,
             to,
         };
-        self.clock.is_correcting |=
-            self.propose_own(now, time, &Subject::Clock, vec![command], effects);
+        let is_proposed = self.propose_own(now, time, &Subject::Clock, vec![command], effects);
+        if is_proposed {
+            self.clock.is_correcting = true;
+        }
     }
 }

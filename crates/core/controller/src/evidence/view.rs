@@ -59,7 +59,7 @@ impl<'a> View<'a> {
     }
 
     /// Returns the reports of the nodes that are heard. They may be incomplete: see
-    /// [`Self::awaits`].
+    /// [`Self::awaits_first_reports`].
     pub(crate) fn heard_reports(&self) -> impl Iterator<Item = &'a NodeReport> + use<'a> {
         let view = *self;
         self.spec
@@ -69,7 +69,7 @@ impl<'a> View<'a> {
     }
 
     /// Returns the end of the wait, if the first report of any of these nodes may still arrive.
-    pub(crate) fn awaits<'n>(
+    pub(crate) fn awaits_first_reports<'n>(
         &self,
         nodes: impl IntoIterator<Item = &'n NodeSpec>,
     ) -> Option<BootTime> {

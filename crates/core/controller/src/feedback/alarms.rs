@@ -192,7 +192,7 @@ fn add_address_conditions(
 
 /// Returns the raised alarms about failing probes whose address is moving. Only the end of the move
 /// shows whether it has helped.
-pub(crate) fn awaiting_moves<'v>(view: &'v View<'_>) -> impl Iterator<Item = Alarm> + 'v {
+pub(crate) fn kept_during_moves<'v>(view: &'v View<'_>) -> impl Iterator<Item = Alarm> + 'v {
     let awaits_move = |alarm: &&Alarm| {
         let Alarm::Drift {
             ip,
@@ -212,7 +212,8 @@ pub(crate) fn awaiting_moves<'v>(view: &'v View<'_>) -> impl Iterator<Item = Ala
 }
 
 /// Returns the alarms for an owner's faults that affect clients: `Drift` for failing probes of
-/// other nodes, and `NotServed` for an outage that the owner finds itself.
+/// other nodes, and `NotServed` for an outage that the owner finds itself or that a back-off
+/// prolongs.
 fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm> {
     let found = grade::findings(view, ip, node);
     let drift = found
@@ -225,23 +226,10 @@ fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm
             Impact::Unconfirmed | Impact::Served => None,
         });
 
-    // A better candidate that has recently lost the address must wait out a back-off. If only that
-    // prolongs an outage, `NotServed` gives the end of the wait, whoever found the fault.
-    let mut outages = difference::current(view, ip)
-        .into_iter()
-        .filter(|it| it.finding.impact.is_outage());
-    let waiting = outages.find_map(|it| {
-        let until = it.waits_until(view, ip)?;
-        Some(format!(
-            "the address stays until {until}, because it has just moved for a fault; {}",
-            it.finding.why
-        ))
-    });
-
     let own = found
         .into_iter()
         .find(|it| !it.evidence.is_from_observers() && it.impact == Impact::NotServed);
-    let obstacle = waiting
+    let obstacle = outage_in_back_off(view, ip)
         .or(own.map(|it| it.why))
         .map(|why| Obstacle::OwnerBroken { node, why });
     let not_served = obstacle.map(|obstacle| Alarm::NotServed {
@@ -256,6 +244,20 @@ fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm
             what,
         }))
         .collect()
+}
+
+/// Describes an outage of the owner that lasts because all better candidates must wait out the
+/// back-off after a recent move. The text gives the end of that wait.
+fn outage_in_back_off(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
+    let owner_faults = difference::current(view, ip).into_iter();
+    let mut outages = owner_faults.filter(|it| it.finding.impact.is_outage());
+    outages.find_map(|it| {
+        let until = it.waits_until(view, ip)?;
+        Some(format!(
+            "the address stays until {until}, because it has just moved for a fault; {}",
+            it.finding.why
+        ))
+    })
 }
 
 /// Returns the alarm for a fault of a candidate, unless another alarm names that fault.

@@ -29,7 +29,7 @@ pub(crate) fn explain(
 ) -> Option<Explanation> {
     let ip = view.ip(name)?;
     let moving = moving(view, ip);
-    let knows_voters = leads && view.awaits(view.voters()).is_none();
+    let knows_voters = leads && view.awaits_first_reports(view.voters()).is_none();
     let tolerated = || {
         let (heard, missing) = alarms::voters(view, me);
         alarms::tolerated(heard.len(), heard.len() + missing.len())
@@ -156,14 +156,14 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     let mut reasons: Vec<_> = pending.into_iter().collect();
 
     // A fault for which a better candidate exists moves the address after a delay.
-    let differences = difference::current(view, ip);
-    let timed = differences
+    let owner_faults = difference::current(view, ip);
+    let fault_with_better_candidate = owner_faults
         .into_iter()
         .find(|found| !found.better.is_empty())
         .map(|found| found.finding);
 
     // An operator expects a move from a site without a healthy upstream, so say why none is coming.
-    if timed.is_none()
+    if fault_with_better_candidate.is_none()
         && view
             .site_of(owner.node)
             .is_some_and(|site| view.health(site).all_bad())
@@ -172,8 +172,8 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
             .push(site_health::reason_to_stay(view, owner).unwrap_or(NoMoveReason::NoSiteBetter));
     }
 
-    let has_better = timed.is_some();
-    let fault = timed.or_else(|| grade::fault(view, ip, owner.node));
+    let has_better = fault_with_better_candidate.is_some();
+    let fault = fault_with_better_candidate.or_else(|| grade::fault(view, ip, owner.node));
     reasons.extend(fault.map(|fault| NoMoveReason::OwnerBroken {
         why: fault.why,
         has_better,
@@ -200,13 +200,14 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     reasons
 }
 
-/// Predicts whether the service would survive the loss of the owner's host now.
+/// Predicts whether the service would survive the loss of the owner's host now. Returns the standby
+/// that would take over with the expected outage, or all reasons why none would.
 pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Forecast {
-    // A new leader still waits for first reports.
-    if view.awaits(&view.spec.nodes).is_some() {
+    if view.awaits_first_reports(&view.spec.nodes).is_some() {
         return Forecast::Unknown;
     }
 
+    // Rank and check the nodes as the automatic failover from a silent owner would.
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));
     let ranked = placement::ranked(
@@ -229,8 +230,8 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
 
     // The first standby that passes is the target. The loop collects the reasons against the
     // others.
-    let mut forbidden = Vec::new();
-    let mut faults = BTreeMap::<_, Vec<_>>::new();
+    let mut best_rule_results = Vec::new();
+    let mut nodes_by_fault = BTreeMap::<_, Vec<_>>::new();
     for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
         // A real failover takes an unready or faulty node as a last resort. The forecast promises
         // service, so it rejects such a node, even for a fault that all candidates share.
@@ -241,7 +242,7 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
             continue;
         }
         if let Some(fault) = grade::drawback(view, ip, node.id).or_else(broken) {
-            faults
+            nodes_by_fault
                 .entry(fault.why)
                 .or_default()
                 .push(node.name.as_str());
@@ -251,22 +252,12 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
         let candidate = placement::candidate(view, ip, node, OperationKind::Failover, urgency, &[]);
         match candidate {
             Some(candidate) if candidate.passes() && can_move => {
-                let failover_stats = FailoverStats::of(view.state);
-                return Forecast::Possible {
-                    target: node.id,
-                    after_crash: prediction::after_release(
-                        view,
-                        ip,
-                        &failover_stats,
-                        MoveTrigger::Released,
-                    ),
-                    after_silence: prediction::after_silence(view, ip, &failover_stats),
-                };
+                return possible_failover(view, ip, node.id);
             }
             Some(candidate) => {
                 // Only the rule results of the best candidate are shown.
-                if forbidden.is_empty() {
-                    forbidden = candidate.rules;
+                if best_rule_results.is_empty() {
+                    best_rule_results = candidate.rules;
                 }
             }
             None => why.push(format!(
@@ -276,19 +267,30 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
         }
     }
 
-    for (fault, nodes) in &faults {
+    for (fault, nodes) in &nodes_by_fault {
         let nodes = nodes.join(", ");
         why.push(format!("{nodes} cannot serve {}: {fault}", ip.name));
     }
-    for rule in forbidden.iter().filter(|rule| !rule.holds()) {
+    for rule in best_rule_results.iter().filter(|rule| !rule.holds()) {
         why.push(rule.detail.clone());
     }
     if why.is_empty() {
         why.push("no other node may own the address".to_owned());
     }
     Forecast::Impossible {
-        rules: forbidden,
+        rules: best_rule_results,
         why,
+    }
+}
+
+/// Predicts the outage of a failover to `target`. After a crash of the owner's process, its host
+/// releases the address. After a silence, the lease must run out.
+fn possible_failover(view: &View<'_>, ip: &FloatingIpSpec, target: NodeId) -> Forecast {
+    let failover_stats = FailoverStats::of(view.state);
+    Forecast::Possible {
+        target,
+        after_crash: prediction::after_release(view, ip, &failover_stats, MoveTrigger::Released),
+        after_silence: prediction::after_silence(view, ip, &failover_stats),
     }
 }
 

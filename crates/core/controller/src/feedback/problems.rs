@@ -235,35 +235,8 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
                 Some(Alarm::RedisImpaired { .. } | Alarm::RequestsFail { .. })
             ) || (!has_healthy_upstream(view) && follows_from_upstreams(view, symptom, |_| true))
         }
-        Cause::NodeFault { nodes, why } => {
-            let is_owner = |ip| {
-                view.owner(ip)
-                    .is_some_and(|owner| nodes.contains(&owner.node))
-            };
-
-            match (symptom, symptom.node_fault()) {
-                // The same fault at any node, or an outage at one of these nodes in other words.
-                (_, Some((node, other))) => {
-                    other == why || (nodes.contains(&node) && symptom.unserved().is_some())
-                }
-                (
-                    Symptom::Down(_, Failure::Vacant(Some(node)))
-                    | Symptom::Alarm(Alarm::RequestsFail { node, .. }),
-                    _,
-                ) => nodes.contains(node),
-                (Symptom::Alarm(Alarm::NoStandby { ip } | Alarm::NotServed { ip, .. }), _) => {
-                    has_candidate(view, ip, nodes)
-                }
-                (
-                    Symptom::Alarm(Alarm::NodeDegraded {
-                        node, why: other, ..
-                    }),
-                    _,
-                ) => nodes.contains(node) && other == why,
-                _ => symptom.unreached().is_some_and(is_owner),
-            }
-        }
-        // TCP upstreams count for a node's grade only if there are no HTTP upstreams.
+        Cause::NodeFault { nodes, why } => follows_from_node_fault(view, nodes, why, symptom),
+        // Failed TCP upstreams make a node count as faulty only if there are no HTTP upstreams.
         Cause::Alarm(Alarm::TcpRouteDown { .. }) if !view.index.has_http_upstreams() => {
             symptom.evidence(view) == Some(Evidence::Upstreams)
         }
@@ -273,6 +246,37 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
             let blocks_clients = alarm.is_critical() && !matches!(alarm, Alarm::MediaLost { .. });
             blocks_clients && alarm.ip().is_some() && symptom.unreached() == alarm.ip()
         }
+    }
+}
+
+/// Whether a symptom follows from the fault `why`, which keeps these nodes from serving clients.
+fn follows_from_node_fault(
+    view: &View<'_>,
+    nodes: &[NodeId],
+    why: &str,
+    symptom: &Symptom,
+) -> bool {
+    if let Some((node, other)) = symptom.node_fault() {
+        let is_same_fault = other == why;
+        let is_outage_at_faulty_node = nodes.contains(&node) && symptom.unserved().is_some();
+        return is_same_fault || is_outage_at_faulty_node;
+    }
+
+    let has_faulty_owner = |ip| {
+        view.owner(ip)
+            .is_some_and(|owner| nodes.contains(&owner.node))
+    };
+    match symptom {
+        Symptom::Down(_, Failure::Vacant(Some(node)))
+        | Symptom::Alarm(Alarm::RequestsFail { node, .. }) => nodes.contains(node),
+        // Without its fault, one of these nodes could take the address.
+        Symptom::Alarm(Alarm::NoStandby { ip } | Alarm::NotServed { ip, .. }) => {
+            has_candidate(view, ip, nodes)
+        }
+        Symptom::Alarm(Alarm::NodeDegraded {
+            node, why: other, ..
+        }) => nodes.contains(node) && other == why,
+        _ => symptom.unreached().is_some_and(has_faulty_owner),
     }
 }
 

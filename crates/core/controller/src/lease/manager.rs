@@ -51,7 +51,7 @@ struct AddressLeases {
     /// Arrival times of the owner's unanswered renewals.
     pending_renewals: BTreeMap<CallId, BootTime>,
     /// Time since which the owner has been reporting no lease despite a grant.
-    unheard_since: Option<BootTime>,
+    misses_grants_since: Option<BootTime>,
     released: BTreeMap<(Token, Incarnation), ReleaseSource>,
     /// Proposed revocations, neither applied nor rejected yet.
     proposed: BTreeSet<ProposalId>,
@@ -145,24 +145,7 @@ impl LeaseManager {
             return grant_outcome;
         }
 
-        // A waiting renewal shows that the owner lives. But an owner that still has no lease after
-        // a grant does not get the responses. `silent_at` reads both facts.
-        let leases = self.addresses.entry(renewal.ip.clone()).or_default();
-        if state
-            .owner(&renewal.ip)
-            .is_some_and(|owner| is_owner(owner, &renewal))
-        {
-            leases.pending_renewals.insert(call, now);
-            let granted = leases
-                .grant
-                .is_some_and(|grant| grant.token == renewal.token);
-            leases.unheard_since = match (renewal.holding, granted) {
-                (true, _) => None,
-                (false, true) => leases.unheard_since.or(Some(now)),
-                (false, false) => leases.unheard_since,
-            };
-        }
-
+        self.note_arrival(now, state, call, &renewal);
         self.waiting.push((call, renewal));
         if DisabledRule::GrantFromOlderRound.is_seeded()
             && let Some(running) = &mut self.round
@@ -174,6 +157,30 @@ impl LeaseManager {
         grant_outcome
     }
 
+    /// Records what the committed owner's renewal shows, for [`Self::silent_at`]. A waiting renewal
+    /// shows that the owner lives. But an owner that still has no lease after a grant does not get
+    /// the responses.
+    fn note_arrival(&mut self, now: BootTime, state: &State, call: CallId, renewal: &Renewal) {
+        let leases = self.addresses.entry(renewal.ip.clone()).or_default();
+        let is_from_owner = state
+            .owner(&renewal.ip)
+            .is_some_and(|owner| is_owner(owner, renewal));
+        if !is_from_owner {
+            return;
+        }
+
+        leases.pending_renewals.insert(call, now);
+        let was_granted = leases
+            .grant
+            .is_some_and(|grant| grant.token == renewal.token);
+        if renewal.holding {
+            leases.misses_grants_since = None;
+        } else if was_granted {
+            leases.misses_grants_since.get_or_insert(now);
+        }
+    }
+
+    /// Starts a round for the waiting renewals, unless one is running.
     fn start_round(&mut self, now: BootTime, id: RoundId) -> Option<RoundId> {
         if self.round.is_some() || self.waiting.is_empty() {
             return None;
@@ -216,7 +223,7 @@ impl LeaseManager {
 
     /// Abandons a round that has run for two leases. Its renewals are rejected, and their senders
     /// retry.
-    pub(crate) fn give_up_round(
+    pub(crate) fn abandon_overdue_round(
         &mut self,
         now: BootTime,
         timing: &Timing,
@@ -374,7 +381,7 @@ impl LeaseManager {
     /// Drops obsolete records once the address has an owner with this token.
     pub(crate) fn set_owner(&mut self, ip: &FloatingIpName, token: Token) {
         if let Some(leases) = self.addresses.get_mut(ip) {
-            leases.unheard_since = None;
+            leases.misses_grants_since = None;
             leases
                 .released
                 .retain(|(released, _), _| *released >= token);
@@ -433,7 +440,7 @@ impl LeaseManager {
         timing: &Timing,
     ) -> BootTime {
         let leases = self.addresses.get(ip);
-        if let Some(since) = leases.and_then(|leases| leases.unheard_since) {
+        if let Some(since) = leases.and_then(|leases| leases.misses_grants_since) {
             return since + 2 * timing.lease;
         }
 

@@ -211,31 +211,13 @@ impl Difference {
             return None;
         }
 
-        // Only moves for a fault count. One without a token has never assigned the address.
-        let moves = view
-            .state
-            .history
-            .iter()
-            .rev()
-            .filter(|made| made.ip == ip.name && made.token.is_some());
-        let moves =
-            moves.filter(|made| matches!(made.reason, Reason::Unreachable | Reason::SiteUnhealthy));
-
-        // The recent moves for faults, the newest first, reach back to the last long pause between
-        // two moves.
-        let mut later = view.wall();
-        let recent: Vec<_> = moves
-            .filter_map(|made| Some((made.from.as_ref()?.node, made.ended?.0, made)))
-            .take_while(|(_, at, _)| {
-                std::mem::replace(&mut later, *at).since(*at) < BACK_OFF_RESET_TIME
-            })
-            .collect();
-
         // The back-off counts from the node's last loss of the address, and grows with each loss.
-        let losses = || recent.iter().filter(|(from, ..)| *from == node);
-        let own = losses()
-            .next()
-            .map(|(_, at, _)| at.plus(BACK_OFF[losses().count().min(BACK_OFF.len()) - 1]));
+        let recent = recent_fault_moves(view, ip);
+        let losses = || recent.iter().filter(|made| made.from == node);
+        let after_loss = losses().next().map(|last| {
+            let level = losses().count().min(BACK_OFF.len()) - 1;
+            last.ended_at.plus(BACK_OFF[level])
+        });
 
         // A move that rests only on failing probes is an attempt, and may not help. It is made only
         // once in `BACK_OFF_RESET_TIME` if it costs calls to a provider, or breaks connections that
@@ -243,10 +225,47 @@ impl Difference {
         let is_costly = evidence.is_from_observers()
             && (ip.provider.is_routed()
                 || Outside::of(view, ip).has_traffic_despite(&self.finding));
-        let attempt = recent
+        let last_attempt = recent
             .iter()
-            .find(|(.., made)| is_costly && released_text::is_attempt(&made.evidence));
-        own.max(attempt.map(|(_, at, _)| at.plus(BACK_OFF_RESET_TIME)))
+            .find(|made| is_costly && released_text::is_attempt(made.evidence));
+        let after_attempt = last_attempt.map(|made| made.ended_at.plus(BACK_OFF_RESET_TIME));
+
+        after_loss
+            .max(after_attempt)
             .filter(|until| view.wall() < *until)
     }
+}
+
+/// A finished move that took an address from a running owner for a fault.
+struct FaultMove<'a> {
+    from: NodeId,
+    ended_at: WallTime,
+    evidence: &'a [String],
+}
+
+/// Returns an address's moves for faults, the newest first, back to the last pause of
+/// [`BACK_OFF_RESET_TIME`].
+fn recent_fault_moves<'a>(view: &View<'a>, ip: &FloatingIpSpec) -> Vec<FaultMove<'a>> {
+    let mut recent: Vec<FaultMove<'a>> = Vec::new();
+    for made in view.state.history.iter().rev() {
+        let has_assigned = made.ip == ip.name && made.token.is_some();
+        let is_for_fault = matches!(made.reason, Reason::Unreachable | Reason::SiteUnhealthy);
+        if !has_assigned || !is_for_fault {
+            continue;
+        }
+        let (Some(from), Some((ended_at, _))) = (&made.from, made.ended) else {
+            continue;
+        };
+
+        let pause_end = recent.last().map_or(view.wall(), |later| later.ended_at);
+        if pause_end.since(ended_at) >= BACK_OFF_RESET_TIME {
+            break;
+        }
+        recent.push(FaultMove {
+            from: from.node,
+            ended_at,
+            evidence: &made.evidence,
+        });
+    }
+    recent
 }

@@ -69,7 +69,9 @@ impl Journal<'_> {
         let target = match self.target_fit() {
             // The target's grade and its replacement both depend on the other candidates.
             Fitness::Gone(_)
-                if let Some(until) = self.view.awaits(self.view.spec.candidates(self.ip)) =>
+                if let Some(until) = self
+                    .view
+                    .awaits_first_reports(self.view.spec.candidates(self.ip)) =>
             {
                 Fitness::Unknown { until }
             }
@@ -237,7 +239,11 @@ impl Journal<'_> {
             StepProgress::WaitingFor(line.clone())
         } else if !self.view.spec.media.enabled {
             StepProgress::Done(String::new())
-        } else if self.view.awaits(self.view.serving_nodes()).is_some() {
+        } else if self
+            .view
+            .awaits_first_reports(self.view.serving_nodes())
+            .is_some()
+        {
             StepProgress::WaitingFor(FIRST_REPORTS.to_owned())
         } else {
             let detail = "every meeting instance that is read back announces what it should";
@@ -255,7 +261,7 @@ impl Journal<'_> {
 
         let progress = match Outside::of(self.view, self.ip).verifier() {
             // An observer that has not reported yet may be the farthest.
-            Some(_) if self.view.awaits(observers).is_some() => {
+            Some(_) if self.view.awaits_first_reports(observers).is_some() => {
                 StepProgress::WaitingFor(FIRST_REPORTS.to_owned())
             }
             Some(node) => StepProgress::Done(format!(
@@ -321,13 +327,40 @@ impl Journal<'_> {
             return Fitness::Gone(format!("{} has restarted", node.name));
         }
 
-        let ended = self
+        let has_exited = self
             .view
             .leader_term
             .reports
             .has_ended(node.id, self.operation.target_incarnation);
-        let draining = self.operation.current() == Some(Step::Drain);
+        let owner_still_serves = self.operation.current() == Some(Step::Drain);
 
+        let unready = self.why_unready(node);
+
+        // Abandon an unready target if the owner still serves, or if another candidate is ready.
+        let other_is_ready = || {
+            self.other_target(OldSite::Excluded)
+                .is_some_and(|other| other.is_ready)
+        };
+        let mut obstacle = rules::absent(self.view, node);
+        if obstacle.is_none() && unready.is_some() && (owner_still_serves || other_is_ready()) {
+            obstacle = unready;
+        }
+
+        match obstacle {
+            None => Fitness::Fit,
+            // An operator may insist on the target, unless its process is known to have exited.
+            Some(_)
+                if self.operation.overrides.contains(&SafetyRule::TargetReady) && !has_exited =>
+            {
+                Fitness::Fit
+            }
+            Some(why) => Fitness::Gone(why),
+        }
+    }
+
+    /// Returns why the target would probably not serve the address. Two kinds of move ignore its
+    /// faults, and only need it to be prepared.
+    fn why_unready(&self, node: &NodeSpec) -> Option<String> {
         // A move for a fault has compared the grades at its start. They are not compared again,
         // because the former owner looks better as soon as it is fenced.
         let is_for_fault = self.operation.reason == Reason::Unreachable;
@@ -342,29 +375,10 @@ impl Journal<'_> {
                 .as_ref()
                 .is_some_and(|from| from.node == node.id);
 
-        let unready = if is_for_fault || is_successor {
+        if is_for_fault || is_successor {
             rules::unprepared(self.view, node)
         } else {
             rules::unready(self.view, self.ip, node)
-        };
-
-        // Abandon an unready target if the owner still serves, or if another candidate is ready.
-        let other_is_ready = || {
-            self.other_target(OldSite::Left)
-                .is_some_and(|(_, _, ready)| ready)
-        };
-        let mut obstacle = rules::absent(self.view, node);
-        if obstacle.is_none() && unready.is_some() && (draining || other_is_ready()) {
-            obstacle = unready;
-        }
-
-        match obstacle {
-            None => Fitness::Fit,
-            // An operator may insist on the target, unless its process is known to have exited.
-            Some(_) if self.operation.overrides.contains(&SafetyRule::TargetReady) && !ended => {
-                Fitness::Fit
-            }
-            Some(why) => Fitness::Gone(why),
         }
     }
 
@@ -372,7 +386,7 @@ impl Journal<'_> {
     /// healthy, and picks another target otherwise.
     fn abort_or_retarget(&self, why: &str) -> Option<Command> {
         let drains = self.operation.current() == Some(Step::Drain);
-        let other = self.other_target(OldSite::Left);
+        let other = self.other_target(OldSite::Excluded);
         if drains || (other.is_none() && self.owner_is_healthy()) {
             return Some(Command::AbortOperation {
                 ip: self.ip.name.clone(),
@@ -383,13 +397,12 @@ impl Journal<'_> {
 
         // The address is unserved and no other site has a candidate. The old site may have
         // recovered, and trying it costs no service.
-        let (target, target_incarnation, _) =
-            other.or_else(|| self.other_target(OldSite::Allowed))?;
+        let other = other.or_else(|| self.other_target(OldSite::Allowed))?;
         Some(Command::Retarget {
             ip: self.ip.name.clone(),
             operation: self.operation.id,
-            target,
-            target_incarnation,
+            target: other.node,
+            target_incarnation: other.incarnation,
             detail: why.to_owned(),
         })
     }
@@ -404,11 +417,12 @@ impl Journal<'_> {
 
     /// Returns the best alternative target and whether it is ready. Prefers a node that passes all
     /// rules. Falls back to any live node, because the address is already unserved.
-    fn other_target(&self, old_site: OldSite) -> Option<(NodeId, Incarnation, bool)> {
+    fn other_target(&self, old_site: OldSite) -> Option<OtherTarget> {
         let view = self.view;
         let old = self.operation.from.as_ref();
-        let leaves = self.operation.reason == Reason::SiteUnhealthy && old_site == OldSite::Left;
-        let old_site = old.and_then(|old| view.site_of(old.node));
+        let must_leave_site =
+            self.operation.reason == Reason::SiteUnhealthy && old_site == OldSite::Excluded;
+        let owner_site = old.and_then(|old| view.site_of(old.node));
         let preference = Preference {
             near: view.site_of(self.operation.target),
             first: None,
@@ -417,21 +431,21 @@ impl Journal<'_> {
         };
 
         // The move has begun already, so the pause and the breaker, which limit automatic moves,
-        // must not apply again.
+        // must not apply again. The rules therefore judge it as a manual placement.
         let urgency = MoveUrgency {
             automatic: false,
             unserved: true,
             reason: self.operation.reason,
         };
 
-        let fit = placement::ranked(view, self.ip, preference)
+        let present = placement::ranked(view, self.ip, preference)
             .into_iter()
             .filter(|node| {
-                let wrong_site = leaves && Some(&node.site) == old_site;
+                let wrong_site = must_leave_site && Some(&node.site) == owner_site;
                 rules::absent(view, node).is_none() && !wrong_site
             });
 
-        let candidates = fit.filter_map(|node| {
+        let candidates = present.filter_map(|node| {
             placement::candidate(
                 view,
                 self.ip,
@@ -451,10 +465,14 @@ impl Journal<'_> {
             .iter()
             .find(|candidate| candidate.passes())
             .or_else(|| candidates.first())?;
-        let ready = view
+        let is_ready = view
             .node(best.node)
             .is_some_and(|node| rules::unready(view, self.ip, node).is_none());
-        Some((best.node, best.incarnation, ready))
+        Some(OtherTarget {
+            node: best.node,
+            incarnation: best.incarnation,
+            is_ready,
+        })
     }
 
     /// Returns the evidence if the new owner has failed too. This move then ends, so that the next
@@ -518,11 +536,18 @@ impl Journal<'_> {
     }
 }
 
+/// A node that could replace the target of a move.
+struct OtherTarget {
+    node: NodeId,
+    incarnation: Incarnation,
+    is_ready: bool,
+}
+
 /// Whether an address may return to the site that it left because of unhealthy upstreams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OldSite {
-    /// The old site is excluded.
-    Left,
+    /// The address must go to another site.
+    Excluded,
     /// The address may stay at the old site, on any node.
     Allowed,
 }

@@ -85,34 +85,34 @@ pub(crate) fn choose(
 
     // A new leader first waits for every node's report, because the rules compare the candidates,
     // and use the probes and the provider credentials of all nodes.
-    if view.awaits(&view.spec.nodes).is_some() {
+    if view.awaits_first_reports(&view.spec.nodes).is_some() {
         return Err(OperatorRefusal::LeaderYoung);
     }
 
-    let gone = owner.is_none_or(|owner| owner_state::of(view, ip, owner).is_gone());
+    let is_unserved = owner.is_none_or(|owner| owner_state::of(view, ip, owner).is_gone());
     let kind = match request.kind {
         MoveKind::Switchover => OperationKind::Switchover,
         MoveKind::Failover => OperationKind::Failover,
         MoveKind::Forced { .. } => OperationKind::Forced,
     };
-    let mut choice = Choice {
-        kind,
-        target: None,
-        refusal: forbidden(view, owner, request.kind),
-    };
+
+    // A refusal of this kind of move comes before any reason against a target. The search still
+    // runs, because a plan shows the target of a refused move too.
+    let kind_refusal = forbidden(view, owner, request.kind);
     let urgency = MoveUrgency {
         automatic: false,
-        unserved: gone,
+        unserved: is_unserved,
         reason: Reason::Operator,
     };
 
     // The first node that passes all rules is the target. Otherwise the refusal describes the best
     // node.
+    let mut best_forbidden: Option<Candidate> = None;
     let mut unfit = Vec::new();
     for node in wanted {
         let ignores_readiness = request.overrides.contains(&SafetyRule::TargetReady);
         // Any running node is better than an owner that is gone.
-        let obstacle = if gone {
+        let obstacle = if is_unserved {
             rules::absent(view, node)
         } else {
             rules::unfit(view, ip, node)
@@ -128,14 +128,17 @@ pub(crate) fn choose(
             continue;
         };
         if candidate.passes() {
-            choice.target = Some(candidate);
-            return Ok(choice);
+            return Ok(Choice {
+                kind,
+                target: Some(candidate),
+                refusal: kind_refusal,
+            });
         }
-        choice.target.get_or_insert(candidate);
+        best_forbidden.get_or_insert(candidate);
     }
 
     // No node has matched the request at all, and the refusal still needs a reason.
-    if unfit.is_empty() && choice.target.is_none() {
+    if unfit.is_empty() && best_forbidden.is_none() {
         let holder = owner.map_or_else(String::new, |owner| {
             format!("{} owns it already, and ", view.name(owner.node))
         });
@@ -144,14 +147,15 @@ pub(crate) fn choose(
         ));
     }
 
-    // A reason against any move of this kind comes before the reasons against its targets.
-    choice.refusal = choice.refusal.or_else(|| {
-        Some(match &choice.target {
-            Some(best) => OperatorRefusal::RulesFailed(best.rules.clone()),
-            None => OperatorRefusal::NoCandidate(unfit),
-        })
+    let refusal = kind_refusal.unwrap_or_else(|| match &best_forbidden {
+        Some(best) => OperatorRefusal::RulesFailed(best.rules.clone()),
+        None => OperatorRefusal::NoCandidate(unfit),
     });
-    Ok(choice)
+    Ok(Choice {
+        kind,
+        target: best_forbidden,
+        refusal: Some(refusal),
+    })
 }
 
 /// Returns the nodes that match the requested target, best first. The owner is never included.

@@ -191,7 +191,7 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
     // and runs again: a candidate that was silent for that whole restart is probably down.
     let is_replaced = cause.reason == Reason::OwnerStopped
         && owner.is_some_and(|owner| has_successor(view, owner));
-    if !is_replaced && let Some(until) = view.awaits(view.spec.candidates(ip)) {
+    if !is_replaced && let Some(until) = view.awaits_first_reports(view.spec.candidates(ip)) {
         return wait(WaitReason::FirstReports, until);
     }
 
@@ -537,24 +537,7 @@ fn choose(
     let owner_site = owner_node.and_then(|node| view.site_of(node));
     let preferred_site = view.spec.owner_sites(ip).first().copied();
 
-    let mut preference = Preference {
-        fatal_version: owner
-            .and_then(|owner| crash_loop::fatal_version(view, ip, owner, cause.reason)),
-        ..Preference::default()
-    };
-
-    // The address stays at its site, unless the purpose of the move is to leave that site.
-    if !matches!(cause.reason, Reason::SiteUnhealthy | Reason::Preference) {
-        preference.near = owner_site;
-    }
-    // A restarted node gets its address back. An owner that failed in another way is the last
-    // choice.
-    if cause.reason == Reason::OwnerRestarted {
-        preference.first = owner_node;
-    } else {
-        preference.last = owner_node;
-    }
-
+    let preference = preference_for(view, ip, owner, cause);
     let reloading = owner.filter(|owner| reload_deadline(view, ip, owner).is_some());
     let mut unfit = Vec::new();
     let mut best = None;
@@ -578,15 +561,7 @@ fn choose(
             continue;
         }
 
-        // An unserved address takes any running node. A reload can wait until the successor is
-        // prepared, because the former process still serves its connections. A move for a fault has
-        // compared the grades already, and any other move needs a node without a drawback.
-        let obstacle = match cause.difference {
-            _ if cause.unserved && reloading.is_none() => rules::absent(view, node),
-            None if !cause.unserved => rules::unfit(view, ip, node),
-            _ => rules::absent(view, node).or_else(|| rules::unprepared(view, node)),
-        };
-        let obstacle = obstacle
+        let obstacle = readiness_obstacle(view, ip, cause, node, reloading.is_some())
             .or_else(|| misses_grants(view, owner, cause.reason, node))
             .or_else(|| failed_lately(view, ip, cause, node));
         if let Some(why) = obstacle {
@@ -614,6 +589,58 @@ fn choose(
         rules: best.unwrap_or_default(),
         unfit,
     }
+}
+
+/// Returns the preferences by which a move for this cause ranks the candidates.
+fn preference_for<'a>(
+    view: &View<'a>,
+    ip: &FloatingIpSpec,
+    owner: Option<&Owner>,
+    cause: &Cause,
+) -> Preference<'a> {
+    let owner_node = owner.map(|owner| owner.node);
+    let mut preference = Preference {
+        fatal_version: owner
+            .and_then(|owner| crash_loop::fatal_version(view, ip, owner, cause.reason)),
+        ..Preference::default()
+    };
+
+    // The address stays at its site, unless the purpose of the move is to leave that site.
+    if !matches!(cause.reason, Reason::SiteUnhealthy | Reason::Preference) {
+        preference.near = owner_node.and_then(|node| view.site_of(node));
+    }
+    // A restarted node gets its address back. An owner that failed in another way is the last
+    // choice.
+    if cause.reason == Reason::OwnerRestarted {
+        preference.first = owner_node;
+    } else {
+        preference.last = owner_node;
+    }
+
+    preference
+}
+
+/// Returns why a node is not ready enough for a move. A more urgent move demands less.
+fn readiness_obstacle(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    cause: &Cause,
+    node: &NodeSpec,
+    is_reloading: bool,
+) -> Option<String> {
+    // Any running node is better than none.
+    if cause.unserved && !is_reloading {
+        return rules::absent(view, node);
+    }
+
+    // An owner without a fault yields only to a node without a drawback.
+    if !cause.unserved && cause.difference.is_none() {
+        return rules::unfit(view, ip, node);
+    }
+
+    // A reload can wait until the successor is prepared, because the former process still serves
+    // its connections. A move for a fault has compared the grades already.
+    rules::absent(view, node).or_else(|| rules::unprepared(view, node))
 }
 
 /// Returns the reason for skipping a node that recently failed to serve the address. All other

@@ -69,38 +69,38 @@ fn track_call(view: &View<'_>, ip: &FloatingIpName, call: &ProviderCall) -> Next
         return end(outcome);
     }
 
-    let since = view
+    let assigned_or_recalled_at = view
         .leader_term
         .timeline
-        .provider_call_since(ip)
+        .provider_call_changed_at(ip)
         .unwrap_or(view.now);
 
-    // `since` restarts when the call is cancelled. `outlast` adds the possible drift between the
-    // nodes' clocks.
-    let over = since + view.timing.outlast(call.timeout);
+    // The timeout restarts when the call is cancelled. `outlast` adds the possible drift between
+    // the nodes' clocks.
+    let deadline = assigned_or_recalled_at + view.timing.outlast(call.timeout);
     if call.recalled {
         // No call starts after the cancellation, and any earlier call has timed out on every clock.
-        let has_timed_out = view.now >= over;
+        let has_timed_out = view.now >= deadline;
         let has_timed_out = DisabledRule::ProviderCallNotAwaited.hook(has_timed_out, true);
         if has_timed_out {
             return end(ProviderCallOutcome::WaitedOut);
         }
         return NextAction::wait(
-            Some(over),
+            Some(deadline),
             format!("all requests of provider call {} to time out", call.id),
         );
     }
 
-    let owned = view
+    let is_for_present_owner = view
         .owner(ip)
         .is_some_and(|owner| owner.token == call.token && !owner.revoked);
-    let still_runs = view
+    let is_same_incarnation = view
         .state
         .nodes
         .get(&call.by)
         .is_some_and(|recorded| recorded.incarnation == call.incarnation);
-    let silent = view.contact(call.by).is_silent();
-    if !owned || !still_runs || silent || view.now >= over {
+    let is_caller_lost = !is_same_incarnation || view.contact(call.by).is_silent();
+    if !is_for_present_owner || is_caller_lost || view.now >= deadline {
         return NextAction::propose([Command::RecallProviderCall {
             ip: ip.clone(),
             call: call.id,
@@ -108,7 +108,7 @@ fn track_call(view: &View<'_>, ip: &FloatingIpName, call: &ProviderCall) -> Next
     }
 
     NextAction::wait(
-        Some(over),
+        Some(deadline),
         format!("{} to call the provider", view.name(call.by)),
     )
 }
@@ -307,17 +307,19 @@ fn call_if_misrouted(
     owner: &Owner,
     last: ProviderCallId,
 ) -> NextAction {
-    let since = view.leader_term.timeline.provider_call_since(ip);
+    // No call is in flight, so the last change that this leader saw is the end of a call, if there
+    // was one.
+    let idle_since = view.leader_term.timeline.provider_call_changed_at(ip);
     match route(view, ip) {
         Route::To(node) if node == owner.node => return NextAction::default(),
         Route::To(_) | Route::Elsewhere => {}
         Route::Unsettled => {
             // A provider that reports being busy is awaited without a limit. But if no node has a
             // current answer from after the last call, that call counts as done after `move_limit`.
-            let is_unread =
+            let is_answer_outdated =
                 newest(view, ip).is_some_and(|seen| seen.after < last || !seen.is_current());
-            let overdue = match since {
-                Some(since) if is_unread => Some(since + move_limit(view)),
+            let overdue = match idle_since {
+                Some(since) if is_answer_outdated => Some(since + move_limit(view)),
                 _ => None,
             };
             if overdue.is_none_or(|overdue| view.now < overdue) {
@@ -329,22 +331,36 @@ fn call_if_misrouted(
         }
     }
 
-    // Rotate through the nodes, starting with the owner, so that a failing node is not chosen every
-    // time. A node that reports a problem is chosen only if there is no other.
+    assign_call(view, ip, owner, last, idle_since)
+}
+
+/// Chooses the node that asks the provider to route the address to its owner. First waits for the
+/// pause after call number `last`, which counts from `idle_since`.
+fn assign_call(
+    view: &View<'_>,
+    ip: &FloatingIpName,
+    owner: &Owner,
+    last: ProviderCallId,
+    idle_since: Option<BootTime>,
+) -> NextAction {
+    // A node that reports a problem is chosen only if there is no other.
     let mut callers: Vec<_> = routing_reports(view, ip).map(|(node, _)| node).collect();
     let is_any_able = callers.iter().any(|node| !is_unable(view, ip, *node));
     callers.retain(|node| !is_any_able || !is_unable(view, ip, *node));
 
-    let may_ask = since.map_or(BootTime::default(), |since| {
+    let pause_end = idle_since.map_or(BootTime::default(), |since| {
         since + pause(view, is_any_able)
     });
-    if last > ProviderCallId(0) && view.now < may_ask {
+    let is_first_call = last == ProviderCallId(0);
+    if !is_first_call && view.now < pause_end {
         return NextAction::wait(
-            Some(may_ask),
+            Some(pause_end),
             "the minimum interval between provider calls to pass",
         );
     }
 
+    // The calls rotate through the nodes by their number, starting with the owner, so that a
+    // failing node is not chosen every time.
     callers.sort_by_key(|node| (*node != owner.node, *node));
     let Some(by) = callers.get(last.0 as usize % callers.len().max(1)).copied() else {
         return NextAction::default();

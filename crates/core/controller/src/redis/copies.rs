@@ -27,7 +27,7 @@ pub(super) fn is_in_step(
     let mut limit = IN_STEP_LAG_MAX.max(view.timing.lease.saturating_mul(IN_STEP_LEASES));
     if view.state.redis.switch.is_some() {
         // No server falls further behind while all commands wait.
-        limit += view.now.since(view.leader_term.timeline.redis_since());
+        limit += view.now.since(view.leader_term.timeline.redis_changed_at());
     }
 
     // Replication may work while the probes that measure its progress fail. The primary then judges

@@ -26,7 +26,7 @@ pub(super) fn servers<'v>(
 
 /// Returns the end of the wait, if the first report about any server may still arrive.
 pub(super) fn awaits_hosts(view: &View<'_>) -> Option<BootTime> {
-    view.awaits(
+    view.awaits_first_reports(
         view.spec
             .nodes
             .iter()

@@ -129,7 +129,7 @@ impl<'a> Outside<'a> {
     fn owner_findings(&self) -> Vec<Finding> {
         let mut silent: Vec<_> = self
             .graded_port_probes()
-            .filter_map(|probe| self.judge(probe))
+            .filter_map(|probe| self.judge_owner_probe(probe))
             .collect();
         let all_ports_silent = silent.len() == self.graded_port_probes().count();
         silent.sort_by_key(|finding| (finding.grade, finding.evidence));
@@ -153,21 +153,27 @@ impl<'a> Outside<'a> {
 
         let found: Vec<_> = silence
             .into_iter()
-            .chain(self.judge(Probe::Large))
+            .chain(self.judge_owner_probe(Probe::Large))
             .collect();
         if !found.is_empty() {
             return found;
         }
 
+        self.missing_confirmation().into_iter().collect()
+    }
+
+    /// Returns a finding with an unknown grade for an owner without a fault, unless probes or
+    /// clients confirm its service.
+    fn missing_confirmation(&self) -> Option<Finding> {
         if self.is_reached() {
             // A near observer does not prove the way through the router.
             if !self.passes_router()
                 && let Some(awaited) = self.new_observer()
             {
                 let why = format!("{} has not reached it yet", awaited.name);
-                return vec![Finding::unknown(&why)];
+                return Some(Finding::unknown(&why));
             }
-            return Vec::new();
+            return None;
         }
 
         // No observer or client reaches the owner, but no failure counts against it either. That is
@@ -175,16 +181,17 @@ impl<'a> Outside<'a> {
         // has ever worked.
         let no_observer_is_answered = !self.observers.is_empty()
             && self.observers.iter().all(|it| it.outside.token().is_none());
-        let is_unserved = no_observer_is_answered && (self.holder.is_none() || all_ports_silent);
+        let no_port_ever_worked = self.graded_port_probes().next().is_none();
+        let is_unserved = no_observer_is_answered && (self.holder.is_none() || no_port_ever_worked);
         let impact = if is_unserved {
             Impact::NotServed
         } else {
             Impact::Unconfirmed
         };
-        vec![Finding {
+        Some(Finding {
             impact,
             ..Finding::unknown("no probe from outside reaches the address")
-        }]
+        })
     }
 
     /// Returns a node that may probe through the router, and has had no time yet to succeed or to
@@ -213,7 +220,7 @@ impl<'a> Outside<'a> {
     ///
     /// A failure weighs more if it is corroborated: by a second observer, or by the same probe
     /// succeeding at another host.
-    fn judge(&self, probe: Probe) -> Option<Finding> {
+    fn judge_owner_probe(&self, probe: Probe) -> Option<Finding> {
         let (owner, _) = self.holder?;
         let failing = self.failing(probe);
         let first = failing.first()?;
@@ -239,21 +246,7 @@ impl<'a> Outside<'a> {
             .collect::<Vec<_>>()
             .join(", ");
         let Probe::Port(port) = probe else {
-            let grade = if is_corroborated {
-                Grade::Impaired
-            } else {
-                Grade::Unknown
-            };
-            let is_black_hole = failing
-                .iter()
-                .all(|it| it.results.quality == PathQuality::BlackHole);
-            let impact = if is_black_hole {
-                Impact::BlackHole
-            } else {
-                Impact::Lossy
-            };
-            let why = format!("many large probes fail from {names}");
-            return Some(Finding::new(grade, Evidence::Loss, impact, why));
+            return Some(Self::loss_finding(&failing, &names, is_corroborated));
         };
 
         // Unless another host works, the fault may also lie with a single observer, with a shared
@@ -285,6 +278,26 @@ impl<'a> Outside<'a> {
             },
             why: format!("probes from outside get no response: {names}: {detail}"),
         })
+    }
+
+    /// Returns the finding for the observers, called `names`, whose large probes of the owner fail.
+    /// Without corroboration the grade is unknown, which moves no address.
+    fn loss_finding(failing: &[&Observer<'_>], names: &str, is_corroborated: bool) -> Finding {
+        let grade = if is_corroborated {
+            Grade::Impaired
+        } else {
+            Grade::Unknown
+        };
+        let is_black_hole = failing
+            .iter()
+            .all(|it| it.results.quality == PathQuality::BlackHole);
+        let impact = if is_black_hole {
+            Impact::BlackHole
+        } else {
+            Impact::Lossy
+        };
+        let why = format!("many large probes fail from {names}");
+        Finding::new(grade, Evidence::Loss, impact, why)
     }
 
     /// Returns the failing observers that neither a new connection nor an equally far observer
@@ -360,8 +373,8 @@ impl<'a> Outside<'a> {
         }
     }
 
-    /// Judges the probes of a standby's own address. They count only beside the same probe of
-    /// another candidate.
+    /// Judges a standby by the probes of its own address. It is impaired if a probe succeeds for no
+    /// observer, and one of them blames it. Otherwise its grade is unknown until a port is reached.
     fn standby_finding(&self, node: NodeId) -> Option<Finding> {
         // If any observer probes through the router, only such observers count.
         let others = self.observers.iter().filter(|it| it.node.id != node);
@@ -378,49 +391,56 @@ impl<'a> Outside<'a> {
         let fault = probes
             .filter(|probe| !is_reached(*probe))
             .find_map(|probe| {
-                // The observer itself may be at fault, unless it reaches another host, or the same
-                // probe of the owner has a finding.
-                let observer = farthest.clone().find(|it| match it.at_host(node, probe) {
-                    PathQuality::Unreached => it.reaches_a_host(probe),
-                    // The last probe has failed, but too few for a verdict. The standby may share
-                    // the owner's fault, and must not look better meanwhile.
-                    PathQuality::Unknown => {
-                        it.doubts_host(node, probe) && self.judge(probe).is_some()
-                    }
-                    quality => {
-                        quality.is_bad()
-                            && (it.reaches_a_host(probe) || self.judge(probe).is_some())
-                    }
-                })?;
-
-                let is_lossy = observer.at_host(node, probe).is_lossy();
-                let port = if let Probe::Port(port) = probe {
-                    format!(" at port {port}")
-                } else {
-                    String::new()
-                };
-
-                let name = &observer.node.name;
-                let why = format!(
-                    "probes of its own public address fail{port} from {name}; check its uplink, \
-                     gateway and firewall"
-                );
-                Some(Finding::new(
-                    Grade::Impaired,
-                    if is_lossy {
-                        Evidence::Loss
-                    } else {
-                        Evidence::Silence
-                    },
-                    Impact::NotServed,
-                    why,
-                ))
+                let observer = farthest
+                    .clone()
+                    .find(|it| self.blames_standby(it, node, probe))?;
+                Some(Self::standby_fault(observer, node, probe))
             });
 
         fault.or_else(|| {
             (!self.port_probes().any(is_reached))
                 .then(|| Finding::unknown("no probe from outside reaches its own address"))
         })
+    }
+
+    /// Whether an observer's probe of a standby's own address fails, and that counts against the
+    /// standby. The observer itself may be at fault, unless it reaches another host, or the same
+    /// probe of the owner has a finding.
+    fn blames_standby(&self, observer: &Observer<'_>, node: NodeId, probe: Probe) -> bool {
+        let owner_fails_too = || self.judge_owner_probe(probe).is_some();
+        match observer.at_host(node, probe) {
+            PathQuality::Unreached => observer.reaches_a_host(probe),
+            // The last probe has failed, but too few for a verdict. The standby may share the
+            // owner's fault, and must not look better meanwhile.
+            PathQuality::Unknown => observer.doubts_host(node, probe) && owner_fails_too(),
+            quality => quality.is_bad() && (observer.reaches_a_host(probe) || owner_fails_too()),
+        }
+    }
+
+    /// Describes an observer's failing probe of a standby's own address.
+    fn standby_fault(observer: &Observer<'_>, node: NodeId, probe: Probe) -> Finding {
+        let is_lossy = observer.at_host(node, probe).is_lossy();
+        let port = if let Probe::Port(port) = probe {
+            format!(" at port {port}")
+        } else {
+            String::new()
+        };
+
+        let name = &observer.node.name;
+        let why = format!(
+            "probes of its own public address fail{port} from {name}; check its uplink, \
+             gateway and firewall"
+        );
+        Finding::new(
+            Grade::Impaired,
+            if is_lossy {
+                Evidence::Loss
+            } else {
+                Evidence::Silence
+            },
+            Impact::NotServed,
+            why,
+        )
     }
 
     /// Returns the failing probes that lower no grade, each with the node to look at.
@@ -521,7 +541,7 @@ impl<'a> Outside<'a> {
             && (self.observers.iter().any(is_new)
                 || self
                     .graded_port_probes()
-                    .any(|probe| self.judge(probe).is_some()))
+                    .any(|probe| self.judge_owner_probe(probe).is_some()))
     }
 
     /// Whether an observer or a client reaches the owner through a router now.

@@ -121,12 +121,12 @@ impl StateTimeline {
     }
 
     /// Returns the time at which this leader last saw the provider call state of an address change.
-    pub(crate) fn provider_call_since(&self, ip: &FloatingIpName) -> Option<BootTime> {
+    pub(crate) fn provider_call_changed_at(&self, ip: &FloatingIpName) -> Option<BootTime> {
         self.provider_calls.get(ip).map(|(_, at)| *at)
     }
 
     /// Returns the time at which this leader last saw the state of the managed Redis change.
-    pub(crate) fn redis_since(&self) -> BootTime {
+    pub(crate) fn redis_changed_at(&self) -> BootTime {
         self.redis.1
     }
 }

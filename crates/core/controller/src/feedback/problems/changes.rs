@@ -138,9 +138,8 @@ fn concerns(
     old: &ClusterSpec,
     new: &ClusterSpec,
 ) -> bool {
-    // Each closure tells whether a part has changed. `health` ignores `interval` and `slow_start`,
-    // which make no upstream fail.
-    let health = || {
+    // The comparison ignores `interval` and `slow_start`, which make no upstream fail.
+    let health_changed = || {
         old.health
             != HealthSpec {
                 interval: old.health.interval,
@@ -149,19 +148,22 @@ fn concerns(
             }
     };
 
-    let probes = || old.upstreams != new.upstreams || health() || old.redis != new.redis;
-    let certificates = || old.certificates != new.certificates || old.acme != new.acme;
-    let addresses = || old.floating_ips != new.floating_ips;
+    let probes_changed =
+        || old.upstreams != new.upstreams || health_changed() || old.redis != new.redis;
+    let certificates_changed = || old.certificates != new.certificates || old.acme != new.acme;
+    let addresses_changed = || old.floating_ips != new.floating_ips;
 
-    let routes = || old.routes != new.routes || old.tcp_routes != new.tcp_routes;
+    let routes_changed = || old.routes != new.routes || old.tcp_routes != new.tcp_routes;
     match cause {
         Cause::Missing { nodes, .. } => nodes.iter().any(|node| {
             old.node(*node)
                 .zip(new.node(*node))
                 .is_some_and(|(old, new)| old.peer != new.peer)
         }),
-        Cause::Provider { .. } => addresses() || old.nodes != new.nodes,
-        Cause::NoCertificate { .. } => certificates() || addresses() || routes(),
+        Cause::Provider { .. } => addresses_changed() || old.nodes != new.nodes,
+        Cause::NoCertificate { .. } => {
+            certificates_changed() || addresses_changed() || routes_changed()
+        }
         // A health page may need Redis. A removal counts if it may have taken the last healthy
         // upstream.
         Cause::Upstreams(names) => {
@@ -170,16 +172,16 @@ fn concerns(
                     .iter()
                     .any(|it| it.stands_for(name.as_str()) && old.upstream(&it.name) != Some(it))
             };
-            health()
+            health_changed()
                 || old.redis != new.redis
                 || names.iter().any(is_changed)
                 || (old.upstreams.len() > new.upstreams.len() && !super::has_healthy_upstream(view))
         }
         Cause::NodeFault { .. } => match symptoms.iter().find_map(|it| it.evidence(view)) {
-            Some(Evidence::Upstreams | Evidence::Site) => probes(),
-            Some(Evidence::Files) => routes(),
-            Some(Evidence::Path(_)) => addresses(),
-            _ => addresses() || certificates() || old.proxy != new.proxy,
+            Some(Evidence::Upstreams | Evidence::Site) => probes_changed(),
+            Some(Evidence::Files) => routes_changed(),
+            Some(Evidence::Path(_)) => addresses_changed(),
+            _ => addresses_changed() || certificates_changed() || old.proxy != new.proxy,
         },
         Cause::Alarm(alarm) => match alarm {
             // The assigned nodes have failed for an unknown reason, so any part is suspect.
@@ -188,17 +190,20 @@ fn concerns(
                 ..
             } => true,
             Alarm::TcpRouteDown { route } => {
-                let of = |spec: &ClusterSpec| {
+                let upstreams_in = |spec: &ClusterSpec| {
                     let routes = spec.tcp_routes.iter().filter(|known| known.name == *route);
                     routes
                         .flat_map(|route| &route.upstreams)
                         .map(|name| spec.upstream(name).cloned())
                         .collect::<Vec<_>>()
                 };
-                health() || of(old) != of(new)
+                health_changed() || upstreams_in(old) != upstreams_in(new)
             }
             Alarm::RequestsFail { .. } => {
-                probes() || routes() || certificates() || old.proxy != new.proxy
+                probes_changed()
+                    || routes_changed()
+                    || certificates_changed()
+                    || old.proxy != new.proxy
             }
             Alarm::RedisMissing | Alarm::RedisAlone { .. } | Alarm::RedisImpaired { .. } => {
                 old.redis != new.redis
@@ -208,9 +213,9 @@ fn concerns(
                 what: Drift::AnnouncedDiffers { .. },
                 ..
             } => old.media != new.media || old.sites != new.sites,
-            Alarm::CertificateNotRenewed { .. } => certificates(),
+            Alarm::CertificateNotRenewed { .. } => certificates_changed(),
             Alarm::EntranceClosed { .. } => false,
-            _ => alarm.ip().is_some() && addresses(),
+            _ => alarm.ip().is_some() && addresses_changed(),
         },
         Cause::Change { .. } | Cause::Paused | Cause::Vacant(_) => false,
     }
