@@ -436,7 +436,7 @@ impl PeerClient {
         } else {
             0
         };
-        if let Some(channel) = connection.channel_for_call(now, index) {
+        if let Some(channel) = connection.begin_call(now, index) {
             return Ok((channel, index));
         }
 
@@ -624,9 +624,11 @@ impl ConnectionSync for PeerClient {
 }
 
 impl Connection {
-    /// Returns the channel, unless it is missing or stale. A caller that gives up leaves
-    /// `unanswered_since` set.
-    fn channel_for_call(&mut self, now: Instant, index: usize) -> Option<Channel> {
+    /// Counts a call as unanswered, and returns its channel; `None` if a new one is needed.
+    ///
+    /// Both channels are dropped once calls have been unanswered for [`STALE_AFTER`]. A caller that
+    /// gives up leaves `unanswered_since` set.
+    fn begin_call(&mut self, now: Instant, index: usize) -> Option<Channel> {
         let since = *self.unanswered_since.get_or_insert(now);
         if now - since > STALE_AFTER {
             self.channels = [None, None];
@@ -655,7 +657,7 @@ mod tests {
         for millis in [0, 20, 100, 500] {
             let at = began + Duration::from_millis(millis);
             assert!(
-                connection.channel_for_call(at, 0).is_some(),
+                connection.begin_call(at, 0).is_some(),
                 "calls that are abandoned early prove no fault: {millis} ms"
             );
         }
@@ -663,17 +665,13 @@ mod tests {
         connection.unanswered_since = None; // one call got a response
         let later = began + Duration::from_secs(3_600);
         assert!(
-            connection.channel_for_call(later, 0).is_some(),
+            connection.begin_call(later, 0).is_some(),
             "no call was made meanwhile"
         );
+        assert!(connection.begin_call(later + STALE_AFTER, 0).is_some());
         assert!(
             connection
-                .channel_for_call(later + STALE_AFTER, 0)
-                .is_some()
-        );
-        assert!(
-            connection
-                .channel_for_call(later + STALE_AFTER + Duration::from_millis(1), 0)
+                .begin_call(later + STALE_AFTER + Duration::from_millis(1), 0)
                 .is_none()
         );
     }

@@ -307,6 +307,9 @@ pub(super) fn gossip(
 
 /// Converts an update of the list of client connections at a floating IP, which the wire calls a
 /// roll. The update has either changes with a checksum (`sum`), or one part of a snapshot.
+///
+/// Changes are numbered, and a batch follows change `from`. A snapshot began at change `at`, and
+/// this part of it was read at change `until`.
 pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
     use pb::call_roll_request::Piece as Pb;
 

@@ -128,18 +128,22 @@ impl Router {
                     Ok((host, port)) => self.use_sentinel_primary(host, *port),
                     // The last round has logged and handled the same problem.
                     Err(why) if last_problem.as_ref() == Some(why) => {}
-                    Err(why) => {
-                        tracing::warn!(%why, "no Sentinel reports the primary");
-                        if self.named_by_sentinels.borrow().is_none() {
-                            self.route.send_replace(nowhere(&format!(
-                                "no Sentinel reports the primary: {why}"
-                            )));
-                        }
-                    }
+                    Err(why) => self.report_unknown_primary(why),
                 }
                 last_problem = primary.err();
             }
             tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Logs why the Sentinels name no primary. An earlier primary stays in use. Without one, the
+    /// route carries the reason.
+    fn report_unknown_primary(&self, why: &str) {
+        tracing::warn!(%why, "no Sentinel reports the primary");
+        let has_earlier_primary = self.named_by_sentinels.borrow().is_some();
+        if !has_earlier_primary {
+            self.route
+                .send_replace(nowhere(&format!("no Sentinel reports the primary: {why}")));
         }
     }
 

@@ -217,6 +217,26 @@ impl NodeBackend {
         answer.map_err(|refusal| self.refusal_error(&refusal))
     }
 
+    /// Returns the steps that a move would take, and any refusal, without beginning it.
+    async fn plan_move(&self, request: MoveRequest) -> Result<MoveResponse, ApiError> {
+        let state = self.confirm_leadership().await?;
+        let plan = move |controller: &Controller, state: &State| {
+            controller.plan(
+                TokioRuntime::boot_now(),
+                TokioRuntime::wall_now(),
+                state,
+                &request,
+            )
+        };
+
+        let plan = self.query(plan).await?;
+        Ok(MoveResponse {
+            operation: None,
+            revision: state.revision,
+            plan: Some(convert::plan(&state, &plan)),
+        })
+    }
+
     fn refusal_error(&self, refusal: &OperatorRefusal) -> ApiError {
         if *refusal == OperatorRefusal::NotLeader {
             return self.not_leader(
@@ -416,7 +436,8 @@ impl ApiBackend for NodeBackend {
         request: MoveRequest,
         plan_only: bool,
     ) -> Result<MoveResponse, ApiError> {
-        // A dry run fails as the real move would, whereas a plan only names the refusal.
+        // A dry run fails as the real move would, whereas a plan only names the refusal. In a dry
+        // run, `submit_action` only checks.
         if mutation.dry_run && !plan_only {
             self.submit_action(
                 caller,
@@ -427,23 +448,7 @@ impl ApiBackend for NodeBackend {
         }
 
         if plan_only || mutation.dry_run {
-            let state = self.confirm_leadership().await?;
-            let plan = move |controller: &Controller, state: &State| {
-                controller.plan(
-                    TokioRuntime::boot_now(),
-                    TokioRuntime::wall_now(),
-                    state,
-                    &request,
-                )
-            };
-
-            let plan = self.query(plan).await?;
-            let plan = Some(convert::plan(&state, &plan));
-            return Ok(MoveResponse {
-                operation: None,
-                revision: state.revision,
-                plan,
-            });
+            return self.plan_move(request).await;
         }
 
         let answer = self

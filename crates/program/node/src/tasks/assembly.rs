@@ -61,7 +61,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20).saturating_add(SHUTDO
 /// more reliably.
 const FAILURE_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a node stops: after a signal, for a reload, or for a failure.
+/// Why a node stops: after a signal (`None`), for a reload (`Some`), or for a failure.
 type StopReason = Result<Option<ReloadOrder>, NodeError>;
 
 /// Runs all tasks until a signal or a reload arrives, the guardian is lost, or the consensus stops.
@@ -220,6 +220,9 @@ impl Assembly {
 
     /// Starts the probes, the reports and the announcements. Returns the monitor that reads their
     /// findings.
+    ///
+    /// It also starts the tasks for Redis, whose permits are a part of the reports. `recovery` is
+    /// set after `recover` or `restore`, for the first leader to record.
     fn start_observers(&mut self, recovery: Option<RecoveryNote>) -> ReadinessMonitor {
         let permits = self.start_redis();
         let Self {
@@ -232,6 +235,8 @@ impl Assembly {
         let (preflight, obstacles) = Preflight::new(Arc::clone(shared), loaded.node.clone());
         tasks.optional("the preflight checks", preflight.run());
 
+        // The node's reports to the leader draw on these sources, on its paths to clients, and on
+        // its probes of the floating IPs (`outside`).
         let network = KernelNetwork::new(Arc::clone(shared), loaded.node.clone());
         let sources = ObservationSources {
             shared: Arc::clone(shared),
@@ -274,6 +279,8 @@ impl Assembly {
                 findings.clone(),
             ),
         };
+
+        // `twinsite-cluster-tasks` builds and supervises the tasks that use these inputs.
         for task in shared.node.tasks(inputs) {
             tasks.running.spawn(task);
         }
@@ -516,7 +523,8 @@ impl Assembly {
         };
         let traffic = self.shared.relay.as_ref().map(HostRelay::traffic);
         let end = shut_down(&self.shared.node, traffic.as_ref(), cause, release);
-        let timeout = if matches!(why, Err(NodeError::Task(_))) {
+        let has_task_failed = matches!(why, Err(NodeError::Task(_)));
+        let timeout = if has_task_failed {
             FAILURE_SHUTDOWN_TIMEOUT
         } else {
             SHUTDOWN_TIMEOUT

@@ -45,6 +45,7 @@ pub(crate) struct NetworkReconciler {
     routes: Vec<ReplyRoute>,
     /// The floating IPs that may have rules or routes.
     managed: AddressSet,
+    /// The value of `managed` in the record on disk.
     recorded: AddressSet,
     /// The routed addresses that this process has served.
     served: BTreeSet<FloatingIpName>,
@@ -69,20 +70,22 @@ impl NetworkReconciler {
     /// Keeps this host's rules, routes and record in line with the specification, until the node
     /// stops.
     pub(crate) async fn run(mut self, shared: Arc<NodeShared>) {
-        let mut configured = None;
+        let mut last_inputs = None;
         loop {
             let state = shared.node.raft.state();
             let is_removed = is_removed(&shared);
             if let Some(spec) = &state.spec {
-                let inputs = (state.spec_changed(), is_removed);
-                let is_new = configured != Some(inputs);
-                configured = Some(inputs);
-                if is_new && is_removed {
+                let spec_revision = state.spec_changed();
+                let inputs = Some((spec_revision, is_removed));
+                let inputs_changed = last_inputs != inputs;
+                last_inputs = inputs;
+
+                if inputs_changed && is_removed {
                     // A node that was removed from the cluster may never receive the specification
                     // that omits it. So it ignores its own copy, and wants no address.
-                    self.configure(std::iter::empty());
-                } else if is_new {
-                    self.configure(eligible_ips(spec, shared.node.me));
+                    self.set_wanted(std::iter::empty());
+                } else if inputs_changed {
+                    self.set_wanted(eligible_ips(spec, shared.node.me));
                 }
                 self.remove_excluded(spec, &shared);
 
@@ -91,8 +94,8 @@ impl NetworkReconciler {
 
                 // A new specification may have dropped the last gateway. `has_work` would not show
                 // that its route must go.
-                let is_due = (is_new && !self.managed.is_empty()) || self.has_work();
-                if is_due {
+                let may_have_stale_route = inputs_changed && !self.managed.is_empty();
+                if may_have_stale_route || self.has_work() {
                     // The blocking thread must own the reconciler, and hands it back.
                     let work = move || {
                         self.reconcile();
@@ -132,7 +135,9 @@ impl NetworkReconciler {
         }
     }
 
-    fn configure<'a>(&mut self, eligible: impl Iterator<Item = &'a FloatingIpSpec>) {
+    /// Derives the wanted addresses and routes from the floating IPs that this node may own, and
+    /// extends `managed`. The kernel changes only in [`Self::reconcile`].
+    fn set_wanted<'a>(&mut self, eligible: impl Iterator<Item = &'a FloatingIpSpec>) {
         self.wanted.clear();
         self.routes.clear();
 
@@ -158,6 +163,8 @@ impl NetworkReconciler {
         }
     }
 
+    /// Whether there are rules to remove, routes to keep in place, a record to write, or a failure
+    /// to retry.
     fn has_work(&self) -> bool {
         let has_former = self
             .managed
@@ -169,6 +176,7 @@ impl NetworkReconciler {
             || self.error.is_some()
     }
 
+    /// Updates the kernel and the record, and logs a new error. It blocks.
     fn reconcile(&mut self) {
         let reconciled = self.reconcile_kernel();
         let recorded = self.write_record();

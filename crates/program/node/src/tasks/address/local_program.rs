@@ -38,7 +38,22 @@ struct Role {
     token: Option<Token>,
 }
 
-type Roles = BTreeMap<(FloatingIpName, IpAddr), Role>;
+type NamedAddress = (FloatingIpName, IpAddr);
+type Roles = BTreeMap<NamedAddress, Role>;
+
+/// The last call of `on_change` for one address.
+struct LastCall {
+    role: Role,
+    /// `None` if the call succeeded.
+    failed_at: Option<Instant>,
+}
+
+/// Why a call of `on_change` is due. Changed roles sort first, and then the oldest failure.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum CallReason {
+    RoleChanged,
+    FailedAt(Instant),
+}
 
 /// The failures of one command in a row.
 #[derive(Default)]
@@ -87,13 +102,14 @@ pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
         let began = Instant::now();
 
         // A reload ends the calls, because the successor tells the program its next role.
-        let is_reloading = || shared.node.is_reloading.load(Ordering::Relaxed);
-        deliver(
-            on_change,
-            || (!is_reloading()).then(|| roles(&shared, began.elapsed() < RESTART_TIME)),
-            &changes,
-        )
-        .await;
+        let wanted_roles = || {
+            if shared.node.is_reloading.load(Ordering::Relaxed) {
+                return None;
+            }
+            let is_starting = began.elapsed() < RESTART_TIME;
+            Some(roles(&shared, is_starting))
+        };
+        deliver(on_change, wanted_roles, &changes).await;
     };
 
     let reporting = async {
@@ -167,7 +183,7 @@ fn roles(shared: &NodeShared, is_starting: bool) -> Roles {
 
 async fn call(
     on_change: &CommandLine,
-    (name, address): &(FloatingIpName, IpAddr),
+    (name, address): &NamedAddress,
     role: Role,
     limit: Duration,
 ) -> Result<(), CommandError> {
@@ -189,52 +205,53 @@ async fn call(
 }
 
 /// Calls the command, one call at a time, until it has succeeded for the present role at each
-/// address. Returns when no roles are wanted any more.
+/// address. It keeps following the roles until `wanted` returns `None`.
 async fn deliver(
     on_change: &CommandLine,
     wanted: impl Fn() -> Option<Roles>,
     streak: &Mutex<Streak>,
 ) {
-    // The last call for each address, and the time of its failure.
-    let mut last_calls: BTreeMap<(FloatingIpName, IpAddr), (Role, Option<Instant>)> =
-        BTreeMap::new();
+    let mut last_calls: BTreeMap<NamedAddress, LastCall> = BTreeMap::new();
 
     while let Some(mut roles) = wanted() {
-        for (address, (role, _)) in &last_calls {
-            // The program must also learn that this node stands by at an address that is no longer
-            // listed.
+        // The program must also learn that this node stands by at an address that is no longer
+        // listed.
+        for (address, last) in &last_calls {
             roles.entry(address.clone()).or_insert(Role {
                 is_owner: false,
-                ..*role
+                ..last.role
             });
         }
 
-        // A call is due if the role has changed, or if it failed `REPEAT_DELAY` ago. A changed role
-        // has no time, and `None` sorts first. The oldest failure comes next.
-        let due = roles
-            .into_iter()
-            .filter_map(|(address, role)| match last_calls.get(&address) {
-                Some((called_role, failed_at)) if *called_role == role => failed_at
-                    .filter(|at| at.elapsed() >= REPEAT_DELAY)
-                    .map(|at| (Some(at), address, role)),
-                _ => Some((None, address, role)),
-            });
-        let Some((_, address, role)) = due.min_by_key(|(failed_at, ..)| *failed_at) else {
+        let due = roles.into_iter().filter_map(|(address, role)| {
+            let reason = call_reason(last_calls.get(&address), role)?;
+            Some((reason, address, role))
+        });
+        let Some((_, address, role)) = due.min_by_key(|(reason, ..)| *reason) else {
             sleep(COMPARE_INTERVAL).await;
             continue;
         };
 
         let result = call(on_change, &address, role, CHANGE_TIMEOUT).await;
-        last_calls.insert(address, (role, result.is_err().then(Instant::now)));
+        let failed_at = result.is_err().then(Instant::now);
+        last_calls.insert(address, LastCall { role, failed_at });
 
         // A success ends the streak only if no other address still fails.
-        if result.is_err()
-            || last_calls
-                .values()
-                .all(|(_, failed_at)| failed_at.is_none())
-        {
+        let all_succeeded = last_calls.values().all(|last| last.failed_at.is_none());
+        if result.is_err() || all_succeeded {
             streak.lock().record("on_change", result);
         }
+    }
+}
+
+/// Returns why the program must be told of this role now, if it must.
+fn call_reason(last: Option<&LastCall>, role: Role) -> Option<CallReason> {
+    match last {
+        Some(last) if last.role == role => last
+            .failed_at
+            .filter(|at| at.elapsed() >= REPEAT_DELAY)
+            .map(CallReason::FailedAt),
+        _ => Some(CallReason::RoleChanged),
     }
 }
 

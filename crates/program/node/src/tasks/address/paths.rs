@@ -41,6 +41,21 @@ impl KernelNetwork {
         }
     }
 
+    /// Returns the floating IPs, and each node's configured and public addresses.
+    fn cluster_addresses(&self, spec: &ClusterSpec) -> BTreeSet<IpAddr> {
+        let public = self.shared.node.peers.public_addresses();
+        let of_node = |node: &NodeSpec| {
+            let configured = node.http.iter().chain([&node.peer]).map(SocketAddr::ip);
+            configured.chain(public.of(node.id)).collect::<Vec<_>>()
+        };
+        let floating = spec.floating_ips.iter().map(|ip| ip.address);
+        spec.nodes
+            .iter()
+            .flat_map(of_node)
+            .chain(floating)
+            .collect()
+    }
+
     /// Returns the times of the last traffic. They change too often to be among the findings.
     pub(in crate::tasks) fn last_traffic(&self) -> LastTraffic {
         self.traffic.last.clone()
@@ -60,6 +75,7 @@ impl HostNetwork for KernelNetwork {
         // A cluster that runs only on loopback does not depend on this host's network.
         if has_remote_address {
             networks = host_networks();
+            // The other nodes learn these addresses from this node's responses to their pings.
             nodes_addresses.set(self.shared.node.me, public_addresses());
             self.load.measure(Instant::now());
         }
@@ -68,16 +84,7 @@ impl HostNetwork for KernelNetwork {
         // Clients' connections show that an address is reachable, and the cluster's own probes must
         // not count as such. A segment is a network that this host reaches without a router.
         if let Some(proxy) = &self.shared.proxy {
-            let of_node = |node: &NodeSpec| {
-                let named = node.http.iter().chain([&node.peer]).map(SocketAddr::ip);
-                named.chain(nodes_addresses.of(node.id)).collect::<Vec<_>>()
-            };
-            let cluster = spec
-                .nodes
-                .iter()
-                .flat_map(of_node)
-                .chain(spec.floating_ips.iter().map(|ip| ip.address));
-            let mut cluster: BTreeSet<_> = cluster.collect();
+            let mut cluster = self.cluster_addresses(spec);
             let segments: Vec<_> = networks.iter().map(|(_, network)| *network).collect();
 
             // A segment without any address of the cluster is internal to this host, like that of

@@ -127,6 +127,14 @@ async fn check_periodically(
     statuses: ProviderStatusMap,
     report_soon: Arc<Notify>,
 ) {
+    // A finding is a problem that a check has found. The node's report takes it to the leader.
+    let publish = |findings: Vec<String>| {
+        let has_changed = statuses.set_findings(&ip, findings);
+        if has_changed {
+            report_soon.notify_one();
+        }
+    };
+
     let mut due = Instant::now();
     let mut modified_at_last_check = None;
 
@@ -136,9 +144,7 @@ async fn check_periodically(
             // The provider or the servers have changed, so the last findings are obsolete. They are
             // cleared now, because the request budget may defer the new check.
             due = Instant::now();
-            if statuses.set_findings(&ip, Vec::new()) {
-                report_soon.notify_one();
-            }
+            publish(Vec::new());
         }
 
         let Some(api) = provider_api.api() else {
@@ -173,12 +179,11 @@ async fn check_periodically(
         due = Instant::now() + interval;
         modified_at_last_check = credentials_modified;
 
+        // The table of tasks shows the time of the last check that passed.
         if findings.is_empty() {
             record_task_progress();
         }
-        if statuses.set_findings(&ip, findings) {
-            report_soon.notify_one();
-        }
+        publish(findings);
     }
 }
 

@@ -6,6 +6,7 @@
 
 use super::NodeBackend;
 use super::{headline, reported};
+use crate::tasks::monitor::readiness::ReadinessState;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic_health::ServingStatus;
@@ -25,20 +26,6 @@ impl NodeBackend {
     /// Returns this node's view of the cluster's health.
     pub(crate) async fn cluster_health(&self) -> v1::ClusterHealth {
         let contacts = self.contacts().await.unwrap_or_default();
-        let report = |node: &NodeId| match contacts.get(node) {
-            Some(Contact::Heard(report)) => Some(report),
-            _ => None,
-        };
-
-        // `None` means unknown: a follower has no contacts, and a new leader awaits first reports.
-        let is_heard = |node: &NodeId| match contacts.get(node) {
-            _ if contacts.is_empty() => None,
-            _ if *node == self.shared.node.me => Some(true),
-            Some(Contact::Heard(_)) => Some(true),
-            Some(Contact::Awaited { .. }) => None,
-            Some(Contact::Silent) | None => Some(false),
-        };
-
         let alarms = self
             .shared
             .node
@@ -58,24 +45,13 @@ impl NodeBackend {
             address: member.address.clone(),
             votes: member.role == MemberRole::Voter,
             leads: status.leader == Some(*node),
-            heard: is_heard(node),
-            carried_connections: report(node).map(|report| report.load.carried),
+            heard: self.is_heard(&contacts, *node),
+            carried_connections: fresh_report(&contacts, *node).map(|report| report.load.carried),
             matched: member.matched.map(|index| index.0),
         });
 
-        // The tolerated failures are the sound voters beyond a majority. They are unknown until the
-        // leader has judged every voter.
         let voters: Vec<_> = status.voters().collect();
-        let knows_voters =
-            !contacts.is_empty() && voters.iter().all(|voter| is_heard(voter).is_some());
-        let tolerated = knows_voters.then(|| {
-            let is_faulty = |voter| report(voter).is_some_and(NodeReport::may_miss_elections);
-            let alive = voters
-                .iter()
-                .filter(|voter| is_heard(voter) == Some(true) && !is_faulty(voter))
-                .count();
-            u32::try_from(alive.saturating_sub(voters.len() / 2 + 1)).unwrap_or(u32::MAX)
-        });
+        let tolerated = self.tolerated_failures(&contacts, &voters);
 
         let leader = status
             .leader
@@ -93,13 +69,11 @@ impl NodeBackend {
         };
 
         // Without a quorum, no leader can tell why the others refuse this node. So the node adds
-        // its own reason for not being ready. That reason is empty while the node starts or stops.
-        let isolation = self
-            .shared
-            .readiness
-            .get()
-            .err()
-            .filter(|why| !why.is_empty() && !self.has_quorum());
+        // its own reason for not being ready.
+        let isolation = match self.shared.readiness.get() {
+            ReadinessState::NotReady(why) if !self.has_quorum() => Some(why),
+            _ => None,
+        };
 
         let mut health = reported_health(&state, &contacts, summary.as_ref(), &alarms);
         // The lost quorum replaces all other problems, because the findings behind those are stale.
@@ -138,6 +112,51 @@ impl NodeBackend {
                 .collect(),
             ..health
         }
+    }
+
+    /// Whether a node reports to this leader. `None` means unknown: a follower has no contacts, and
+    /// a new leader awaits first reports.
+    fn is_heard(&self, contacts: &Contacts, node: NodeId) -> Option<bool> {
+        if contacts.is_empty() {
+            return None;
+        }
+        if node == self.shared.node.me {
+            return Some(true);
+        }
+
+        match contacts.get(&node) {
+            Some(Contact::Heard(_)) => Some(true),
+            Some(Contact::Awaited { .. }) => None,
+            Some(Contact::Silent) | None => Some(false),
+        }
+    }
+
+    /// Returns the number of sound voters beyond a majority; `None` unless this node leads, and has
+    /// judged every voter.
+    fn tolerated_failures(&self, contacts: &Contacts, voters: &[NodeId]) -> Option<u32> {
+        if contacts.is_empty() {
+            return None;
+        }
+
+        let mut sound = 0_usize;
+        for voter in voters {
+            let is_heard = self.is_heard(contacts, *voter)?;
+            let is_faulty =
+                fresh_report(contacts, *voter).is_some_and(NodeReport::may_miss_elections);
+            if is_heard && !is_faulty {
+                sound += 1;
+            }
+        }
+
+        let majority = voters.len() / 2 + 1;
+        Some(u32::try_from(sound.saturating_sub(majority)).unwrap_or(u32::MAX))
+    }
+}
+
+fn fresh_report(contacts: &Contacts, node: NodeId) -> Option<&NodeReport> {
+    match contacts.get(&node) {
+        Some(Contact::Heard(report)) => Some(report),
+        _ => None,
     }
 }
 

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use twinsite_api::v1;
 use twinsite_controller::report::redis_impairments;
 use twinsite_controller::{
-    Contact, Contacts, MediaView, NodeReport, OutsideView, ProbeEvidence, ProviderView, RedisRole,
-    RedisServerView, Summary,
+    Contact, Contacts, FloatingIpView, MediaView, NodeReport, OutsideView, ProbeEvidence,
+    ProviderView, RedisRole, RedisServerView, Summary,
 };
 use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName};
 
@@ -110,17 +110,20 @@ pub(super) fn refresh_upstreams(
 
         // A node reports an instance's invalid announcement with its text, and a missing one as
         // `None`. `max` prefers a text.
-        let text = reports
+        let complaint = reports
             .iter()
             .filter_map(|report| report.unannounced.get(&name))
             .max();
+        let Some(invalid_text) = complaint else {
+            continue;
+        };
 
         // A missing announcement counts only if no node has seen one, because an instance without
         // `/announced` reports only to the node of its own host.
-        if let Some(text) = text
-            && (text.is_some() || !announcing.contains(&name))
-        {
-            upstream.invalid_announcement.clone_from(text);
+        let is_missing_everywhere = !announcing.contains(&name);
+        if invalid_text.is_some() || is_missing_everywhere {
+            // The committed announcement is outdated, so it is not shown.
+            upstream.invalid_announcement.clone_from(invalid_text);
             upstream.announced_ip = String::new();
             upstream.announced_token = None;
             upstream.announced_since_ms = 0;
@@ -172,57 +175,11 @@ pub(super) fn truths(
             })
         });
 
-        let outside = views().filter_map(|(report, view)| {
-            let asked_by = state.node_name(report.node);
-            let beyond_router = view.observer.beyond_router;
-            let lossy = view.observer.quality.is_lossy();
-            let probe = v1::OutsideProbe {
-                asked_by,
-                beyond_router,
-                lossy,
-                ..v1::OutsideProbe::default()
-            };
+        let outside = views().filter_map(|(report, view)| outside_probe(state, report.node, view));
+        let provider =
+            views().filter_map(|(report, view)| provider_sight(state, report.node, view));
 
-            Some(match view.outside.as_ref()? {
-                OutsideView::Answered { node, token } => v1::OutsideProbe {
-                    node: Some(node.0),
-                    node_name: state.node_name(*node),
-                    token: Some(pb(*token)),
-                    ..probe
-                },
-                OutsideView::Silent { detail, .. } => v1::OutsideProbe {
-                    silent: detail.clone(),
-                    ..probe
-                },
-            })
-        });
-
-        let provider = views().filter_map(|(report, view)| {
-            let failure = match view.provider.as_ref()? {
-                ProviderView::Able => String::new(),
-                ProviderView::Unable { why } => why.clone(),
-            };
-
-            let node = view.routing.as_ref().and_then(|seen| seen.to);
-            Some(v1::ProviderSight {
-                asked_by: state.node_name(report.node),
-                node: node.map(|node| node.0),
-                node_name: node.map(|node| state.node_name(node)).unwrap_or_default(),
-                answered: view
-                    .routing
-                    .as_ref()
-                    .is_some_and(twinsite_controller::RoutingView::is_current),
-                read_by: view
-                    .routing
-                    .as_ref()
-                    .map(|seen| state.node_name(seen.by))
-                    .unwrap_or_default(),
-                age_ms: view.routing.as_ref().map(|seen| convert::millis(seen.age)),
-                busy: view.routing.as_ref().is_some_and(|seen| seen.busy),
-                trouble: failure,
-            })
-        });
-
+        // The leader's summary lists the possible owners that could not serve the address now.
         let unable = summary
             .iter()
             .flat_map(|summary| &summary.unable)
@@ -261,4 +218,59 @@ pub(super) fn truths(
         }
     };
     state.floating_ips.keys().map(truth).collect()
+}
+
+/// Returns the result of a node's probe of an address, if it has one.
+fn outside_probe(
+    state: &State,
+    reporter: NodeId,
+    view: &FloatingIpView,
+) -> Option<v1::OutsideProbe> {
+    let probe = v1::OutsideProbe {
+        asked_by: state.node_name(reporter),
+        beyond_router: view.observer.beyond_router,
+        lossy: view.observer.quality.is_lossy(),
+        ..v1::OutsideProbe::default()
+    };
+
+    Some(match view.outside.as_ref()? {
+        OutsideView::Answered { node, token } => v1::OutsideProbe {
+            node: Some(node.0),
+            node_name: state.node_name(*node),
+            token: Some(twinsite_api::convert::token_to_pb(*token)),
+            ..probe
+        },
+        OutsideView::Silent { detail, .. } => v1::OutsideProbe {
+            silent: detail.clone(),
+            ..probe
+        },
+    })
+}
+
+/// Returns where the provider routes an address, as far as a node knows, and why that node could
+/// not move it. Another node may have read the route. `busy` means that a change is in progress.
+fn provider_sight(
+    state: &State,
+    reporter: NodeId,
+    view: &FloatingIpView,
+) -> Option<v1::ProviderSight> {
+    let trouble = match view.provider.as_ref()? {
+        ProviderView::Able => String::new(),
+        ProviderView::Unable { why } => why.clone(),
+    };
+
+    let routing = view.routing.as_ref();
+    let node = routing.and_then(|seen| seen.to);
+    Some(v1::ProviderSight {
+        asked_by: state.node_name(reporter),
+        node: node.map(|node| node.0),
+        node_name: node.map(|node| state.node_name(node)).unwrap_or_default(),
+        answered: routing.is_some_and(twinsite_controller::RoutingView::is_current),
+        read_by: routing
+            .map(|seen| state.node_name(seen.by))
+            .unwrap_or_default(),
+        age_ms: routing.map(|seen| convert::millis(seen.age)),
+        busy: routing.is_some_and(|seen| seen.busy),
+        trouble,
+    })
 }

@@ -153,8 +153,26 @@ pub(crate) struct DrillLeaderClient {
 }
 
 impl DrillLeaderClient {
-    /// Asks the leader to start a drill. A dry run only checks, and returns no id.
+    /// Asks the leader whether it would accept a drill.
+    pub(crate) async fn may_begin(
+        &self,
+        start: &DrillStartRequest,
+        timeout: Duration,
+    ) -> Result<(), ApiError> {
+        self.request_start(start, true, timeout).await.map(drop)
+    }
+
+    /// Asks the leader to start a drill, and returns its id.
     pub(crate) async fn begin(
+        &self,
+        start: &DrillStartRequest,
+        timeout: Duration,
+    ) -> Result<Option<DrillId>, ApiError> {
+        self.request_start(start, false, timeout).await
+    }
+
+    /// Sends the request to the leader. A dry run only checks, and returns no id.
+    async fn request_start(
         &self,
         start: &DrillStartRequest,
         dry_run: bool,

@@ -25,14 +25,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 type Sender = mpsc::Sender<Result<v1::FollowDrillResponse, ApiError>>;
 
 /// Streams the progress of a drill that this node's state contains, and then its end.
-pub(crate) fn follow(runner: Arc<DrillRunner>, drill: DrillId) -> DrillUpdates {
+pub(crate) fn follow(drills: Arc<DrillRunner>, drill: DrillId) -> DrillUpdates {
     let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let stream = async move {
         let end = tokio::select! {
             biased;
             () = sender.closed() => return,
-            end = wait_for_end(&runner, drill) => end,
-            () = send_progress(&runner, drill, &sender) => return,
+            end = wait_for_end(&drills, drill) => end,
+            () = send_progress(&drills, drill, &sender) => return,
         };
         let finished = |drill| Message::Finished(v1::DrillFinished { drill: Some(drill) });
         drop(
@@ -49,8 +49,8 @@ pub(crate) fn follow(runner: Arc<DrillRunner>, drill: DrillId) -> DrillUpdates {
 
 /// Returns the drill's record once it has ended. Fails without a quorum, because the end would
 /// never arrive.
-async fn wait_for_end(runner: &DrillRunner, drill: DrillId) -> Result<v1::Drill, ApiError> {
-    let shared = &runner.shared;
+async fn wait_for_end(drills: &DrillRunner, drill: DrillId) -> Result<v1::Drill, ApiError> {
+    let shared = &drills.shared;
     loop {
         let (state, mut changes) = shared.node.raft.subscribe();
         if let Some(record) = state.drills.iter().find(|record| record.id == drill) {
@@ -85,8 +85,9 @@ async fn wait_for_end(runner: &DrillRunner, drill: DrillId) -> Result<v1::Drill,
     }
 }
 
-/// Sends the drill's progress for as long as it is polled.
-async fn send_progress(runner: &DrillRunner, drill: DrillId, sender: &Sender) {
+/// Sends the drill's progress to the caller, and reconnects to the runner after any failure. It
+/// never returns: [`follow`] drops it when the drill ends.
+async fn send_progress(drills: &DrillRunner, drill: DrillId, sender: &Sender) {
     let send = async |progress| {
         drop(
             sender
@@ -98,15 +99,15 @@ async fn send_progress(runner: &DrillRunner, drill: DrillId, sender: &Sender) {
     };
 
     loop {
-        let state = runner.shared.node.raft.state();
+        let state = drills.shared.node.raft.state();
         let node = state
             .drill
             .as_ref()
             .and_then(|running| state.spec.as_ref()?.node(running.runner));
 
         // Only the node that runs the drill has its progress, so any other relays from there.
-        if node.is_some_and(|node| node.id == runner.shared.node.me) {
-            let mut newest = runner.progress.subscribe();
+        if node.is_some_and(|node| node.id == drills.shared.node.me) {
+            let mut newest = drills.progress.subscribe();
             newest.mark_changed();
             while newest.changed().await.is_ok() {
                 let progress = newest.borrow_and_update().clone();
@@ -117,7 +118,7 @@ async fn send_progress(runner: &DrillRunner, drill: DrillId, sender: &Sender) {
                 }
             }
         } else if let Some(client) =
-            node.and_then(|node| Client::new(runner.access.options(vec![node.api])).ok())
+            node.and_then(|node| Client::new(drills.access.options(vec![node.api])).ok())
             && let Ok(mut relayed) = client.follow_drill(drill).await
         {
             while let Ok(Some(v1::FollowDrillResponse {

@@ -28,7 +28,7 @@ use twinsite_drill::client::DrillApi;
 use twinsite_drill::cluster_api::ClusterApi;
 use twinsite_drill::live::{
     self, DrillContext, Guard, HttpProbes, LiveDrillProgress, LiveDrillResult, Phase, Preview,
-    PreviewError, admissible, prepare, summary,
+    PreviewError, admissible, summary,
 };
 use twinsite_drill::scenario::{Scenario, ScenarioError, builtin, builtins};
 use twinsite_model::dial::DialMap;
@@ -136,11 +136,11 @@ impl DrillRunner {
         };
 
         // The leader first only checks, so that a failing guard leaves no registered drill.
-        let allowed = to_leader.begin(&start, true, BEGIN_TIMEOUT).await;
+        let allowed = to_leader.may_begin(&start, BEGIN_TIMEOUT).await;
         let (messages, receiver) = mpsc::channel(QUEUE_CAPACITY);
         if call.mutation.dry_run {
             prepared.preview.guards.push(cluster_allows(&allowed));
-            try_send(&messages, Message::Preview(self.preview(&prepared)));
+            try_send(&messages, Message::Preview(self.preview_to_pb(&prepared)));
             return Ok(receiver);
         }
 
@@ -150,8 +150,8 @@ impl DrillRunner {
         }
 
         // The preview lists the leader's consent as one more guard that holds.
-        prepared.preview.guards.push(cluster_allows(&Ok(None)));
-        let begun = to_leader.begin(&start, false, BEGIN_TIMEOUT).await?;
+        prepared.preview.guards.push(cluster_allows(&Ok(())));
+        let begun = to_leader.begin(&start, BEGIN_TIMEOUT).await?;
         let drill = begun.ok_or_else(|| {
             ApiError::new(ErrorReason::Unavailable, "the leader returned no drill id")
         })?;
@@ -163,7 +163,7 @@ impl DrillRunner {
         }
 
         let until = TokioRuntime::wall_now().plus(start.timeout);
-        try_send(&messages, Message::Preview(self.preview(&prepared)));
+        try_send(&messages, Message::Preview(self.preview_to_pb(&prepared)));
         try_send(
             &messages,
             Message::Accepted(v1::DrillAccepted {
@@ -186,7 +186,7 @@ impl DrillRunner {
         .boxed();
 
         // A separate task, so that a failing drill cannot stop the node. An unreported drill ends
-        // at its deadline.
+        // at its deadline. `aborting` never completes, so the task ends with the drill.
         drop(tokio::spawn(select(running, aborting).map(drop)));
         Ok(receiver)
     }
@@ -208,9 +208,9 @@ impl DrillRunner {
             ),
         };
         let scenario = Scenario::parse(file, text).map_err(invalid)?;
-        let findings = admissible(file, text, &scenario);
-        if !findings.is_empty() {
-            return Err(invalid(findings));
+        let forbidden_parts = admissible(file, text, &scenario);
+        if !forbidden_parts.is_empty() {
+            return Err(invalid(forbidden_parts));
         }
 
         let no_spec = || ApiError::new(ErrorReason::NoSpec, "the cluster has no specification yet");
@@ -244,17 +244,18 @@ impl DrillRunner {
         // This waits until a new leader has had the nodes' first reports. A guard of the preview
         // would otherwise take a node for lost.
         client.judged_members().await?;
-        let preview = prepare(&scenario, &spec, &ip, &api)
-            .await
-            .map_err(|error| match error {
-                PreviewError::Api(error) => from_engine_error(error),
-                PreviewError::Cluster(_) => {
-                    ApiError::new(ErrorReason::DrillBlocked, error.to_string())
-                }
-                PreviewError::TooLong(_) | PreviewError::Step { .. } => {
-                    ApiError::new(ErrorReason::InvalidArgument, format!("{file}: {error}"))
-                }
-            })?;
+        let preview =
+            live::prepare(&scenario, &spec, &ip, &api)
+                .await
+                .map_err(|error| match error {
+                    PreviewError::Api(error) => from_engine_error(error),
+                    PreviewError::Cluster(_) => {
+                        ApiError::new(ErrorReason::DrillBlocked, error.to_string())
+                    }
+                    PreviewError::TooLong(_) | PreviewError::Step { .. } => {
+                        ApiError::new(ErrorReason::InvalidArgument, format!("{file}: {error}"))
+                    }
+                })?;
 
         Ok(PreparedDrill {
             scenario,
@@ -279,7 +280,7 @@ impl DrillRunner {
     }
 
     /// Converts the preview, which shows the caller the drill's steps, guards and expected outage.
-    fn preview(&self, prepared: &PreparedDrill) -> v1::DrillPreview {
+    fn preview_to_pb(&self, prepared: &PreparedDrill) -> v1::DrillPreview {
         let preview = &prepared.preview;
         let steps = preview.steps.iter().map(|step| v1::DrillStep {
             what: step.what.clone(),
@@ -505,9 +506,9 @@ fn progress_to_pb(progress: LiveDrillProgress) -> v1::DrillProgress {
     }
 }
 
-fn cluster_allows(allowed: &Result<Option<DrillId>, ApiError>) -> Guard {
+fn cluster_allows(allowed: &Result<(), ApiError>) -> Guard {
     let (holds, detail) = match allowed {
-        Ok(_) => (
+        Ok(()) => (
             true,
             "no window, pause, move, alarm or other drill blocks it".to_owned(),
         ),

@@ -46,43 +46,53 @@ impl VoteSource {
     /// [`Self::is_site_reachable`].
     pub(crate) fn take_changes(&mut self, state: &State) -> Vec<UpstreamName> {
         let before = std::mem::replace(&mut self.taken, self.latest.borrow_and_update().clone());
-        let is_gone = |name: &UpstreamName| self.taken.get(name).is_some_and(|status| status.gone);
-        let is_new = |spec: &&Arc<ClusterSpec>| {
-            self.spec
-                .as_ref()
-                .is_none_or(|known| !Arc::ptr_eq(known, spec))
-        };
-
-        // Only a new specification rebuilds both sets. Otherwise the loop below updates
-        // `local_gone`.
-        if let Some(spec) = state.spec.as_ref().filter(is_new) {
-            let site = spec.node(self.me).map(|node| &node.site);
-            let local = spec
-                .http_upstreams()
-                .filter(|upstream| Some(&upstream.site) == site);
-            self.local = local.map(|upstream| upstream.name.clone()).collect();
-            self.local_gone = self
-                .local
-                .iter()
-                .filter(|name| is_gone(name))
-                .cloned()
-                .collect();
-            self.spec = Some(Arc::clone(spec));
+        if let Some(spec) = &state.spec {
+            self.follow_spec(spec);
         }
 
         let mut changed = Vec::new();
         for name in changed_keys(&before, &self.taken) {
-            if is_gone(name) && self.local.contains(name) {
+            if self.is_gone(name) && self.local.contains(name) {
                 self.local_gone.insert(name.clone());
             } else {
                 self.local_gone.remove(name);
             }
+
+            // A probe that only repeats the last result changes no vote.
             if before.get(name).map(without_times) != self.taken.get(name).map(without_times) {
                 changed.push(name.clone());
             }
         }
 
         changed
+    }
+
+    /// Rebuilds `local` and `local_gone`, if the specification is new.
+    fn follow_spec(&mut self, spec: &Arc<ClusterSpec>) {
+        if self
+            .spec
+            .as_ref()
+            .is_some_and(|known| Arc::ptr_eq(known, spec))
+        {
+            return;
+        }
+
+        let site = spec.node(self.me).map(|node| &node.site);
+        let local = spec
+            .http_upstreams()
+            .filter(|upstream| Some(&upstream.site) == site);
+        self.local = local.map(|upstream| upstream.name.clone()).collect();
+        self.local_gone = self
+            .local
+            .iter()
+            .filter(|name| self.is_gone(name))
+            .cloned()
+            .collect();
+        self.spec = Some(Arc::clone(spec));
+    }
+
+    fn is_gone(&self, upstream: &UpstreamName) -> bool {
+        self.taken.get(upstream).is_some_and(|status| status.gone)
     }
 
     /// Returns the vote on an upstream.

@@ -21,11 +21,13 @@ use crate::tasks::api::headline;
 use crate::tasks::api::voters::Voters;
 use crate::tasks::shared::{Context, NodeShared};
 use crate::tasks::task_set::TaskSet;
+use alarm_tracker::AlarmTracker;
 use begun_moves::BegunMoves;
 use futures_util::future::join4;
 use host_loss::{HeldMoves, Hosts};
 use notification_text::Notification;
 use quorum_alarm::{QuorumAlarm, QuorumMessage};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
@@ -113,7 +115,9 @@ impl Notifier {
 
         // Alarms since the last comparison, which may already have cleared.
         let mut raised = Vec::new();
+        // The running moves whose decision has been seen.
         let mut moves = BegunMoves::default();
+        // The ended moves whose message waits for an alarm about their former owner.
         let mut held = HeldMoves::default();
         let mut quiet_until = BootTime::default();
         let mut quorum_alarm = QuorumAlarm::new(TokioRuntime::boot_now());
@@ -124,7 +128,7 @@ impl Notifier {
                 biased;
                 _ = ticks.tick() => {
                     let alarms = std::mem::take(&mut raised);
-                    self.compare_alarms(alarms, &mut held, &mut quiet_until).await;
+                    self.report_alarms(alarms, &mut held, &mut quiet_until).await;
                     self.report_quorum(&mut quorum_alarm);
                 }
                 notice = notices.recv() => match notice {
@@ -132,7 +136,7 @@ impl Notifier {
                     // The comparison finds an alarm's end by its absence.
                     Ok(Notice::AlarmCleared(_)) => {}
                     // A leader repeats a decision until it commits. Only the first is reported.
-                    Ok(Notice::Decided(decision)) if !moves.begin(&decision) => {}
+                    Ok(Notice::Decided(decision)) if !moves.insert(&decision) => {}
                     Ok(notice) => self.notice(&notice).await,
                     Err(RecvError::Lagged(missed)) => {
                         tracing::warn!(missed, "notifier missed notices of the controller");
@@ -157,7 +161,10 @@ impl Notifier {
     ///
     /// `alarms` were raised since the last call, and may have cleared already. No message is sent
     /// before `quiet_until`, which a lost quorum postpones.
-    async fn compare_alarms(
+    ///
+    /// Only the leader sends messages about alarms. A follower runs this too, so that the tracker,
+    /// which remembers the last message about each alarm, learns that this node's term has ended.
+    async fn report_alarms(
         &self,
         mut alarms: Vec<Alarm>,
         held: &mut HeldMoves,
@@ -175,7 +182,7 @@ impl Notifier {
         } = &*self.shared.node;
         let alarm_tracker = &self.shared.alarm_tracker;
         let read = |controller: &Controller| (controller.term(), controller.alarms());
-        let Ok((term, still_raised)) = controller_task.inspect(read).await else {
+        let Ok((leader_term, still_raised)) = controller_task.inspect(read).await else {
             return;
         };
 
@@ -192,7 +199,8 @@ impl Notifier {
 
         // After a change of leadership, a queued message could arrive after a newer leader's, so
         // the queued alarms are dropped.
-        if tracker.set_term(term, now) {
+        let has_leadership_changed = tracker.set_term(leader_term, now);
+        if has_leadership_changed {
             self.dispatcher.withdraw_alarms();
         }
 
@@ -211,21 +219,51 @@ impl Notifier {
             state: &state,
             summary: summary.as_ref(),
             heard: &self.shared.node.reachable_nodes(),
-            is_announced: tracker.has_raised(notification_text::HOSTS_MISSING),
+            is_loss_reported: tracker.has_raised(notification_text::HOSTS_MISSING),
         };
-        let moves = held.release(&mut active, &hosts, now);
-        for notification in moves {
+
+        // The moves come first. `take_due` adds a move's title to the text of the alarm in `active`
+        // that reports its lost owner, so that people get one message for both.
+        for notification in held.take_due(&mut active, &hosts, now) {
             if let Some(message) = self.message(&state, notification, headline.as_deref()) {
                 self.dispatcher.send(&message);
             }
         }
 
-        for (subject, notification) in tracker.compare(&active, timing.lease, now) {
-            if let Some(message) = self.message(&state, notification, headline.as_deref()) {
+        if leader_term.is_some() {
+            self.send_alarm_changes(
+                &mut tracker,
+                &active,
+                &state,
+                headline.as_deref(),
+                timing.lease,
+                now,
+            );
+        }
+    }
+
+    /// Sends the differences between the `active` alarms, by subject, and their last messages.
+    ///
+    /// An alarm ends only after an absence of several times the `lease`, because the controller
+    /// briefly clears one whose details change.
+    fn send_alarm_changes(
+        &self,
+        tracker: &mut AlarmTracker,
+        active: &BTreeMap<String, Notification>,
+        state: &State,
+        headline: Option<&str>,
+        lease: Duration,
+        now: BootTime,
+    ) {
+        for (subject, notification) in tracker.compare(active, lease, now) {
+            if let Some(message) = self.message(state, notification, headline) {
                 self.dispatcher.send_alarm(&subject, &message);
             }
         }
-        tracker.confirm_deliveries(|subject| self.dispatcher.is_waiting(subject));
+
+        // An alarm stays open until every target has its end, so that a new leader can repeat it.
+        let has_reached_all = |subject: &str| !self.dispatcher.is_waiting(subject);
+        tracker.confirm_deliveries(has_reached_all);
     }
 
     fn has_quorum(&self) -> bool {
@@ -289,8 +327,8 @@ impl Notifier {
                 continue;
             }
 
-            // A former leader has nothing to hand over until `compare_alarms` has noticed the end
-            // of its term.
+            // The handover has the open alarms from earlier terms, which this leader may lack. A
+            // former leader has none ready until `report_alarms` has noticed the end of its term.
             let Some(handover) = alarm_tracker.lock().handover(term) else {
                 continue;
             };
@@ -306,6 +344,8 @@ impl Notifier {
         }
     }
 
+    /// Sends the message about a notice. Without a quorum it sends none, because the controller's
+    /// findings may be wrong.
     async fn notice(&self, notice: &Notice) {
         if !self.has_quorum() {
             return;
@@ -325,7 +365,8 @@ impl Notifier {
         held: &mut HeldMoves,
     ) {
         if let Event::OperationEnded { ip, .. } = event {
-            moves.end(ip);
+            // The next decision about this address is a new move, even if it equals the last one.
+            moves.remove(ip);
         }
 
         // Every node sees the same changes, so only the leader notifies.

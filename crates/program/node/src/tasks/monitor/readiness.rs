@@ -108,36 +108,43 @@ impl ReadinessMonitor {
 
         loop {
             let now = Instant::now();
-            if schedule.is_due(self.is_in_touch(), now) {
+            let is_diagnosis_due = schedule.tick(self.is_in_touch(), now);
+            if is_diagnosis_due {
                 isolation_reason = peer_diagnosis::problem(&self.shared, &self.loaded).await;
                 schedule.record_result(isolation_reason.is_none(), Instant::now());
             }
 
-            let state = self.shared.node.raft.state();
-            let unable = || {
-                let mut obstacles = self.obstacles.now(&state);
-                obstacles.extend(self.paths.borrow().certain_faults());
-                unable_to_serve(&state, self.shared.node.me, &obstacles)
-            };
-            let removed = is_removed(&self.shared).then(|| REMOVED.to_owned());
-            // The incarnation counts this node's starts, in its data directory. If the cluster
-            // knows a higher one, that directory is an old copy.
-            let recorded_incarnation = state
-                .nodes
-                .get(&self.shared.node.me)
-                .map(|known| known.incarnation);
-            let restored = (recorded_incarnation > Some(self.shared.node.incarnation))
-                .then(|| RESTORED.to_owned());
-
-            let problem = removed
-                .or_else(|| isolation_reason.clone())
-                .or(restored)
-                .or_else(unable);
+            let problem = self.most_basic_problem(isolation_reason.as_deref());
             self.shared.readiness.set_problem(problem.clone());
             log.publish(&self.about, problem, now);
             record_task_progress();
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
+    }
+
+    /// Returns the first that applies: the node was removed, its peers do not accept it, its data
+    /// is an old copy, or it could serve none of its addresses.
+    fn most_basic_problem(&self, isolation_reason: Option<&str>) -> Option<String> {
+        let state = self.shared.node.raft.state();
+        let unable = || {
+            let mut obstacles = self.obstacles.now(&state);
+            obstacles.extend(self.paths.borrow().certain_faults());
+            unable_to_serve(&state, self.shared.node.me, &obstacles)
+        };
+        let removed = is_removed(&self.shared).then(|| REMOVED.to_owned());
+        // The incarnation counts this node's starts, in its data directory. If the cluster
+        // knows a higher one, that directory is an old copy.
+        let recorded_incarnation = state
+            .nodes
+            .get(&self.shared.node.me)
+            .map(|known| known.incarnation);
+        let restored = (recorded_incarnation > Some(self.shared.node.incarnation))
+            .then(|| RESTORED.to_owned());
+
+        removed
+            .or_else(|| isolation_reason.map(str::to_owned))
+            .or(restored)
+            .or_else(unable)
     }
 
     /// Whether this node reaches a peer, knows of a quorum and has the committed specification.
@@ -158,37 +165,39 @@ impl ReadinessMonitor {
 /// but its own are refused.
 #[derive(Debug)]
 struct DiagnosisSchedule {
-    since: Option<Instant>,
-    asked_at: Option<Instant>,
+    /// Time of the start, or of the loss of contact. Only a diagnosis without a problem clears it.
+    doubted_since: Option<Instant>,
+    diagnosed_at: Option<Instant>,
 }
 
 impl DiagnosisSchedule {
     const fn new(start: Instant) -> Self {
         Self {
-            since: Some(start),
-            asked_at: None,
+            doubted_since: Some(start),
+            diagnosed_at: None,
         }
     }
 
-    fn is_due(&mut self, in_touch: bool, now: Instant) -> bool {
+    /// Records a loss of contact, and returns whether a diagnosis is due.
+    fn tick(&mut self, in_touch: bool, now: Instant) -> bool {
         if !in_touch {
-            self.since.get_or_insert(now);
+            self.doubted_since.get_or_insert(now);
         }
         let is_due = self
-            .asked_at
+            .diagnosed_at
             .is_none_or(|at| now - at >= DIAGNOSIS_INTERVAL);
         is_due
             && self
-                .since
-                .is_some_and(|since| now - since >= DIAGNOSIS_DELAY)
+                .doubted_since
+                .is_some_and(|doubted_since| now - doubted_since >= DIAGNOSIS_DELAY)
     }
 
     /// Records a check's result. `accepted` means that it found no problem.
     fn record_result(&mut self, accepted: bool, now: Instant) {
         if accepted {
-            self.since = None;
+            self.doubted_since = None;
         }
-        self.asked_at = Some(now);
+        self.diagnosed_at = Some(now);
     }
 }
 
@@ -253,24 +262,24 @@ mod tests {
         let start = Instant::now();
         let mut schedule = DiagnosisSchedule::new(start);
         assert!(
-            !schedule.is_due(true, start),
+            !schedule.tick(true, start),
             "the others may be starting, too"
         );
 
         let soon = start + DIAGNOSIS_DELAY;
-        assert!(schedule.is_due(true, soon));
+        assert!(schedule.tick(true, soon));
         schedule.record_result(false, soon);
-        assert!(!schedule.is_due(true, soon));
+        assert!(!schedule.tick(true, soon));
         assert!(
-            schedule.is_due(true, soon + DIAGNOSIS_INTERVAL),
+            schedule.tick(true, soon + DIAGNOSIS_INTERVAL),
             "until they accept this node"
         );
 
         schedule.record_result(true, soon + DIAGNOSIS_INTERVAL);
         let later = start + Duration::from_hours(1);
-        assert!(!schedule.is_due(true, later));
-        assert!(!schedule.is_due(false, later));
-        assert!(schedule.is_due(false, later + DIAGNOSIS_DELAY));
+        assert!(!schedule.tick(true, later));
+        assert!(!schedule.tick(false, later));
+        assert!(schedule.tick(false, later + DIAGNOSIS_DELAY));
     }
 
     #[test]

@@ -81,8 +81,8 @@ fn running_stand_in() -> Option<Pid> {
         .filter(|pid| is_running(*pid))
 }
 
-/// Passes SIGHUP, and the signal behind `ended`, to the present node. Returns when no node runs any
-/// more.
+/// Passes SIGHUP, and SIGTERM once `ended` is cancelled, to the present node. Returns when no node
+/// runs any more. That is an error unless this process was told to end.
 pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(), NodeError> {
     let failed = |source| NodeError::System {
         what: "catch signals",
@@ -90,6 +90,7 @@ pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(
     };
 
     let mut hangups = signal(SignalKind::hangup()).map_err(failed)?;
+    // The process that last listened on the control socket. Each further reload replaces it.
     let mut node = None;
 
     loop {
@@ -113,18 +114,28 @@ pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(
             .peer_pid()
             .and_then(|pid| Pid::from_raw(pid.cast_signed()));
 
-        // The node sends nothing unasked, so the stream only shows when it stops.
-        let mut is_stopping = false;
-        loop {
-            let signal = tokio::select! {
-                _closed = stream.receive::<Response>() => break,
-                Some(()) = hangups.recv() => Signal::HUP,
-                () = ended.cancelled(), if !is_stopping => Signal::TERM,
-            };
-            is_stopping |= signal == Signal::TERM;
-            if let Some(pid) = node {
-                kill_process(pid, signal).ok(); // it may just have exited
-            }
+        forward_signals(&mut stream, node, &mut hangups, ended).await;
+    }
+}
+
+/// Passes each SIGHUP and one SIGTERM to a node, until it closes its control stream.
+async fn forward_signals(
+    stream: &mut ControlStream,
+    node: Option<Pid>,
+    hangups: &mut tokio::signal::unix::Signal,
+    ended: &CancellationToken,
+) {
+    let mut is_stopping = false;
+    loop {
+        let signal = tokio::select! {
+            // The node sends nothing unasked, so the stream only shows when it stops.
+            _closed = stream.receive::<Response>() => return,
+            Some(()) = hangups.recv() => Signal::HUP,
+            () = ended.cancelled(), if !is_stopping => Signal::TERM,
+        };
+        is_stopping |= signal == Signal::TERM;
+        if let Some(pid) = node {
+            kill_process(pid, signal).ok(); // it may just have exited
         }
     }
 }

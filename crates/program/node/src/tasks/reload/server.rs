@@ -66,7 +66,8 @@ pub(in crate::tasks) fn serve(
 
 /// Serves one connection to the control socket. The tunnels that it reports count until it ends.
 ///
-/// `orders` is empty once a reload has been admitted.
+/// A process reloads only once, so an admitted reload takes the sender out of `orders`. Its order
+/// makes the node stop, and start a successor.
 async fn respond(
     mut stream: ControlStream,
     shared: Arc<NodeShared>,
@@ -106,6 +107,7 @@ async fn respond(
                 tunnels,
                 silences,
             } => {
+                // Only a node with a proxy has a relay, and can adopt connections.
                 let Some(host) = &shared.relay else { return };
                 host.predecessors.lock().insert(pid, connections);
 

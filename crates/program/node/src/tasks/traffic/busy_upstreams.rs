@@ -21,15 +21,9 @@ pub(super) struct Doubts {
 }
 
 impl Doubts {
-    /// Updates the doubted upstreams from the probe results. Then reads, in the background, when
-    /// their connections last acknowledged a packet, and tells the probes.
-    pub(super) fn review(
-        &mut self,
-        proxy: &Proxy,
-        probes: &Arc<UpstreamProbes>,
-        before: &HealthStatuses,
-        now: &HealthStatuses,
-    ) {
+    /// Doubts the upstreams whose new probe results may mean that they are busy, and ends the other
+    /// doubts.
+    pub(super) fn update(&mut self, proxy: &Proxy, before: &HealthStatuses, now: &HealthStatuses) {
         for name in changed_keys(before, now) {
             if now.get(name).is_some_and(|status| status.may_be_busy) {
                 self.upstreams.insert(name.clone());
@@ -37,7 +31,11 @@ impl Doubts {
                 proxy.doubt_upstream(name, false);
             }
         }
+    }
 
+    /// Reads when the connections of the doubted upstreams last acknowledged a packet, and tells
+    /// the probes. One reading at a time runs in the background.
+    pub(super) fn read_acknowledgements(&mut self, proxy: &Proxy, probes: &Arc<UpstreamProbes>) {
         // A doubt makes the upstream's open connections send keep-alives, which a living host
         // acknowledges. `doubt_upstream` returns a few of those connections.
         let watched = self

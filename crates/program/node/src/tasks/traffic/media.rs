@@ -27,7 +27,7 @@ use twinsite_model::spec::{
 };
 use twinsite_model::state::shared_map::changed_keys;
 use twinsite_model::{ClusterSpec, FloatingIpName, SiteName, State, UpstreamName};
-use twinsite_proxy::Proxy;
+use twinsite_proxy::{Proxy, RoomTunnels};
 
 /// Interval at which this host's forwarding rules are reconciled.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
@@ -120,13 +120,15 @@ impl MediaForwarder {
             let owner = state
                 .owner(&ip.name)
                 .and_then(|owner| spec.node(owner.node));
-            let host = owner
+            // The instances beside the owner use the address only if their site floats.
+            let owner_host = owner
                 .filter(|node| spec.site(&node.site).is_some_and(floats))
                 .map(|node| node.peer.ip());
 
             // Without forwarding, media reaches only the instances on the owner's host.
             let receives = |upstream: &&UpstreamSpec| {
-                spec.media.forward || (host.is_some() && address_of(upstream) == host)
+                let is_beside_owner = || owner_host.is_some() && address_of(upstream) == owner_host;
+                spec.media.forward || is_beside_owner()
             };
             targets.extend(
                 spec.upstreams
@@ -327,8 +329,9 @@ impl RoomReconnector {
         before
     }
 
-    /// Whether the instance's participants must reconnect. They need not if they use the site's own
-    /// address or a forwarding one, which keep working.
+    /// Records an instance's announced address, and returns whether its participants must
+    /// reconnect. They need not if they use the site's own address or a forwarding one, which keep
+    /// working.
     fn record_and_check_stale(
         &mut self,
         state: &State,
@@ -392,16 +395,8 @@ impl RoomReconnector {
                     move_ended.cancelled().await;
                 }
 
-                // This node may learn of the change minutes late. The instance knows when it last
-                // handed out the former address, and tunnels that opened later can stay.
-                if let Some(probe_address) = probe_address
-                    && let Some(age) = stale_announcement_age(probe_address).await
-                {
-                    let cutoff = (Instant::now() + UPGRADE_TIME).checked_sub(age);
-                    rooms = rooms
-                        .into_iter()
-                        .filter_map(|room| room.opened_before(cutoff?))
-                        .collect();
+                if let Some(probe_address) = probe_address {
+                    rooms = with_former_address(rooms, probe_address).await;
                 }
 
                 tracing::info!(
@@ -419,6 +414,25 @@ impl RoomReconnector {
             .boxed(),
         );
     }
+}
+
+/// Keeps the tunnels whose participants may have got the instance's former address.
+///
+/// This node may learn of the change minutes late. So it asks the instance when it last handed out
+/// that address, and omits the tunnels that opened later. Without a response it omits none.
+async fn with_former_address(
+    rooms: Vec<RoomTunnels>,
+    probe_address: SocketAddr,
+) -> Vec<RoomTunnels> {
+    let Some(age) = stale_announcement_age(probe_address).await else {
+        return rooms;
+    };
+
+    let cutoff = (Instant::now() + UPGRADE_TIME).checked_sub(age);
+    rooms
+        .into_iter()
+        .filter_map(|room| room.opened_before(cutoff?))
+        .collect()
 }
 
 #[cfg(test)]

@@ -25,7 +25,8 @@ const LIVE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two reviews of the unhealthy upstreams.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Exchanges the evidence in both directions. Never returns.
+/// Passes failed requests to the probes, and live tunnels to the session service. Passes probe
+/// results and moved rooms to the proxy. Runs for as long as the proxy and that service do.
 pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
     let probes = Arc::clone(&shared.probes);
     let sessions = shared.sessions.clone();
@@ -52,11 +53,14 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
             _ = reviews.tick() => {
                 let before = std::mem::replace(&mut reviewed, opinions.borrow().clone());
 
-                // The probes learn of silent sites and of busy upstreams. The proxy then learns
-                // which upstreams are gone or hung.
-                silent_sites.review(&shared);
-                doubts.review(&proxy, &probes, &before, &reviewed);
-                review(&proxy, &before, &reviewed);
+                // If all nodes of a site fall silent, its upstreams are probably lost too.
+                silent_sites.suspect_their_upstreams(&shared);
+
+                // An upstream that accepts no probe is only busy if it still acknowledges packets.
+                doubts.update(&proxy, &before, &reviewed);
+                doubts.read_acknowledgements(&proxy, &probes);
+
+                close_tunnels_of_lost_upstreams(&proxy, &before, &reviewed);
             }
             event = rooms.next() => match event {
                 Some(PinEvent::Changed { room, upstream }) => proxy.room_moved(room, &upstream),
@@ -69,7 +73,13 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
     }
 }
 
-fn review(proxy: &Proxy, before: &HealthStatuses, opinions: &HealthStatuses) {
+/// Gives the probe results to the proxy, which closes its tunnels to unhealthy upstreams that are
+/// gone or hung.
+fn close_tunnels_of_lost_upstreams(
+    proxy: &Proxy,
+    before: &HealthStatuses,
+    opinions: &HealthStatuses,
+) {
     proxy.review_upstreams(changed_keys(before, opinions), |upstream| {
         // A long interval between successful probes does not count as silence.
         let opinion = opinions

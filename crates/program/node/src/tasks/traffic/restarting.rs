@@ -46,6 +46,12 @@ struct RestartableInstance {
     started: PathBuf,
 }
 
+/// The instance that is next in line at this site, on whichever host.
+struct Turn {
+    upstream: UpstreamName,
+    since: Instant,
+}
+
 /// Restarts this node's instances.
 pub(crate) struct InstanceRestarter {
     me: NodeId,
@@ -107,8 +113,9 @@ impl InstanceRestarter {
 
         let mut ticks = interval(CHECK_INTERVAL);
 
-        // The instance that is next in line at this site, and since when.
-        let mut turn: Option<(UpstreamName, Instant)> = None;
+        let mut turn: Option<Turn> = None;
+        // Other hosts' instances that were not restarted in their turn, and must not block the
+        // rest.
         let mut passed_over = BTreeSet::new();
 
         while stop.run_until_cancelled(ticks.tick()).await.is_some() {
@@ -120,15 +127,18 @@ impl InstanceRestarter {
             let next = self.next(&self.raft.state(), &outdated, &passed_over);
             // Another instance is next, so its wait begins. Once none is left, the skipped ones get
             // a new chance.
-            if turn.as_ref().map(|(upstream, _)| upstream) != next.as_ref() {
-                turn = next.map(|upstream| (upstream, Instant::now()));
+            if turn.as_ref().map(|turn| &turn.upstream) != next.as_ref() {
+                turn = next.map(|upstream| Turn {
+                    upstream,
+                    since: Instant::now(),
+                });
                 if turn.is_none() {
                     passed_over.clear();
                 }
                 continue;
             }
 
-            let Some((upstream, since)) = &turn else {
+            let Some(Turn { upstream, since }) = &turn else {
                 continue;
             };
 
@@ -151,35 +161,50 @@ impl InstanceRestarter {
                 continue;
             };
 
-            tracing::warn!(
-                %upstream,
-                address,
-                "restarting meeting instance to change its announced address"
-            );
-
-            let listening = async {
-                timeout(RESTART_TIMEOUT, self.wait_until_listening(upstream))
-                    .await
-                    .is_ok()
-            };
-            let Some(done) = stop
-                .run_until_cancelled(instance.restart(address, listening))
+            if self
+                .restart_or_pause(instance, address, &stop)
                 .await
-            else {
+                .is_none()
+            {
                 return;
-            };
-
-            let outcome = if done.is_ok() { "done" } else { "failed" };
-            metrics::counter!("twinsite_instance_restarts_total", "outcome" => outcome)
-                .increment(1);
-            if let Err(error) = done {
-                tracing::error!(%upstream, %error, "meeting instance restart failed");
-                if stop.run_until_cancelled(sleep(RETRY_DELAY)).await.is_none() {
-                    return;
-                }
             }
+
+            // The next turn waits anew, even if it is the same instance's after a failure.
             turn = None;
         }
+    }
+
+    /// Restarts an instance, which then announces `address`, and pauses after a failure. Returns
+    /// `None` if the node stops meanwhile.
+    async fn restart_or_pause(
+        &self,
+        instance: &RestartableInstance,
+        address: &str,
+        stop: &CancellationToken,
+    ) -> Option<()> {
+        let upstream = &instance.upstream;
+        tracing::warn!(
+            %upstream,
+            address,
+            "restarting meeting instance to change its announced address"
+        );
+
+        let listening = async {
+            timeout(RESTART_TIMEOUT, self.wait_until_listening(upstream))
+                .await
+                .is_ok()
+        };
+        let done = stop
+            .run_until_cancelled(instance.restart(address, listening))
+            .await?;
+
+        let outcome = if done.is_ok() { "done" } else { "failed" };
+        metrics::counter!("twinsite_instance_restarts_total", "outcome" => outcome).increment(1);
+        if let Err(error) = done {
+            tracing::error!(%upstream, %error, "meeting instance restart failed");
+            stop.run_until_cancelled(sleep(RETRY_DELAY)).await?;
+        }
+        Some(())
     }
 
     /// Returns the local instances that were started with an outdated address, each with the

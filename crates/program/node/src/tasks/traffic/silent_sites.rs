@@ -17,7 +17,7 @@ const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 pub(super) struct SilentSites(BTreeSet<NodeId>);
 
 impl SilentSites {
-    pub(super) fn review(&mut self, shared: &NodeShared) {
+    pub(super) fn suspect_their_upstreams(&mut self, shared: &NodeShared) {
         let before = std::mem::replace(&mut self.0, shared.node.reachable_nodes());
         if before == self.0 {
             return;

@@ -28,7 +28,8 @@ impl HostRelay {
             return Vec::new();
         };
 
-        // The recorded ICE connectivity checks show which clients' calls can follow.
+        // Browsers repeat their ICE connectivity checks, and the relay records them. A call follows
+        // a move only if its check nominates the path, which Firefox's does not.
         let mut checks = self.relay.ice_checks(boot_now());
         checks.retain(|check| moves(check.flow.address));
 
@@ -47,6 +48,8 @@ impl HostRelay {
                 return None;
             }
 
+            // The checks at this instance's media ports divide its clients into those whose calls
+            // follow and the others.
             let ports = plan.ports(&upstream)?.all();
             let clients = CallClients::of(
                 checks
@@ -54,6 +57,9 @@ impl HostRelay {
                     .filter(|check| ports.contains(check.flow.tuple.port)),
             );
 
+            // Only the client's address links a check to a tunnel, and a young tunnel may have no
+            // check yet. `must_reconnect` gives one verdict for each tunnel, which is to close when
+            // in doubt.
             let described: Vec<_> = tunnels
                 .iter()
                 .map(|tunnel| CallTunnel {

@@ -60,7 +60,7 @@ pub(crate) struct AlarmTracker {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LastMessage {
-    /// Another leader may have sent it.
+    /// The alarm is new, or another leader may have sent the last message.
     Unknown,
     Raised,
     Flapping,
@@ -112,7 +112,7 @@ impl AlarmTracker {
     }
 
     /// Compares the active alarms, by subject, with the last messages. Returns the messages to
-    /// send.
+    /// send, and records them as sent. A follower gets none.
     pub(super) fn compare(
         &mut self,
         active: &BTreeMap<String, Notification>,
@@ -131,17 +131,7 @@ impl AlarmTracker {
 
         // Three leases outlast the gap in which the controller clears and raises a changed alarm.
         let absence_min = ABSENCE_MIN.max(3 * lease);
-        // The message about a cause covers its consequences for a while after its end, because
-        // those end later. `observed` is still set if the cause has ended since the last
-        // comparison.
-        let ending_causes = self.records.iter().filter(|(subject, record)| {
-            record.part_of.is_none()
-                && !active.contains_key(*subject)
-                && (record.observed.is_some() || now < record.changed + 2 * absence_min)
-        });
-        let ending_causes: BTreeSet<_> = ending_causes
-            .map(|(_, record)| record.name.clone())
-            .collect();
+        let ending_causes = self.ending_causes(active, absence_min, now);
 
         let mut messages = Vec::new();
         for (subject, record) in &mut self.records {
@@ -152,9 +142,11 @@ impl AlarmTracker {
                 && now < elected + NEW_LEADER_FACTOR * absence_min;
             let message = match alarm {
                 Some(alarm) => {
-                    let part_of = alarm.part_of.or(record
+                    // An alarm stays covered by a cause that has only just ended.
+                    let former_cause = record
                         .part_of
-                        .filter(|cause| ending_causes.contains(*cause)));
+                        .filter(|cause| ending_causes.contains(*cause));
+                    let part_of = alarm.part_of.or(former_cause);
                     record.while_active(&alarm.clone().part_of(part_of), now)
                 }
                 None if is_too_early => None,
@@ -169,6 +161,25 @@ impl AlarmTracker {
         messages
     }
 
+    /// Returns the names of the alarms that had a message of their own, and have ended recently.
+    ///
+    /// The message about such a cause still covers its consequences, because those end later.
+    fn ending_causes(
+        &self,
+        active: &BTreeMap<String, Notification>,
+        absence_min: Duration,
+        now: BootTime,
+    ) -> BTreeSet<String> {
+        let ending = self.records.iter().filter(|(subject, record)| {
+            let has_own_message = record.part_of.is_none();
+            let has_ended = !active.contains_key(*subject);
+            let was_active_last_time = record.observed.is_some();
+            let is_recent = was_active_last_time || now < record.changed + 2 * absence_min;
+            has_own_message && has_ended && is_recent
+        });
+        ending.map(|(_, record)| record.name.clone()).collect()
+    }
+
     /// Whether the last message about an alarm of this name raised it.
     pub(super) fn has_raised(&self, name: &str) -> bool {
         self.records.values().any(|it| {
@@ -177,10 +188,10 @@ impl AlarmTracker {
     }
 
     /// Closes the alarms whose end has reached every target.
-    pub(super) fn confirm_deliveries(&mut self, is_waiting: impl Fn(&str) -> bool) {
+    pub(super) fn confirm_deliveries(&mut self, has_reached_all: impl Fn(&str) -> bool) {
         for (subject, record) in &mut self.records {
             if let LastMessage::Over { is_delivered } = &mut record.last {
-                *is_delivered = !is_waiting(subject);
+                *is_delivered = has_reached_all(subject);
             }
         }
     }
@@ -268,8 +279,8 @@ impl AlarmRecord {
         }
     }
 
-    /// Returns the message that is due for an active alarm, if any, and records it as sent.
-    fn while_active(&mut self, alarm: &Notification, now: BootTime) -> Option<Notification> {
+    /// Returns the kind of message that is due for an active alarm, if any.
+    fn due_message(&self, alarm: &Notification, now: BootTime) -> Option<LastMessage> {
         let sent_with_same_title = || self.sent.iter().filter(|(_, title)| *title == alarm.title);
         let may_update = self
             .sent
@@ -294,12 +305,20 @@ impl AlarmRecord {
                 LastMessage::Flapping
             }
             LastMessage::Flapping => return None,
+            // A raised alarm gets an update only for a new title, and not too often.
             LastMessage::Raised if !may_update || self.title == alarm.title => return None,
             LastMessage::Raised | LastMessage::Over { .. } if flaps => LastMessage::Flapping,
             LastMessage::Unknown | LastMessage::Raised | LastMessage::Over { .. } => {
                 LastMessage::Raised
             }
         };
+
+        Some(next)
+    }
+
+    /// Returns the message that is due for an active alarm, if any, and records it as sent.
+    fn while_active(&mut self, alarm: &Notification, now: BootTime) -> Option<Notification> {
+        let next = self.due_message(alarm, now)?;
 
         // People who know of an alarm also get its updates and its end.
         let is_known = self.part_of.is_none()

@@ -11,12 +11,12 @@ pub(super) struct BegunMoves(BTreeMap<FloatingIpName, (Option<Token>, NodeId)>);
 
 impl BegunMoves {
     /// Records a decision. Returns whether it is new.
-    pub(super) fn begin(&mut self, decision: &Decision) -> bool {
+    pub(super) fn insert(&mut self, decision: &Decision) -> bool {
         let begun = (decision.from, decision.target);
         self.0.insert(decision.ip.clone(), begun) != Some(begun)
     }
 
-    pub(super) fn end(&mut self, ip: &FloatingIpName) {
+    pub(super) fn remove(&mut self, ip: &FloatingIpName) {
         self.0.remove(ip);
     }
 }
@@ -37,11 +37,11 @@ mod tests {
             evidence: Vec::new(),
         };
         let mut moves = BegunMoves::default();
-        assert!(moves.begin(&first) && !moves.begin(&first));
+        assert!(moves.insert(&first) && !moves.insert(&first));
 
-        moves.end(&first.ip);
-        assert!(moves.begin(&first));
-        assert!(moves.begin(&Decision {
+        moves.remove(&first.ip);
+        assert!(moves.insert(&first));
+        assert!(moves.insert(&Decision {
             target: NodeId(4),
             ..first
         }));

@@ -17,7 +17,14 @@ const HOLD_MIN: Duration = Duration::from_millis(200);
 
 /// The verified moves whose former owners may be lost.
 #[derive(Debug, Default)]
-pub(super) struct HeldMoves(Vec<(NodeId, BootTime, Arc<Operation>)>);
+pub(super) struct HeldMoves(Vec<HeldMove>);
+
+#[derive(Debug)]
+struct HeldMove {
+    former_owner: NodeId,
+    since: BootTime,
+    operation: Arc<Operation>,
+}
 
 /// The leader's view of the hosts.
 pub(super) struct Hosts<'a> {
@@ -25,17 +32,23 @@ pub(super) struct Hosts<'a> {
     pub summary: Option<&'a Summary>,
     pub heard: &'a BTreeSet<NodeId>,
     /// Whether people have got the message about missing hosts before.
-    pub is_announced: bool,
+    pub is_loss_reported: bool,
 }
 
 impl HeldMoves {
     pub(super) fn hold(&mut self, former_owner: NodeId, operation: Arc<Operation>, now: BootTime) {
-        self.0.push((former_owner, now, operation));
+        self.0.push(HeldMove {
+            former_owner,
+            since: now,
+            operation,
+        });
     }
 
-    /// Returns the messages about moves that are due, and adds their titles to the active message
-    /// about missing hosts.
-    pub(super) fn release(
+    /// Removes the moves that have waited enough, and returns their messages.
+    ///
+    /// A move waits until an alarm reports its former owner as missing, or until a timeout. If that
+    /// alarm is not sent yet, its message in `active` gets the move's title, and covers the move.
+    pub(super) fn take_due(
         &mut self,
         active: &mut BTreeMap<String, Notification>,
         hosts: &Hosts<'_>,
@@ -52,26 +65,27 @@ impl HeldMoves {
             loss.filter(|(nodes, _)| nodes.contains(node))
                 .map(|(_, lead)| lead)
         };
-        let is_due = |(node, since, _): &mut (NodeId, BootTime, _)| {
+        let is_due = |held: &mut HeldMove| {
+            let node = &held.former_owner;
             // No new message about the former owner will come if it responds, or if one was sent.
-            let expects_no_alarm = hosts.is_announced || hosts.heard.contains(node);
+            let expects_no_alarm = hosts.is_loss_reported || hosts.heard.contains(node);
             let hold = if expects_no_alarm { HOLD_MIN } else { HOLD_MAX };
-            loss_alarm(node).is_some() || now >= *since + hold
+            loss_alarm(node).is_some() || now >= held.since + hold
         };
 
         let mut messages = Vec::new();
-        for (node, _, operation) in self.0.extract_if(.., is_due) {
+        for held in self.0.extract_if(.., is_due) {
             let Some(message) =
-                notification_text::ended(hosts.state, &operation, Outcome::Verified)
+                notification_text::ended(hosts.state, &held.operation, Outcome::Verified)
             else {
                 continue;
             };
 
             // A message that people have already got cannot cover this move.
-            let lead = if hosts.is_announced {
+            let lead = if hosts.is_loss_reported {
                 None
             } else {
-                loss_alarm(&node)
+                loss_alarm(&held.former_owner)
             };
             if let Some(lead) = lead
                 && let Some(loss_message) = active.get_mut(&notification_text::subject(lead))
@@ -151,7 +165,7 @@ mod tests {
                 self.second += 1;
                 let now = self.now();
                 let heard = heard.iter().copied().collect();
-                let is_announced = self.tracker.has_raised(HOSTS_MISSING);
+                let is_loss_reported = self.tracker.has_raised(HOSTS_MISSING);
                 let state = &self.state;
                 let summary = summary(alarms);
                 let mut active = problem_messages::of_alarms(state, Some(&summary), alarms);
@@ -160,9 +174,9 @@ mod tests {
                     state,
                     summary: Some(&summary),
                     heard: &heard,
-                    is_announced,
+                    is_loss_reported,
                 };
-                let moves = self.moves.release(&mut active, &hosts, now);
+                let moves = self.moves.take_due(&mut active, &hosts, now);
                 let raised = self.tracker.compare(&active, Duration::from_secs(3), now);
                 sent.extend(raised.into_iter().map(|(_, message)| message).chain(moves));
             }

@@ -46,31 +46,39 @@ impl QuorumAlarm {
         had_quorum: bool,
         now: BootTime,
     ) -> Option<QuorumMessage> {
-        // If only this node is cut off, the cluster has a quorum, and the alarm ends too.
-        let Some(loss) = loss.filter(|loss| !loss.is_only_cut_off) else {
-            let (_, title) = self.sent.take()?;
-            let text = if loss.is_some() {
-                "The other nodes have a quorum."
-            } else {
-                "There is a quorum again."
-            };
+        match loss {
+            None => self.end("There is a quorum again."),
+            Some(loss) if loss.is_only_cut_off => self.end("The other nodes have a quorum."),
+            Some(loss) => self.raise(loss, had_quorum, now),
+        }
+    }
 
-            let text = format!("{text} `twinsite status` shows whether clients are served.");
-            let over = Notification {
-                text,
-                ..notification_text::cleared(NO_QUORUM, &title)
-            };
-
-            // `End` skips each target to which the last message was not delivered. If that message
-            // was an update, such a target may still have got the original alarm. `Send` then tells
-            // all targets.
-            return Some(if self.is_update {
-                QuorumMessage::Send(over)
-            } else {
-                QuorumMessage::End(over)
-            });
+    /// Ends the alarm, and returns the message about that; `None` if no alarm was sent.
+    fn end(&mut self, reason: &str) -> Option<QuorumMessage> {
+        let (_, title) = self.sent.take()?;
+        let text = format!("{reason} `twinsite status` shows whether clients are served.");
+        let over = Notification {
+            text,
+            ..notification_text::cleared(NO_QUORUM, &title)
         };
 
+        // `End` skips each target to which the last message was not delivered. If that message was
+        // an update, such a target may still have got the original alarm. `Send` then tells all
+        // targets.
+        Some(if self.is_update {
+            QuorumMessage::Send(over)
+        } else {
+            QuorumMessage::End(over)
+        })
+    }
+
+    /// Returns the alarm or its update, if one is due, and records it as sent.
+    fn raise(
+        &mut self,
+        loss: &QuorumLossText,
+        had_quorum: bool,
+        now: BootTime,
+    ) -> Option<QuorumMessage> {
         let alarm = problem_messages::of_quorum_loss(loss);
         let is_due = match &self.sent {
             Some((at, title)) => *title != alarm.title && now >= *at + UPDATE_INTERVAL,

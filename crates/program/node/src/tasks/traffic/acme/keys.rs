@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use twinsite_acme::PrivateKey;
+use twinsite_acme::{KeyStore, PrivateKey};
 use twinsite_cluster_tasks::record_task_progress;
 use twinsite_model::acme::KeyId;
 use twinsite_model::{NodeId, State};
@@ -96,25 +96,20 @@ pub(super) async fn find(shared: &NodeShared, id: &KeyId, wait: Duration) -> Opt
 /// names.
 pub(super) async fn replicate(shared: Arc<NodeShared>) {
     let Some(store) = &shared.keys else { return };
-    let mut verified = BTreeSet::new();
+    let mut stored_keys = BTreeSet::new();
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
 
     loop {
         record_task_progress();
         sleep(CHECK_INTERVAL).await;
         for id in shared.node.raft.state().acme.keys() {
-            if !verified.contains(id) && find(&shared, id, Duration::ZERO).await.is_some() {
-                // `find` also returns a key that it could not store.
-                let wanted = id.clone();
-                let is_stored =
-                    on_store(store, move |store| Ok(store.get(&wanted).is_some())).await;
-                if is_stored == Ok(true) {
-                    verified.insert(id.clone());
-                }
+            if !stored_keys.contains(id) && ensure_stored(&shared, store, id).await {
+                stored_keys.insert(id.clone());
             }
         }
 
-        // Only a current state shows that a key is unused.
+        // Only a current state shows that a key is unused. Young keys stay, because a key arrives
+        // before its record.
         if Instant::now() >= next_sweep
             && timeout(CALL_TIMEOUT, proposer::catch_up(&shared))
                 .await
@@ -128,10 +123,21 @@ pub(super) async fn replicate(shared: Arc<NodeShared>) {
             drop(sweep.await);
 
             // All keys are checked again, so that a lost file is fetched anew.
-            verified = BTreeSet::new();
+            stored_keys = BTreeSet::new();
             next_sweep = Instant::now() + SWEEP_INTERVAL;
         }
     }
+}
+
+/// Makes one attempt to fetch a key that this node lacks. Returns whether the store has it now.
+async fn ensure_stored(shared: &NodeShared, store: &KeyStore, id: &KeyId) -> bool {
+    if find(shared, id, Duration::ZERO).await.is_none() {
+        return false;
+    }
+
+    // `find` also returns a key that it could not store.
+    let wanted = id.clone();
+    on_store(store, move |store| Ok(store.get(&wanted).is_some())).await == Ok(true)
 }
 
 /// Interval between checks of the state.

@@ -55,6 +55,15 @@ pub(super) async fn statuses(shared: &NodeShared) -> BTreeMap<NodeId, Certificat
     .collect()
 }
 
+/// Returns the owner of an address, unless a move is running.
+fn settled_owner(state: &State, ip: &FloatingIpSpec) -> Option<NodeId> {
+    let entry = state.floating_ips.get(&ip.name)?;
+    if entry.operation.is_some() {
+        return None;
+    }
+    Some(entry.owner.as_ref()?.node)
+}
+
 impl NodeLink {
     /// Waits until every floating IP has an owner that serves the challenges of this revision.
     /// After the timeout, one such address is enough.
@@ -64,11 +73,7 @@ impl NodeLink {
             let statuses = statuses(&self.0).await;
             let state = self.state();
             let is_ready = |ip: &&FloatingIpSpec| {
-                let entry = state
-                    .floating_ips
-                    .get(&ip.name)
-                    .filter(|entry| entry.operation.is_none());
-                let status = entry.and_then(|entry| statuses.get(&entry.owner.as_ref()?.node));
+                let status = settled_owner(&state, ip).and_then(|owner| statuses.get(&owner));
                 status.is_some_and(|status| {
                     status.published >= revision && status.serving.contains(&ip.name)
                 })

@@ -89,7 +89,7 @@ impl Cluster {
 
         self.received
             .extend(self.waiting.take_if(|_| !self.is_target_down));
-        self.nodes[leader].confirm_deliveries(|_| self.waiting.is_some());
+        self.nodes[leader].confirm_deliveries(|_| self.waiting.is_none());
         for follower in (0..3).filter(|node| *node != leader) {
             let handover = self.nodes[follower].handover(term).unwrap();
             let open = self.nodes[leader].exchange(term, handover).unwrap();

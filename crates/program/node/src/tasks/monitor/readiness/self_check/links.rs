@@ -52,14 +52,17 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
             .is_known::<TokioRuntime>(&timing(&shared.node.raft));
 
         // While all is well, one cheap handshake with the next target in turn is enough.
-        if fault.is_none()
-            && has_quorum
-            && let Some((_, address)) = turn.and_then(|turn| targets.get(turn))
+        let all_is_well = fault.is_none() && has_quorum;
+        let next_target = turn.and_then(|turn| targets.get(turn));
+        if all_is_well
+            && let Some((_, address)) = next_target
             && !probe.times_out(*address, TIMEOUT).await
         {
             continue;
         }
 
+        // The full probe tells lost large packets from a silent host. Its result sets or clears
+        // this node's fault.
         let probes = targets.iter().map(async |(name, address)| {
             Some((*name, probe.probe(*address, TIMEOUT).await.err()?))
         });
