@@ -212,7 +212,7 @@ struct Registration {
     /// Sequence number of this connection within its incarnation.
     number: u64,
     /// Receives the takeover request of the next connection.
-    successor: oneshot::Receiver<oneshot::Sender<WatchedProcess>>,
+    takeover_request: oneshot::Receiver<oneshot::Sender<WatchedProcess>>,
     /// Channel to the previous connection, if any.
     earlier: Option<TakeoverSender>,
 }
@@ -246,7 +246,7 @@ impl IncarnationRegistry {
             .map(|(_, earlier)| earlier);
         Registration {
             number,
-            successor: receiver,
+            takeover_request: receiver,
             earlier,
         }
     }
@@ -309,6 +309,8 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
     // then, because `inherit` has ended the earlier watch, and the leases' deadlines must still be
     // enforced.
     if reader.acknowledge().is_ok() {
+        // The `Hello` counts as a heartbeat, and meets any deadline for reconnecting. The process
+        // now lists its addresses, and inherited ones that it omits are dropped.
         watched.alive(boot_now());
         watched.reconnected();
         tracing::info!(%incarnation, "a node is guarded");
@@ -404,9 +406,11 @@ impl Watch {
 
             tokio::select! {
                 biased;
-                Ok(successor) = &mut self.registration.successor => {
+                // The process has reconnected. The new connection's watch inherits this state,
+                // so no address is released.
+                Ok(next_watch) = &mut self.registration.takeover_request => {
                     self.apply_pending_frames();
-                    let _gone = successor.send(self.watched);
+                    let _gone = next_watch.send(self.watched);
                     return;
                 }
                 () = self.process.exited() => break,
@@ -416,7 +420,7 @@ impl Watch {
                     // has.
                     Ok(None) | Err(_) => {
                         self.reader = None;
-                        if self.has_crashed() {
+                        if self.can_release_before_exit() {
                             break self.wait_for_last_packets().await;
                         }
                     }
@@ -425,7 +429,7 @@ impl Watch {
                     // Missing heartbeats can reveal a crash before the exit has closed this
                     // connection.
                     let is_silent = self.watched.is_silent_for(EXIT_CHECK_INTERVAL, boot_now());
-                    if is_silent && self.has_crashed() {
+                    if is_silent && self.can_release_before_exit() {
                         break self.wait_for_last_packets().await;
                     }
                 }
@@ -454,7 +458,7 @@ impl Watch {
     }
 
     /// Whether the process is exiting, and its addresses can be released before it has exited.
-    fn has_crashed(&mut self) -> bool {
+    fn can_release_before_exit(&mut self) -> bool {
         if !self.process.is_exiting() {
             return false;
         }

@@ -227,6 +227,8 @@ impl Route {
             .await
         {
             Ok((task, query)) => {
+                // This replaces the record above, and keeps the address busy while OVH does not
+                // list the task yet. With `running` set, `follow` polls only that task.
                 self.pending_call
                     .begin(call.to, Some(task.id()), SHOWN_TIMEOUT);
                 *self.running.lock() = Some((call.id, task.id()));

@@ -39,7 +39,7 @@ use twinsite_controller::report::report_interval;
 use twinsite_controller::{LeaseStopReason, election_order};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::shared_map::changed_keys;
-use twinsite_model::{BootTime, ClusterSpec, Event, FloatingIpName, State, Token, Verdict};
+use twinsite_model::{BootTime, ClusterSpec, Event, FloatingIpName, Owner, State, Token, Verdict};
 use twinsite_rooms::Sessions;
 
 /// Maximum number of waiting changes that are applied together.
@@ -258,14 +258,15 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         }
 
         let closed = self.closed_entrances(state);
-        let has_new_closures = closed != self.closed;
+        let closures_changed = closed != self.closed;
         self.closed = closed;
-        self.reconcile_drivers(state, is_new_spec, has_new_closures);
+        self.reconcile_drivers(state, is_new_spec, closures_changed);
 
+        // The order in which voters stand for election depends on the sites of the owners.
         self.context.raft.set_election_order(&election_order(state));
         self.hooks.follow(&before, state, &self.arrivals);
         self.follow_upstreams(&before, state);
-        self.follow_owners(&before, state);
+        self.probe_new_owners(&before, state);
 
         // An arrival finishes the handover of its connections. That must precede `relay.follow`,
         // which drops the handovers of ended moves.
@@ -279,11 +280,12 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                     &self.context.ip_driver,
                 );
             }
+            // A planned move from this node first lets the running requests finish.
             self.drains.reconcile(state, &self.context, traffic);
         }
 
         // The ports open last, because the proxy must first know which of them use TLS.
-        if (is_new_spec || has_new_closures)
+        if (is_new_spec || closures_changed)
             && let Some(spec) = &state.spec
         {
             self.ip_supervisor.reconcile_ports(spec, &self.closed);
@@ -293,7 +295,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     }
 
     /// Keeps a driver for each address that this node may own, and probes the others.
-    fn reconcile_drivers(&mut self, state: &State, is_new_spec: bool, has_new_closures: bool) {
+    fn reconcile_drivers(&mut self, state: &State, is_new_spec: bool, closures_changed: bool) {
         let Some(spec) = &state.spec else { return };
         let context = &self.context;
         let arrivals = &self.arrivals;
@@ -310,7 +312,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                 .reconcile(spec, context, |ip| self.hooks.driver_deps(ip));
         }
 
-        if is_new_spec || has_withdrawn || has_new_closures {
+        if is_new_spec || has_withdrawn || closures_changed {
             self.outside.configure::<M>(spec, |ip| {
                 spec.is_candidate(ip, context.me)
                     || context.ip_driver.of(&ip.name).is_some()
@@ -346,7 +348,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         );
     }
 
-    fn follow_owners(&self, before: &State, state: &State) {
+    fn probe_new_owners(&self, before: &State, state: &State) {
         for ip in changed_keys(&before.floating_ips, &state.floating_ips) {
             let known = before.owner(ip).map(|owner| owner.token);
             if let Some(owner) = state.owner(ip).filter(|owner| Some(owner.token) != known) {
@@ -356,6 +358,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         }
     }
 
+    /// Updates the arrivals from the owners and the known routes. Returns whether one has changed.
     fn observe_arrivals(&mut self, state: &State) -> bool {
         let NodeContext {
             provider_statuses,
@@ -402,29 +405,16 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
 
             // A dead former owner leaves connections open at this host's meeting instances.
             if let Some(stale) = lost_owner::stale_connections(state, &ip.name, &reachable) {
-                // Before the first pings have returned, every node looks lost.
+                // Before the first pings have returned, every node looks lost. The arrival stays
+                // `Observed`, so a later pass tries again.
                 if !has_pinged {
                     continue;
                 }
                 self.hooks.abort_connections(stale);
             }
 
-            if ip.provider.is_routed()
-                && let Some(traffic) = &self.traffic
-            {
-                if owner.node != self.context.me {
-                    // The route leads elsewhere now, so this node's connections are relayed or
-                    // closed.
-                    let closing = traffic.route_left::<M>(&ip.name, CLOSE_TIMEOUT);
-                    drop(M::spawn(
-                        self.context.supervisor.step("the end of a move", closing),
-                    ));
-                } else if owner.incarnation == self.context.incarnation {
-                    // This process is the new owner, and resets the earlier owners' clients. Those
-                    // owners cannot tell the clients themselves, if the provider drops packets from
-                    // a host without the route.
-                    self.hooks.reset_earlier_clients(ip, owner.token);
-                }
+            if ip.provider.is_routed() {
+                self.settle_routed_clients(ip, owner);
             }
 
             self.arrivals.complete(&ip.name);
@@ -432,6 +422,26 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         }
 
         has_completed
+    }
+
+    /// Deals with the clients that connected to a routed address before its route led to `owner`.
+    fn settle_routed_clients(&mut self, ip: &FloatingIpSpec, owner: &Owner) {
+        let Some(traffic) = &self.traffic else {
+            return;
+        };
+
+        if owner.node != self.context.me {
+            // The route leads elsewhere now, so this node's connections are relayed or closed.
+            let closing = traffic.route_left::<M>(&ip.name, CLOSE_TIMEOUT);
+            drop(M::spawn(
+                self.context.supervisor.step("the end of a move", closing),
+            ));
+        } else if owner.incarnation == self.context.incarnation {
+            // This process is the new owner, and resets the earlier owners' clients. Those owners
+            // cannot tell the clients themselves, if the provider drops packets from a host without
+            // the route.
+            self.hooks.reset_earlier_clients(ip, owner.token);
+        }
     }
 }
 

@@ -226,16 +226,9 @@ impl Relay {
         let mut cleaned_at = M::boot_now();
         loop {
             let now = M::boot_now();
-            // The slower upkeep: drop ended and stuck connections, restore deleted kernel rules,
-            // and find out whether this host's firewall drops relayed packets.
             if now.since(cleaned_at) >= CLEAN_INTERVAL {
                 cleaned_at = now;
-                self.0.keeper.lock().expire(now, self.timeout());
-                self.0.keeper.lock().abort_stalled();
-                self.0.forwarder.lock().repair();
-                if self.0.forwarder.lock().review_blockage(now) {
-                    self.0.faults.lock().insert(RelayEnd::Owner);
-                }
+                self.clean_up(now);
             }
 
             // The keeper probes quiet clients. The forwarder updates its keepers, and resets the
@@ -266,6 +259,17 @@ impl Relay {
                 };
                 let _tick = M::timeout(tick, self.0.busy.notified()).await;
             }
+        }
+    }
+
+    /// Drops ended and stuck connections, and restores deleted kernel rules. Records a fault if
+    /// this host's firewall drops the packets that it relays as an owner.
+    fn clean_up(&self, now: BootTime) {
+        self.0.keeper.lock().expire(now, self.timeout());
+        self.0.keeper.lock().abort_stalled();
+        self.0.forwarder.lock().repair();
+        if self.0.forwarder.lock().review_blockage(now) {
+            self.0.faults.lock().insert(RelayEnd::Owner);
         }
     }
 
@@ -343,19 +347,7 @@ impl Relay {
         // This time shows later whether the link predates a new certificate. The link within this
         // process uses none.
         let began = (peer != Peer::Local).then(M::boot_now);
-        let channel = match peer {
-            Peer::Local => {
-                let (own, forwarder) = RelayChannel::pair();
-                drop(M::spawn(
-                    self.clone().serve::<M>(forwarder, self.0.me, None),
-                ));
-                Some(own)
-            }
-            Peer::Node(node) => M::timeout(self.timeout(), dialer.connect(node))
-                .await
-                .ok()
-                .flatten(),
-        };
+        let channel = self.open_channel::<M>(peer, &*dialer).await;
 
         // The dial has succeeded only when the forwarder's first status arrives.
         let mut is_dialling = true;
@@ -385,6 +377,8 @@ impl Relay {
                         is_dialling = false;
                         self.0.dialling.lock().remove(&peer);
                     }
+                    // A status confirms the listed connections, for which a handover may be
+                    // waiting.
                     self.0.links_changed.send_replace(());
                 }
 
@@ -394,7 +388,7 @@ impl Relay {
                     return true;
                 }
                 checked_at = now;
-                self.peers().contains(&peer) && self.0.keeper.lock().successor(id).is_none()
+                self.needs_link(peer, id)
             };
 
             channel.run::<M>(&outbox, || self.timeout(), receive).await;
@@ -409,7 +403,35 @@ impl Relay {
             M::sleep(REDIAL_PAUSE).await;
             self.0.dialling.lock().remove(&peer);
         }
+
+        // This wakes `run`, which dials again if the keeper still needs the peer.
         self.0.busy.notify_one();
+    }
+
+    /// Connects to a forwarder. Returns `None` if the dial to another process fails or times out.
+    async fn open_channel<M: NodeRuntime>(
+        &self,
+        peer: Peer,
+        dialer: &dyn RelayDialer,
+    ) -> Option<RelayChannel> {
+        match peer {
+            Peer::Local => {
+                let (own, forwarder) = RelayChannel::pair();
+                drop(M::spawn(
+                    self.clone().serve::<M>(forwarder, self.0.me, None),
+                ));
+                Some(own)
+            }
+            Peer::Node(node) => M::timeout(self.timeout(), dialer.connect(node))
+                .await
+                .ok()
+                .flatten(),
+        }
+    }
+
+    /// Whether the keeper still needs this peer, and no newer link to it works yet.
+    fn needs_link(&self, peer: Peer, id: u64) -> bool {
+        self.peers().contains(&peer) && self.0.keeper.lock().successor(id).is_none()
     }
 
     fn timeout(&self) -> Duration {

@@ -60,7 +60,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             routes: self.routes.clone(),
             instances: inputs.instances,
             outside: inputs.external_probes,
-            under: Arc::clone(&self.announced_token),
+            announced_token: Arc::clone(&self.announced_token),
             again: Arc::clone(&self.announce_again),
         };
 

@@ -47,27 +47,11 @@ impl ConnectionTracker {
     /// Makes the next packet to a client count as a reply on an established connection. An existing
     /// entry stays unchanged.
     pub(crate) fn track(&mut self, flow: Flow) {
-        // Each interval starts with an empty `added`, so that entries which the kernel has dropped
-        // are added again.
         if self
             .checked_at
             .is_none_or(|at| at.elapsed() >= RESTORE_INTERVAL)
         {
-            // A netlink request would load the tracking modules on a host that does not use them.
-            let is_used =
-                std::fs::read_to_string(COUNT_FILE).is_ok_and(|count| count.trim() != "0");
-            let socket = if is_used {
-                self.socket
-                    .take()
-                    .or_else(|| NetlinkSocket::open(NETLINK_NETFILTER).ok())
-            } else {
-                None
-            };
-            *self = Self {
-                socket,
-                added: BTreeSet::new(),
-                checked_at: Some(Instant::now()),
-            };
+            self.begin_interval();
         }
 
         let Some(socket) = &mut self.socket else {
@@ -87,6 +71,25 @@ impl ConnectionTracker {
                 "adding a tracked connection failed"
             );
         }
+    }
+
+    /// Checks again whether the host tracks connections, and keeps a socket only if it does.
+    /// Empties `added`, so that entries which the kernel has dropped are added again.
+    fn begin_interval(&mut self) {
+        // A netlink request would load the tracking modules on a host that does not use them.
+        let is_used = std::fs::read_to_string(COUNT_FILE).is_ok_and(|count| count.trim() != "0");
+        let socket = if is_used {
+            self.socket
+                .take()
+                .or_else(|| NetlinkSocket::open(NETLINK_NETFILTER).ok())
+        } else {
+            None
+        };
+        *self = Self {
+            socket,
+            added: BTreeSet::new(),
+            checked_at: Some(Instant::now()),
+        };
     }
 }
 

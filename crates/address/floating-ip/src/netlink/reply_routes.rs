@@ -9,7 +9,7 @@ use super::inspect::route_lookup::{kernel_route, list_routes, list_rules};
 use super::kernel::interface_message::Link;
 use super::kernel::routing_message::{
     FRA_PRIORITY, FRA_SRC, FRA_TABLE, NextHop, RTA_DST, RTA_GATEWAY, RTA_OIF, RTA_TABLE,
-    RTM_DELROUTE, RTM_DELRULE, RTM_NEWROUTE, RTM_NEWRULE, RawMessage, Selector, family,
+    RTM_DELROUTE, RTM_DELRULE, RTM_NEWROUTE, RTM_NEWRULE, RawMessage, RouteEntry, Selector, family,
     host_prefix,
 };
 use super::kernel::socket::NetlinkSocket;
@@ -60,12 +60,7 @@ impl ReplyRoute {
 /// error, the other tables are still written.
 pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::Result<()> {
     let mut socket = NetlinkSocket::open_strict()?;
-    let mut installed_rules = BTreeSet::new();
-    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-        let rules = list_rules(&mut socket, family)?.into_iter();
-        let own = rules.filter(|rule| rule.priority == RULE_PRIORITY && rule.table >= FIRST_TABLE);
-        installed_rules.extend(own.filter_map(|rule| Some((rule.source.base?, rule.table))));
-    }
+    let mut installed_rules = list_own_rules(&mut socket)?;
 
     let wanted_rules: Vec<_> = wanted
         .iter()
@@ -76,19 +71,10 @@ pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::R
         .map(|(_, table)| *table)
         .zip(wanted)
         .collect();
-    let mut result = Ok(());
-    for (table, route) in &tables {
-        let filled = fill_table(&mut socket, *table, route).map_err(|error| {
-            let ReplyRoute {
-                interface, gateway, ..
-            } = route;
-            io::Error::new(
-                error.kind(),
-                format!("the route through {gateway} on `{interface}`: {error}"),
-            )
-        });
-        result = result.and(filled);
-    }
+
+    // A table gets its routes before a rule leads packets to it. An error there is returned last,
+    // so that it does not hold up the other addresses.
+    let fill_result = fill_tables(&mut socket, &tables);
 
     for &(address, table) in wanted_rules
         .iter()
@@ -113,7 +99,37 @@ pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::R
         tracing::info!(ip = %address, table, "routing rule of a floating IP removed");
     }
 
+    fill_result
+}
+
+/// Writes the routes of all tables, even after an error. Returns the first error.
+fn fill_tables(socket: &mut NetlinkSocket, tables: &BTreeMap<u32, &ReplyRoute>) -> io::Result<()> {
+    let mut result = Ok(());
+    for (table, route) in tables {
+        let filled = fill_table(socket, *table, route).map_err(|error| {
+            let ReplyRoute {
+                interface, gateway, ..
+            } = route;
+            io::Error::new(
+                error.kind(),
+                format!("the route through {gateway} on `{interface}`: {error}"),
+            )
+        });
+        result = result.and(filled);
+    }
     result
+}
+
+/// Returns the source address and the table of each rule that has this module's priority and table
+/// numbers. Other processes on this host may have added some of them.
+fn list_own_rules(socket: &mut NetlinkSocket) -> io::Result<BTreeSet<(IpAddr, u32)>> {
+    let mut installed_rules = BTreeSet::new();
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        let rules = list_rules(socket, family)?.into_iter();
+        let own = rules.filter(|rule| rule.priority == RULE_PRIORITY && rule.table >= FIRST_TABLE);
+        installed_rules.extend(own.filter_map(|rule| Some((rule.source.base?, rule.table))));
+    }
+    Ok(installed_rules)
 }
 
 /// Writes a table's routes: to the prefix, through the gateway, and around this host's inner
@@ -168,12 +184,23 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
         socket.change(request, NLM_F_CREATE | NLM_F_REPLACE)?;
     }
 
-    // Replies to this host's containers and VPNs must not leave through the gateway. A route of the
-    // type `throw` leaves such an inner network to the main table.
+    exempt_inner_networks(socket, table, wanted, interface, &installed_routes)
+}
+
+/// Keeps one route of the type `throw` for each inner network, and removes the others. Such a route
+/// leaves the network to the main table, because replies to this host's containers and VPNs must
+/// not leave through the gateway.
+fn exempt_inner_networks(
+    socket: &mut NetlinkSocket,
+    table: u32,
+    wanted: &ReplyRoute,
+    interface: u32,
+    installed_routes: &[RouteEntry],
+) -> io::Result<()> {
     let protocol = RouteProtocol::Static;
     let kind = RouteType::Throw;
     let header = RouteHeader {
-        address_family,
+        address_family: family(wanted.address),
         protocol,
         kind,
         ..RouteHeader::default()

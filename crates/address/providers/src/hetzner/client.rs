@@ -249,6 +249,9 @@ impl Client {
     ) -> Result<HttpResponse, CallError> {
         let not_sent = |why| CallError::NoAnswer(HttpsError::NotSent(why));
         let password = self.password.read().await.map_err(not_sent)?;
+
+        // The login history identifies a password by its hash and its file's time. A rewritten file
+        // therefore allows a new attempt, even with the same password.
         let digest = digest(&SHA256, password.as_bytes()).as_ref().to_vec();
         let version = PasswordVersion {
             digest,
@@ -300,8 +303,11 @@ impl Client {
         if error.code == "RATE_LIMIT_EXCEEDED"
             && let Some((budget, _)) = budget
         {
+            // Requests of this kind are deferred until the window of the limit has passed, or the
+            // longest pause.
             let window = error.interval.map_or(HOUR, Duration::from_secs);
-            budget.pause(window.min(if is_move { MOVE_PAUSE_MAX } else { HOUR }));
+            let pause_max = if is_move { MOVE_PAUSE_MAX } else { HOUR };
+            budget.pause(window.min(pause_max));
         }
         Err(CallError::Status { status, error })
     }

@@ -70,7 +70,7 @@ pub(crate) struct AnnouncementTask<M: NodeRuntime, I: InstanceClient> {
     /// External probes of the addresses.
     pub outside: watch::Receiver<ExternalProbeResults>,
     /// The token of the last announcement, for reports. It counts the moves of all addresses.
-    pub under: Arc<Mutex<Token>>,
+    pub announced_token: Arc<Mutex<Token>>,
     /// Notified when a change may affect the announcement.
     pub again: Arc<Notify>,
 }
@@ -111,7 +111,7 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
         outcomes: &[ReconcileResult],
         failures: &mut BTreeMap<UpstreamName, String>,
     ) {
-        let previous_token = std::mem::replace(&mut *self.under.lock(), wanted.token);
+        let previous_token = std::mem::replace(&mut *self.announced_token.lock(), wanted.token);
         // A new token counts as a change even without a write, because another node of this site
         // may have delivered the announcement first.
         let mut changed = previous_token != wanted.token;
@@ -164,13 +164,13 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
                 None => self.routes.of::<M>(ip, lease),
             }
         };
-        let cut_off = self.quorum.age::<M>().is_some_and(|age| age > lease);
+        let has_lost_quorum = self.quorum.age::<M>().is_some_and(|age| age > lease);
 
         let seen = AddressObservations {
             held,
             outside,
             routed_to,
-            cut_off,
+            has_lost_quorum,
         };
         desired_announcement(&state, self.me, &seen)
     }
@@ -184,7 +184,7 @@ struct AddressObservations<H, R> {
     /// Returns the node to which the provider routes an address.
     routed_to: R,
     /// Whether the last known quorum is more than a lease old.
-    cut_off: bool,
+    has_lost_quorum: bool,
 }
 
 /// Returns the announcement for the instances of a node's site, based on current observations.
@@ -269,7 +269,11 @@ fn observed_location(
         });
     }
 
-    match ((observations.held)(ip), observations.outside.get(ip)) {
+    // The local driver's evidence comes first. Only a node without the address relies on its probe,
+    // which shows the node that answers there.
+    let held_token = (observations.held)(ip);
+    let probe_result = observations.outside.get(ip);
+    match (held_token, probe_result) {
         (Some(token), _) if is_newest(token) => ObservedLocation::Here,
         (None, Some(OutsideView::Answered { node, token })) if is_newest(*token) => {
             location(is_at_own_site(*node))
@@ -277,7 +281,7 @@ fn observed_location(
         // An owner needs a quorum to renew. The probe got no response and no quorum was seen for a
         // whole lease, so this site is partitioned. It does not hold the address, whether or not
         // another site does.
-        (None, Some(OutsideView::Silent { .. })) if observations.cut_off => {
+        (None, Some(OutsideView::Silent { .. })) if observations.has_lost_quorum => {
             ObservedLocation::Elsewhere
         }
         // A node whose own public path is broken never reaches the address, so it uses the leader's
@@ -390,28 +394,29 @@ mod tests {
         let site = &spec.node(here).unwrap().site;
         let ip = &spec.floating_ips[0];
         let state = owned(&spec, 4, &[(here, 4)]);
-        let at = |site: &SiteName, held: Option<u64>, outside: Option<OutsideView>, cut_off| {
-            let held = |_: &FloatingIpName| held.map(|epoch| Token::new(1, epoch));
-            let outside = outside
-                .map(|outside| (ip.name.clone(), outside))
-                .into_iter()
-                .collect();
+        let at =
+            |site: &SiteName, held: Option<u64>, outside: Option<OutsideView>, has_lost_quorum| {
+                let held = |_: &FloatingIpName| held.map(|epoch| Token::new(1, epoch));
+                let outside = outside
+                    .map(|outside| (ip.name.clone(), outside))
+                    .into_iter()
+                    .collect();
 
-            observed_location(
-                &state,
-                &spec,
-                site,
-                ip,
-                &AddressObservations {
-                    held,
-                    outside,
-                    routed_to: |_: &FloatingIpName| None,
-                    cut_off,
-                },
-            )
-        };
+                observed_location(
+                    &state,
+                    &spec,
+                    site,
+                    ip,
+                    &AddressObservations {
+                        held,
+                        outside,
+                        routed_to: |_: &FloatingIpName| None,
+                        has_lost_quorum,
+                    },
+                )
+            };
 
-        let of = |held, outside, cut_off| at(site, held, outside, cut_off);
+        let of = |held, outside, has_lost_quorum| at(site, held, outside, has_lost_quorum);
         let nowhere = ObservedLocation::Nowhere {
             expected_here: true,
         };
@@ -504,7 +509,7 @@ mod tests {
                 held,
                 outside,
                 routed_to,
-                cut_off: false,
+                has_lost_quorum: false,
             };
             observed_location(&state, &spec, site, ip, &observations)
         };
@@ -550,7 +555,7 @@ mod tests {
                     held,
                     outside,
                     routed_to,
-                    cut_off: false,
+                    has_lost_quorum: false,
                 },
             )
         };
@@ -593,7 +598,7 @@ mod tests {
                     held,
                     outside,
                     routed_to,
-                    cut_off: false,
+                    has_lost_quorum: false,
                 },
             )
         };

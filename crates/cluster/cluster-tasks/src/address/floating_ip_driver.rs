@@ -365,31 +365,13 @@ impl Worker {
                     until,
                     cancel_count,
                 } => {
-                    let held = self.hold(token, until, cancel_count).await;
-                    self.handle_hold_result(M::boot_now(), token, held);
+                    let result = self.hold(token, until, cancel_count).await;
+                    self.handle_hold_result(M::boot_now(), token, result);
                 }
                 DriverCommand::Serve {
                     ports,
                     cancel_count,
-                } => {
-                    tracing::info!(
-                        ip = %self.ip,
-                        ports = ?ports.ports,
-                        "floating IP ports changed"
-                    );
-                    self.deps.provider.set_ports(&ports.ports);
-                    self.ports = ports;
-
-                    // Repeats the current hold, as a grant does, so that the guardian learns the
-                    // ports before they open.
-                    let held = *self.held.lock();
-                    if let Some(token) = held
-                        && let Some(until) = self.deps.provider.until(token)
-                    {
-                        let result = self.hold(token, until, cancel_count).await;
-                        self.handle_hold_result(M::boot_now(), token, result);
-                    }
-                }
+                } => self.change_ports::<M>(ports, cancel_count).await,
                 DriverCommand::Stop(StopRequest { token, why, done }) => {
                     self.stop::<M>(token, why).await;
                     for done in done {
@@ -399,6 +381,24 @@ impl Worker {
                 }
                 DriverCommand::End => return,
             }
+        }
+    }
+
+    /// Changes the served ports, and applies them at once if the address is held under a valid
+    /// lease.
+    async fn change_ports<M: NodeRuntime>(&mut self, ports: ServedPorts, cancel_count: u64) {
+        tracing::info!(ip = %self.ip, ports = ?ports.ports, "floating IP ports changed");
+        self.deps.provider.set_ports(&ports.ports);
+        self.ports = ports;
+
+        // Repeats the current hold, as a grant does, so that the guardian learns the ports before
+        // they open.
+        let held_token = *self.held.lock();
+        if let Some(token) = held_token
+            && let Some(lease_end) = self.deps.provider.until(token)
+        {
+            let result = self.hold(token, lease_end, cancel_count).await;
+            self.handle_hold_result(M::boot_now(), token, result);
         }
     }
 
@@ -456,8 +456,8 @@ impl Worker {
     /// other node may take it. Brief failures are tolerated, such as a restarting guardian or a
     /// previous holder being killed. After that the token is given up while part of the lease
     /// remains.
-    fn handle_hold_result(&mut self, now: BootTime, token: Token, held: Result<(), HoldError>) {
-        let Err(error) = held else {
+    fn handle_hold_result(&mut self, now: BootTime, token: Token, result: Result<(), HoldError>) {
+        let Err(error) = result else {
             self.failing_since = None;
             return;
         };

@@ -247,6 +247,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             owners
         });
 
+        let is_new_task = !self.tasks.contains_key(&ip.name);
         let task = self.tasks.entry(ip.name.clone()).or_insert_with(|| {
             let assigned_driver = watch::Sender::new(new_driver.clone());
             let is_reloading = Arc::clone(&node_context.is_reloading);
@@ -287,9 +288,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
         });
 
         // A new task got its driver with its channel. Sending the driver again would look like a
-        // replacement, and make the task release the address. Only in a new task do the two fields
-        // differ, because `withdraw` clears both.
-        let is_new_task = task.driver.is_none() && task.assigned_driver.borrow().is_some();
+        // replacement, and make the task release the address.
         if !is_new_task {
             task.assigned_driver.send_replace(new_driver);
         }

@@ -125,11 +125,12 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         let owner = watch.owner.borrow_and_update().clone();
         self.step(&mut client, LeaseClientInput::State { owner }, &results);
 
-        let mut shutting_down = false;
-        let mut shutdown_at = M::boot_now();
+        let mut shutdown_began_at: Option<BootTime> = None;
         // A new driver takes over only after the old one has released the address.
         let mut is_replacing_driver = false;
-        // The number of the newest stop, until the driver has completed it.
+        // A stop orders the driver to close the address's sockets, and the client numbers each one.
+        // This is the newest number, until the driver has completed that stop. Both a change of
+        // driver and the end of this task wait for it.
         let mut pending_stop = None;
 
         loop {
@@ -144,14 +145,14 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
 
             let input = tokio::select! {
                 biased;
-                () = stop.cancelled(), if !shutting_down => {
-                    shutting_down = true;
-                    shutdown_at = M::boot_now();
+                () = stop.cancelled(), if shutdown_began_at.is_none() => {
+                    shutdown_began_at = Some(M::boot_now());
                     LeaseClientInput::Shutdown
                 }
                 Some(input) = inputs.recv() => input,
                 Ok(()) = self.assigned_driver.changed(), if !is_replacing_driver => {
                     if self.ip_driver.is_some() {
+                        // `Release` makes the client give up its token, and stop the old driver.
                         is_replacing_driver = true;
                         LeaseClientInput::Release
                     } else {
@@ -167,8 +168,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                     LeaseClientInput::Release
                 }
                 Ok(()) = watch.owner.changed() => {
-                    // The branch that receives the driver passes the owner on. Doing so now would
-                    // give the token up below.
+                    // The client must not see a token before the driver arrives, or the `Release`
+                    // below would give it up. The branch that receives the driver passes it on.
                     if self.awaits_driver() {
                         continue;
                     }
@@ -206,7 +207,10 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             }
 
             record_task_progress();
-            if shutting_down && pending_stop.is_none() && self.is_release_settled(shutdown_at) {
+            if let Some(began_at) = shutdown_began_at
+                && pending_stop.is_none()
+                && self.is_release_settled(began_at)
+            {
                 return;
             }
         }
@@ -359,16 +363,11 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         let leader = self.leader();
         let timeout = self.timing.lease;
 
-        // The provider still routes a routed address to this host, so the successor of a reload can
-        // serve it without a provider call. The release tells the leader so, and this process waits
-        // for no other owner.
+        // The network keeps bringing a routed address's packets to this host. The successor of a
+        // reload can thus serve it without a call to the hosting provider. The release tells the
+        // leader so, and this process waits for no other owner.
         let is_reloading = self.identity.is_reloading.load(Ordering::Relaxed);
-        let state = self.raft.state();
-        let ip = state
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.floating_ip(&release.ip));
-        let stays_here = is_reloading && ip.is_some_and(|ip| ip.provider.is_routed());
+        let stays_here = is_reloading && self.is_routed(&release.ip);
         if stays_here {
             release.by = ReleaseSource::ReloadingHolder;
         }
@@ -400,6 +399,13 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 drop(results.send(LeaseClientInput::Tick).await);
             }
         }));
+    }
+
+    /// Whether an address stays bound at all its possible owners, and a route selects one of them.
+    fn is_routed(&self, ip: &FloatingIpName) -> bool {
+        let state = self.raft.state();
+        let ip = state.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
+        ip.is_some_and(|ip| ip.provider.is_routed())
     }
 
     fn leader(&self) -> Option<NodeId> {

@@ -47,6 +47,15 @@ const AWAITED_POLL_DIVISOR: u32 = 8;
 /// Time allowed for a read at a provider with a rate limit, before the next node takes over.
 const READ_ALLOWANCE: Duration = Duration::from_secs(1);
 
+/// The part of the replicated state on which the calls and reads for one address depend.
+#[derive(PartialEq, Eq)]
+struct CallState {
+    /// The newest call; zero before the first. It has ended unless it is also `pending_call`.
+    last_call: ProviderCallId,
+    pending_call: Option<ProviderCallId>,
+    owner: Option<NodeId>,
+}
+
 /// Makes the provider calls for one address during one incarnation of a node.
 pub struct ProviderCallRunner<M: NodeRuntime, P: PeerRpc> {
     pub ip: FloatingIpName,
@@ -67,10 +76,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
     /// Polls the provider and makes assigned calls until cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let (_, mut changes) = self.raft.subscribe();
-        let mut schedule = PollSchedule {
-            last_call: (ProviderCallId(0), M::boot_now()),
-            attempt: None,
-        };
+        let mut schedule = PollSchedule::new(M::boot_now());
 
         // The empty update creates this address's entry. Only an address with an entry adopts the
         // routing that other nodes have read.
@@ -87,11 +93,15 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                     end = end.as_str(),
                     "provider call ended"
                 );
+
+                // The next report tells the leader the outcome. `assigned_call` now skips this
+                // call.
                 self.update_status(|status| status.call = Some((call.id, end)));
                 continue;
             }
 
-            let until_next_poll = self.poll_if_due(&state, &mut schedule).await;
+            let calls = self.call_state(&state);
+            let until_next_pass = self.follow_routing(&state, &calls, &mut schedule).await;
 
             // The supervisor counts a pass as successful only while the provider can be read.
             if self
@@ -104,81 +114,70 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             }
 
             let has_same_calls_and_owner = |newest: &State| {
-                newest.spec.is_some() == state.spec.is_some()
-                    && self.call_state(newest) == self.call_state(&state)
+                newest.spec.is_some() == state.spec.is_some() && self.call_state(newest) == calls
             };
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
                 () = wait_while_state(&self.raft, &mut changes, has_same_calls_and_owner) => {}
-                () = M::sleep(until_next_poll) => {}
+                () = M::sleep(until_next_pass) => {}
             }
         }
     }
 
-    /// Reads the routing if it is this node's turn. Returns the time until the next decision.
-    async fn poll_if_due(&self, state: &State, schedule: &mut PollSchedule) -> Duration {
+    /// Keeps the status current between calls: clears an obsolete call error, and reads the routing
+    /// if it is this node's turn. Returns the time until the next pass.
+    async fn follow_routing(
+        &self,
+        state: &State,
+        calls: &CallState,
+        schedule: &mut PollSchedule,
+    ) -> Duration {
+        // Another node's view may change the schedule, and does not wake this task. So no sleep
+        // outlasts the pause between reads during a move, or the gap between two nodes' turns.
         let intervals = self.intervals();
-        // Another node's view may change the schedule at any time.
-        let recheck = intervals.awaited.min(intervals.stagger);
-        let (last_call, pending, owner) = self.call_state(state);
+        let sleep_max = intervals.awaited.min(intervals.stagger);
 
         // Without a committed specification the timeout is unknown. A read during a call would not
         // show its result.
-        if state.spec.is_none() || pending.is_some() {
-            return recheck;
+        if state.spec.is_none() || calls.pending_call.is_some() {
+            return sleep_max;
         }
 
-        // The error of the last call is obsolete once the provider routes the address to its owner.
-        let is_at_owner =
-            |view: &RoutingView| view.after >= last_call && view.to.is_some() && view.to == owner;
+        self.clear_obsolete_call_error(calls);
+
+        let status = self.provider_statuses.of::<M>(&self.ip);
+        let now = M::boot_now();
+        update_schedule(schedule, calls.last_call, &status, now);
+
+        // The nodes share one reader. Each later rank waits longer, and reads only if no new view
+        // arrives meanwhile.
+        let view = status.routing.as_ref();
+        let read_at = schedule.next_read_at(view, self.rank(state, &status), intervals, now);
+        if now < read_at {
+            return read_at.since(now).min(sleep_max);
+        }
+
+        let has_result = self
+            .poll_routing(calls.last_call, schedule.is_awaited(view))
+            .await;
+        schedule.record_read(now, has_result);
+
+        // `status` and `now` predate the read, so a new pass must work out the sleep.
+        Duration::ZERO
+    }
+
+    /// Clears the error of this node's last call, once a later view shows the address at its owner.
+    /// Until then, this node reports that it cannot move the address.
+    fn clear_obsolete_call_error(&self, calls: &CallState) {
+        let is_at_owner = |view: &RoutingView| {
+            view.after >= calls.last_call && view.to.is_some() && view.to == calls.owner
+        };
         self.update_status(|status| {
             if status.routing.as_ref().is_some_and(is_at_owner) {
                 status.call_error = None;
             }
         });
-
-        let status = self.provider_statuses.of::<M>(&self.ip);
-        let now = M::boot_now();
-        // A further call has ended, and the next read is timed from now.
-        if schedule.last_call.0 != last_call {
-            schedule.last_call = (last_call, now);
-            // The node that made the call reads its result without a back-off.
-            if status.call.is_some_and(|(call, _)| call == last_call) {
-                schedule.attempt = None;
-            }
-        }
-
-        // The back-off grows only while the status shows a read error. A deferred read sets none.
-        if status.read_error.is_none()
-            && let Some((_, failures)) = &mut schedule.attempt
-        {
-            *failures = 0;
-        }
-
-        // The nodes share one reader. Each later rank waits longer, and reads only if no new view
-        // arrives meanwhile.
-        let due = schedule.due(
-            status.routing.as_ref(),
-            self.rank(state, &status),
-            intervals,
-            now,
-        );
-        if now < due {
-            return due.since(now).min(recheck);
-        }
-
-        let has_failed = self
-            .poll_routing(last_call, schedule.is_awaited(status.routing.as_ref()))
-            .await;
-        let failures = schedule.attempt.map_or(0, |(_, failures)| failures);
-        let failures = if has_failed {
-            failures.saturating_add(1)
-        } else {
-            0
-        };
-        schedule.attempt = Some((now, failures));
-        Duration::ZERO
     }
 
     fn intervals(&self) -> PollIntervals {
@@ -200,7 +199,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
 
     /// Returns this node's place in the order of readers. The last caller or reader is first.
     fn rank(&self, state: &State, status: &ProviderCallStatus) -> u32 {
-        let (last_call, ..) = self.call_state(state);
+        let last_call = self.call_state(state).last_call;
         let is_reader = match &status.routing {
             Some(view) if view.after >= last_call => view.by == self.me,
             Some(_) | None => status.call.is_some_and(|(call, _)| call == last_call),
@@ -242,28 +241,25 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         (is_mine && !is_made).then(|| call.clone())
     }
 
-    /// Returns the latest call ID, the pending call and the owner of the address.
-    fn call_state(
-        &self,
-        state: &State,
-    ) -> (ProviderCallId, Option<ProviderCallId>, Option<NodeId>) {
+    fn call_state(&self, state: &State) -> CallState {
         let entry = state.floating_ips.get(&self.ip);
-        let pending = entry
+        let pending_call = entry
             .and_then(|entry| entry.call.as_ref())
             .map(|call| call.id);
         let owner = entry
             .and_then(|entry| entry.owner.as_ref())
             .map(|owner| owner.node);
-        (
-            entry.map_or(ProviderCallId(0), |entry| entry.last_call),
-            pending,
+        CallState {
+            last_call: entry.map_or(ProviderCallId(0), |entry| entry.last_call),
+            pending_call,
             owner,
-        )
+        }
     }
 
-    /// Reads the routing after the call `after`. Returns whether the read gave no result, because
-    /// the provider failed or the request budget deferred the read. The result goes into the status
-    /// for this node's reports. `is_awaited` means that the cluster waits for the result of a move.
+    /// Reads the routing after the call `after`, and stores the view or the error for this node's
+    /// reports. Returns whether the read gave a result. `is_awaited` means that the cluster waits
+    /// for the result of a move. The provider's client may then just check whether that move still
+    /// runs.
     async fn poll_routing(&self, after: ProviderCallId, is_awaited: bool) -> bool {
         let timeout = timing(&self.raft).provider_call;
         let started = M::boot_now();
@@ -305,29 +301,37 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                 status.routing_at = started;
                 status.read_error = None;
             }
-            Err(error) => {
-                // A refused call has not changed the route, so the earlier view still holds.
-                if status.call == Some((after, ProviderCallOutcome::Refused)) {
-                    keep_routing(status, after);
-                }
-
-                // The request budget held the read back, which is no fault of the provider.
-                if matches!(error, RoutedError::Deferred(_)) {
-                    return;
-                }
-
-                // Log only the first failure, because the error text may differ each time.
-                let previous_error = status.read_error.replace(error.to_string());
-                if previous_error.is_none() {
-                    tracing::warn!(
-                        ip = %self.ip,
-                        why = %error,
-                        "cannot read the route of a floating IP from its provider"
-                    );
-                }
-            }
+            Err(error) => self.record_read_error(status, after, error),
         });
-        read.is_err()
+        read.is_ok()
+    }
+
+    /// Records that the read after the call `after` gave no result.
+    fn record_read_error(
+        &self,
+        status: &mut ProviderCallStatus,
+        after: ProviderCallId,
+        error: &RoutedError,
+    ) {
+        // A refused call has not changed the route, so the earlier view still holds.
+        if status.call == Some((after, ProviderCallOutcome::Refused)) {
+            keep_routing(status, after);
+        }
+
+        // The request budget held the read back, which is no fault of the provider.
+        if matches!(error, RoutedError::Deferred(_)) {
+            return;
+        }
+
+        // Log only the first failure, because the error text may differ each time.
+        let previous_error = status.read_error.replace(error.to_string());
+        if previous_error.is_none() {
+            tracing::warn!(
+                ip = %self.ip,
+                why = %error,
+                "cannot read the route of a floating IP from its provider"
+            );
+        }
     }
 
     /// Makes one provider call, if it is still wanted.
@@ -392,6 +396,23 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             .as_ref()
             .is_some_and(|owner| owner.token == call.token && !owner.revoked);
         known && owned
+    }
+}
+
+/// Tells the schedule which call has ended last, and whether reads still fail.
+fn update_schedule(
+    schedule: &mut PollSchedule,
+    last_call: ProviderCallId,
+    status: &ProviderCallStatus,
+    now: BootTime,
+) {
+    let is_own_call = status.call.is_some_and(|(call, _)| call == last_call);
+    schedule.record_ended_call(last_call, is_own_call, now);
+
+    // Only a failing provider needs growing pauses. A read that the request budget has deferred
+    // sets no error. The schedule repeats it no sooner than the interval `awaited`.
+    if status.read_error.is_none() {
+        schedule.end_back_off();
     }
 }
 

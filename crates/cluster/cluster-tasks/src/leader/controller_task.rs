@@ -100,12 +100,12 @@ impl ControllerHandle {
         };
 
         // The outcomes of proposals and quorum rounds return to the task through this channel.
-        let (results, done) = mpsc::channel(INPUTS_MAX);
+        let (results, result_inbox) = mpsc::channel(INPUTS_MAX);
         // Leases depend on this task. So it runs on the threads reserved for such work, and the
         // node exits if it ends (`permanent`).
         drop(M::spawn_urgent(supervisor.permanent(
             "the controller",
-            driver.run(inboxes, results, done, stop),
+            driver.run(inboxes, results, result_inbox, stop),
         )));
 
         Self {
@@ -260,13 +260,14 @@ struct ControllerTask<M: NodeRuntime, P> {
 
 impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
     /// Collects inputs and steps the controller with them, until the node stops. Proposals and
-    /// quorum rounds run in other tasks, which send their outcomes from `results` to `done`. The
-    /// order of the branches is their priority, so renewals never wait behind reports.
+    /// quorum rounds run in other tasks, which send their outcomes from `results` to
+    /// `result_inbox`. The order of the branches is their priority, so renewals never wait behind
+    /// reports.
     async fn run(
         mut self,
         mut inboxes: Inboxes,
         results: mpsc::Sender<Input>,
-        mut done: mpsc::Receiver<Input>,
+        mut result_inbox: mpsc::Receiver<Input>,
         stop: CancellationToken,
     ) {
         let mut status = self.raft.status();
@@ -291,9 +292,9 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                Some(input) = done.recv() => {
+                Some(input) = result_inbox.recv() => {
                     self.inputs.push(input);
-                    let waiting = std::iter::from_fn(|| done.try_recv().ok());
+                    let waiting = std::iter::from_fn(|| result_inbox.try_recv().ok());
                     self.inputs.extend(waiting.take(INPUTS_MAX));
                 }
                 changed = status.changed() => {
@@ -314,6 +315,8 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
                     if std::iter::once(change).chain(waiting).any(|change| change.is_err()) {
                         changes = self.raft.subscribe().1;
                     }
+
+                    // A committed generation can make this node the leader; see `leader_term`.
                     self.follow_status(&mut status, &results);
                     self.move_spans.follow(&self.raft.state());
                     self.inputs.push(Input::Applied);
@@ -338,6 +341,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
             .then_some(status.term)
     }
 
+    /// Tells the controller the voters, and whether this node has gained or lost the leadership.
     fn follow_status(
         &mut self,
         status: &mut watch::Receiver<RaftStatus>,
@@ -440,6 +444,11 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
             self.propose(proposals, results.clone());
         }
 
+        self.publish_health();
+    }
+
+    /// Publishes the controller's findings to the alarm gauges and to the readers of the handle.
+    fn publish_health(&mut self) {
         let digest = self.controller.health_digest();
         if digest.alarms != self.alarm_counts {
             notices::set_alarms(&digest.alarms);

@@ -123,35 +123,36 @@ impl ExternalProber {
         });
 
         for (ip, config) in wanted {
-            if running.contains_key(&ip) {
-                continue;
-            }
+            running
+                .entry(ip)
+                .or_insert_with_key(|ip| self.start_probe::<M>(ip, config));
+        }
+    }
 
-            let probe = Arc::new(AddressProbe {
-                ip: ip.clone(),
-                config,
-                sender: Arc::clone(&self.sender),
-                answers: self.answers.clone(),
-                soon: Notify::new(),
-                slots: Arc::clone(&self.slots),
-                history: Mutex::default(),
-            });
-            probe.history.lock().is_local = self.local.lock().get(&ip) == Some(&true);
+    /// Starts the task that probes one address until its handle is dropped.
+    fn start_probe<M: NodeRuntime>(&self, ip: &FloatingIpName, config: ProbeConfig) -> ProbeHandle {
+        let probe = Arc::new(AddressProbe {
+            ip: ip.clone(),
+            config,
+            sender: Arc::clone(&self.sender),
+            answers: self.answers.clone(),
+            owner_changed: Notify::new(),
+            slots: Arc::clone(&self.slots),
+            history: Mutex::default(),
+        });
+        // This node may have become the owner before this probe existed.
+        probe.history.lock().is_local = self.local.lock().get(ip) == Some(&true);
 
-            let stop = CancellationToken::new();
-            let work = Arc::clone(&probe);
-            drop(M::spawn(stop.clone().run_until_cancelled_owned(
-                async move {
-                    join(work.follow_identity::<M>(), work.follow_other_ports::<M>()).await;
-                },
-            )));
-            running.insert(
-                ip,
-                ProbeHandle {
-                    probe,
-                    _stop: stop.drop_guard(),
-                },
-            );
+        let stop = CancellationToken::new();
+        let work = Arc::clone(&probe);
+        drop(M::spawn(stop.clone().run_until_cancelled_owned(
+            async move {
+                join(work.follow_identity::<M>(), work.follow_other_ports::<M>()).await;
+            },
+        )));
+        ProbeHandle {
+            probe,
+            _stop: stop.drop_guard(),
         }
     }
 
@@ -179,7 +180,7 @@ impl ExternalProber {
                 ..
             } = probe.config.pace;
             self.slots.lock().pause(M::boot_now(), move_delay, interval);
-            probe.soon.notify_one();
+            probe.owner_changed.notify_one();
         }
     }
 
@@ -204,7 +205,7 @@ struct AddressProbe {
     config: ProbeConfig,
     sender: Arc<dyn ProbeSender>,
     answers: watch::Sender<ExternalProbeResults>,
-    soon: Notify,
+    owner_changed: Notify,
     slots: Arc<Mutex<ProbeSlots>>,
     history: Mutex<PortHistory>,
 }
@@ -217,32 +218,7 @@ impl AddressProbe {
 
         loop {
             let began = M::boot_now();
-            let identity = match self
-                .sender
-                .identify(self.config.address, pace.timeout)
-                .await
-            {
-                Ok(responder) => ExternalProbeResult::Answered(responder),
-                Err(detail) => ExternalProbeResult::Silent {
-                    port: Some(self.config.address.port()),
-                    detail,
-                },
-            };
-            let silent = matches!(identity, ExternalProbeResult::Silent { .. });
-
-            // A new responder's other ports are probed before it is published. Otherwise the former
-            // owner's results at those ports could verify the move.
-            let is_new_responder =
-                !silent && self.history.lock().identity().as_ref() != Some(&identity);
-            let other_port_results = if is_new_responder {
-                self.probe_other_ports().await
-            } else {
-                Vec::new()
-            };
-            self.publish::<M>(|history| {
-                history.record(other_port_results);
-                history.record_identity(self.config.address.port(), identity);
-            });
+            let silent = !self.probe_identity::<M>().await;
             if !silent {
                 fast_until = began + FAST_PACE_DURATION;
             }
@@ -258,8 +234,8 @@ impl AddressProbe {
             tokio::select! {
                 biased;
                 () = M::sleep(pause) => {}
-                // The address has a new owner.
-                () = self.soon.notified() => {
+                // Addresses move together. `move_delay` lets the new owner take them all first.
+                () = self.owner_changed.notified() => {
                     fast_until = M::boot_now() + FAST_PACE_DURATION;
                     if !pace.move_delay.is_zero() {
                         M::sleep(pace.move_delay).await;
@@ -273,6 +249,38 @@ impl AddressProbe {
                 wait_for_slot::<M>(&self.slots, pace.gap).await;
             }
         }
+    }
+
+    /// Asks once which node answers at the address, and publishes the result. Returns whether a
+    /// node has answered.
+    async fn probe_identity<M: NodeRuntime>(&self) -> bool {
+        let identity = match self
+            .sender
+            .identify(self.config.address, self.config.pace.timeout)
+            .await
+        {
+            Ok(responder) => ExternalProbeResult::Answered(responder),
+            Err(detail) => ExternalProbeResult::Silent {
+                port: Some(self.config.address.port()),
+                detail,
+            },
+        };
+        let silent = matches!(identity, ExternalProbeResult::Silent { .. });
+
+        // A new responder's other ports are probed before it is published. Otherwise the former
+        // owner's results at those ports could verify the move.
+        let is_new_responder =
+            !silent && self.history.lock().identity().as_ref() != Some(&identity);
+        let other_port_results = if is_new_responder {
+            self.probe_other_ports().await
+        } else {
+            Vec::new()
+        };
+        self.publish::<M>(|history| {
+            history.record(other_port_results);
+            history.record_identity(self.config.address.port(), identity);
+        });
+        !silent
     }
 
     /// Runs on its own, so that one silent port delays no other.

@@ -168,6 +168,11 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             changed
         });
 
+        self.sample_client_traffic(&state, spec);
+    }
+
+    /// Records which ports have traffic, at the addresses that this node owns.
+    fn sample_client_traffic(&mut self, state: &State, spec: &ClusterSpec) {
         let is_owned = |ip: &&FloatingIpSpec| {
             state
                 .owner(&ip.name)
@@ -177,7 +182,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             .floating_ips
             .iter()
             .filter(is_owned)
-            .filter(|ip| self.observers.contains_key(&ip.name));
+            .filter(|ip| self.has_network_path(&ip.name));
 
         let ports = owned
             .flat_map(|ip| {
@@ -187,6 +192,12 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             })
             .collect();
         self.network.measure_traffic(&ports);
+    }
+
+    /// Whether the way to an address can be measured. [`Self::survey`] creates no observer for one
+    /// that stays on this machine.
+    fn has_network_path(&self, ip: &FloatingIpName) -> bool {
+        self.observers.contains_key(ip)
     }
 
     /// Tells the local network again that this host has an address, if its path has just returned
@@ -278,18 +289,21 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         now: BootTime,
     ) -> BTreeMap<FloatingIpName, PathView> {
         let is_measured = |ip: &&FloatingIpSpec| {
-            self.observers.contains_key(&ip.name) && spec.is_candidate(ip, self.context.me)
+            self.has_network_path(&ip.name) && spec.is_candidate(ip, self.context.me)
         };
         let ips: Vec<_> = spec.floating_ips.iter().filter(is_measured).collect();
         let mut former_paths = std::mem::take(&mut self.own);
         let mut views = BTreeMap::new();
-        let mut silent_target = None;
+        let mut target_fault = None;
 
         for (ip, kernel_evidence) in ips.iter().zip(self.network.client_paths(&ips)) {
             let probed = self.observers[&ip.name].targets.probe_target;
             let target = ip
                 .probe_target
                 .zip(probed.map(|target| self.probes.quality(target)));
+
+            // `path` remembers across rounds whether a route has ever worked, and since when the
+            // target fails. `judge` updates both.
             let mut path = former_paths.remove(&ip.name).unwrap_or_default();
             let view = match path.judge(kernel_evidence, target, now) {
                 // If the address has a gateway of its own, only its holder can probe the target. No
@@ -302,13 +316,14 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
                 view => view,
             };
             views.insert(ip.name.clone(), view);
-            silent_target = silent_target.or_else(|| path.silent_target(target, now));
+            target_fault = target_fault.or_else(|| path.silent_target(target, now));
             self.own.insert(ip.name.clone(), path);
         }
 
+        // The node reports the first target that keeps failing. `None` clears that fault.
         self.context
             .faults
-            .set(FaultKind::ProbeTarget, silent_target);
+            .set(FaultKind::ProbeTarget, target_fault);
         views
     }
 

@@ -77,6 +77,54 @@ impl PendingVotes {
     }
 }
 
+/// The time of the next report, which changes in the observations bring forward.
+struct ReportTimer {
+    next_report_at: BootTime,
+    /// No change brings the report before this time.
+    earliest: BootTime,
+    /// No series of changes delays the report beyond this time.
+    latest: BootTime,
+    /// Time without a change that an early report waits for.
+    quiet_time: Duration,
+}
+
+impl ReportTimer {
+    /// Starts the interval after a report. More floating IPs in it make early reports rarer.
+    fn after(report: &NodeReport, now: BootTime, interval: Duration) -> Self {
+        let further_addresses =
+            u32::try_from(report.floating_ips.len().saturating_sub(1)).unwrap_or(u32::MAX);
+        let pause = PAUSE_PER_ADDRESS.saturating_mul(further_addresses);
+        Self {
+            next_report_at: now + interval,
+            earliest: now + pause.min(interval),
+            latest: now + interval,
+            quiet_time: QUIET_TIME_PER_TEN_ADDRESSES.saturating_mul(further_addresses / 10),
+        }
+    }
+
+    /// Ensures a report no later than `deadline`.
+    fn report_by(&mut self, deadline: BootTime) {
+        self.latest = self.latest.min(deadline);
+        self.next_report_at = self.next_report_at.min(self.latest);
+    }
+
+    /// Schedules the report of a change. Changed votes go as soon as their pause ends, at
+    /// `next_votes_at`. Any other change restarts the quiet time.
+    fn record_change<M: NodeRuntime>(
+        &mut self,
+        change: ObservationChange,
+        next_votes_at: BootTime,
+    ) {
+        match change {
+            ObservationChange::Opinions => self.report_by(next_votes_at.max(self.earliest)),
+            ObservationChange::Rest => {
+                let quiet_at = M::boot_now() + self.quiet_time;
+                self.next_report_at = self.latest.min(self.earliest.max(quiet_at));
+            }
+        }
+    }
+}
+
 /// Task that sends this node's reports.
 pub(crate) struct Reporter<M: NodeRuntime, P: PeerRpc, O: ProbeSource> {
     pub me: NodeId,
@@ -116,10 +164,9 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 (status.leader, status.term)
             };
 
-            for upstream in self.observations.take_changed_votes(&state) {
-                let has_vote = self.observations.vote(&upstream).is_some();
-                tracker.changed(upstream, has_vote);
-            }
+            self.track_changed_votes(&state, &mut tracker);
+            // The responses to earlier reports arrive in other tasks, which raise this number. The
+            // tracker stops sending the changes up to it.
             tracker.acknowledged(acknowledged.load(Ordering::Relaxed));
 
             // A new leader, term or generation makes the tracker send all votes again.
@@ -132,49 +179,29 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             }
 
             let is_repeat_round = seq % REPEAT_EVERY == 0;
-            let mut report = self.observations.report(&state, seq, is_repeat_round);
-            *report.provider_requests = self.provider_statuses.requests::<M>();
-            // A leader cannot observe a time without a quorum, so each node reports its own.
-            report.quorum_gap = self
-                .quorum
-                .gap::<M>(&timing, serves_without_quorum(&state, &report));
+            let mut report = self.build_report(&state, seq, is_repeat_round, &timing);
 
             let now = M::boot_now();
             let interval = report_interval(&timing);
-            let mut next_report_at = now + interval;
+            let mut timer = ReportTimer::after(&report, now, interval);
 
             // Votes have a slower pace than reports, so that close changes share a log entry.
             let repeats_votes = is_repeat_round && resends;
             let has_votes_to_send = tracker.has_pending() || repeats_votes;
             let mut newest_sent_change = 0;
-            if now < next_votes_at && tracker.has_pending() {
-                next_report_at = next_report_at.min(next_votes_at);
-            } else if now >= next_votes_at && leader.is_some() && has_votes_to_send {
+            let are_votes_paused = now < next_votes_at;
+            if are_votes_paused && tracker.has_pending() {
+                timer.report_by(next_votes_at);
+            } else if !are_votes_paused && leader.is_some() && has_votes_to_send {
                 newest_sent_change =
                     self.add_votes(&mut report, &mut tracker, state.format, repeats_votes);
-                let pause = PAUSE_PER_VOTE
-                    .saturating_mul(u32::try_from(tracker.count()).unwrap_or(u32::MAX));
-                // In an older format, each report with votes has all of them, and needs the whole
-                // pause. Mere changes are small, so their pause is capped.
-                let is_complete_list = report.upstreams.is_some();
-                let pause = if is_complete_list {
-                    pause
-                } else {
-                    pause.min(interval / 4)
-                };
-                next_votes_at = now + pause;
+                next_votes_at = now + pause_after_votes(&report, tracker.count(), interval);
             }
 
             if DisabledRule::OpinionsToldOnce.is_seeded() {
                 tracker.acknowledged(newest_sent_change);
             }
 
-            let further_addresses =
-                u32::try_from(report.floating_ips.len().saturating_sub(1)).unwrap_or(u32::MAX);
-            let earliest = now
-                + PAUSE_PER_ADDRESS
-                    .saturating_mul(further_addresses)
-                    .min(interval);
             self.spread_fault(leader, &state, &report, &timing);
             self.send(
                 leader,
@@ -185,32 +212,52 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 },
                 &timing,
             );
+
+            // Session placement must learn when the last known quorum has become too old. No event
+            // marks that moment, so this loop also serves as its timer.
             self.quorum.refresh(&self.raft, &timing);
             record_task_progress();
 
-            // A change brings the next report forward, but not before `earliest`. Changed votes go
-            // as soon as their pace allows. Any other change waits for `quiet_time`, which each
-            // further change restarts, but not beyond `due`.
-            let quiet_time = QUIET_TIME_PER_TEN_ADDRESSES.saturating_mul(further_addresses / 10);
-            let mut due = next_report_at;
-            while M::boot_now() < next_report_at {
+            // A change brings the next report forward, and a new leader gets one at once.
+            while M::boot_now() < timer.next_report_at {
                 tokio::select! {
                     biased;
                     () = stop.cancelled() => return,
-                    changed = self.observations.changed() => match changed {
-                        ObservationChange::Opinions => {
-                            due = due.min(next_votes_at.max(earliest));
-                            next_report_at = next_report_at.min(due);
-                        }
-                        ObservationChange::Rest => {
-                            next_report_at = due.min(earliest.max(M::boot_now() + quiet_time));
-                        }
-                    },
+                    change = self.observations.changed() => {
+                        timer.record_change::<M>(change, next_votes_at);
+                    }
                     () = leader_changes(&mut status, leader) => break,
-                    () = M::sleep(next_report_at.since(M::boot_now())) => break,
+                    () = M::sleep(timer.next_report_at.since(M::boot_now())) => break,
                 }
             }
         }
+    }
+
+    /// Gives each changed or withdrawn vote to the tracker, which numbers the changes from 1 and
+    /// keeps them pending until they are acknowledged.
+    fn track_changed_votes(&mut self, state: &State, tracker: &mut VoteTracker) {
+        for upstream in self.observations.take_changed_votes(state) {
+            let has_vote = self.observations.vote(&upstream).is_some();
+            tracker.changed(upstream, has_vote);
+        }
+    }
+
+    /// Builds a report without votes.
+    fn build_report(
+        &self,
+        state: &State,
+        seq: u64,
+        with_rooms: bool,
+        timing: &Timing,
+    ) -> NodeReport {
+        let mut report = self.observations.report(state, seq, with_rooms);
+        // All nodes share a provider's rate limit, so they exchange their recent requests.
+        *report.provider_requests = self.provider_statuses.requests::<M>();
+        // A leader cannot observe a time without a quorum, so each node reports its own.
+        report.quorum_gap = self
+            .quorum
+            .gap::<M>(timing, serves_without_quorum(state, &report));
+        report
     }
 
     /// Adds votes to a report, and returns the number of the newest change among them.
@@ -341,6 +388,21 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 controller_task.store_health_digest(response.health);
             }
         }));
+    }
+}
+
+/// Returns the time for which no further votes follow those in `report`. `vote_count` is the number
+/// of all votes that this node has.
+fn pause_after_votes(report: &NodeReport, vote_count: usize, interval: Duration) -> Duration {
+    let pause = PAUSE_PER_VOTE.saturating_mul(u32::try_from(vote_count).unwrap_or(u32::MAX));
+
+    // In an older format, each report with votes has all of them, and needs the whole pause. Mere
+    // changes are small, so their pause is capped.
+    let is_complete_list = report.upstreams.is_some();
+    if is_complete_list {
+        pause
+    } else {
+        pause.min(interval / 4)
     }
 }
 

@@ -19,7 +19,15 @@ use twinsite_model::{
 
 /// The running drains.
 #[derive(Default)]
-pub(super) struct Drains(BTreeMap<FloatingIpName, ((OperationId, Token), CancellationToken)>);
+pub(super) struct Drains(BTreeMap<FloatingIpName, RunningDrain>);
+
+struct RunningDrain {
+    /// The move that waits for the drain.
+    operation: OperationId,
+    /// The ownership that the move ends.
+    token: Token,
+    stop: CancellationToken,
+}
 
 impl Drains {
     /// Cancels the drains whose moves no longer need them, and starts those that are due. A drain
@@ -31,13 +39,23 @@ impl Drains {
         context: &NodeContext<M, P>,
         traffic: &ClientTraffic,
     ) {
+        self.cancel_obsolete(state, context, traffic);
+        self.start_due(state, context, traffic);
+    }
+
+    fn cancel_obsolete<M: NodeRuntime, P: PeerRpc>(
+        &mut self,
+        state: &State,
+        context: &NodeContext<M, P>,
+        traffic: &ClientTraffic,
+    ) {
         let me = (context.me, context.incarnation);
-        self.0.retain(|ip, (running, stop)| {
-            let is_still_due = due_drain(state, ip, me) == Some(*running);
+        self.0.retain(|ip, running| {
+            let is_still_due = due_drain(state, ip, me) == Some((running.operation, running.token));
             // The move has passed the address on, or was aborted. Its drain must neither hold
             // clients off nor count for a later move.
             if !is_still_due {
-                stop.cancel();
+                running.stop.cancel();
                 traffic.connections.set_draining(ip, false);
                 if let Some(ip_driver) = context.ip_driver.of(ip) {
                     ip_driver.set_drained(None);
@@ -46,7 +64,17 @@ impl Drains {
             }
             is_still_due
         });
+    }
 
+    /// Starts a task for each due drain that has none. The task marks the address's driver as
+    /// drained, and this node's next report carries that mark to the leader.
+    fn start_due<M: NodeRuntime, P: PeerRpc>(
+        &mut self,
+        state: &State,
+        context: &NodeContext<M, P>,
+        traffic: &ClientTraffic,
+    ) {
+        let me = (context.me, context.incarnation);
         for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
             if self.0.contains_key(&ip.name) {
                 continue;
@@ -59,8 +87,14 @@ impl Drains {
             };
 
             let stop = CancellationToken::new();
-            self.0
-                .insert(ip.name.clone(), ((operation, token), stop.clone()));
+            self.0.insert(
+                ip.name.clone(),
+                RunningDrain {
+                    operation,
+                    token,
+                    stop: stop.clone(),
+                },
+            );
             let drained = traffic.drain_for_move::<M>(ip);
             let report_soon = Arc::clone(&context.report_soon);
             let drain = drain(

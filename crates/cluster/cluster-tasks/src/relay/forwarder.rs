@@ -395,17 +395,7 @@ impl Forwarder {
     /// Updates the keepers, and resets the clients of lost connections at the addresses that this
     /// node holds.
     pub(super) fn tick(&mut self, now: BootTime) {
-        // A closed link is removed once its keeper has had the time to open another.
-        let is_over = |link: &Link| link.closed_until.is_some_and(|until| now >= until);
-        for id in self
-            .links
-            .iter()
-            .filter(|(_, link)| is_over(link))
-            .map(|(id, _)| *id)
-            .collect::<Vec<_>>()
-        {
-            self.remove(id, now);
-        }
+        self.remove_closed_links(now);
 
         // A status confirms that the kernel diverts the list, so none is sent after an error.
         // `receive` runs the same two steps, and an error there closes the link.
@@ -419,8 +409,28 @@ impl Forwarder {
                 .for_each(|link| link.update_status(&self.roles));
         }
 
-        // Once an address is here, the ICE checks from its handover are repeated, so that its calls
-        // continue through this host.
+        self.resume_calls(now);
+
+        self.reset_orphans(now);
+    }
+
+    /// Removes each closed link whose keeper has had the time to open another.
+    fn remove_closed_links(&mut self, now: BootTime) {
+        let is_over = |link: &Link| link.closed_until.is_some_and(|until| now >= until);
+        for id in self
+            .links
+            .iter()
+            .filter(|(_, link)| is_over(link))
+            .map(|(id, _)| *id)
+            .collect::<Vec<_>>()
+        {
+            self.remove(id, now);
+        }
+    }
+
+    /// Repeats the ICE checks from the handover of each address that is here now, so that its calls
+    /// continue through this host.
+    fn resume_calls(&mut self, now: BootTime) {
         self.inherited_checks.expire(now);
         let held = self
             .inherited_checks
@@ -429,7 +439,11 @@ impl Forwarder {
         for address in held.collect::<Vec<_>>() {
             self.repeat_checks(address, now);
         }
+    }
 
+    /// Resets the clients of the orphans at the addresses that this node holds. Other orphans are
+    /// forgotten after [`ORPHAN_TIME`].
+    fn reset_orphans(&mut self, now: BootTime) {
         // `None` marks an address that is not held here. Its orphans wait for it to arrive.
         let mut clients_to_reset: BTreeMap<IpAddr, Option<Vec<_>>> = BTreeMap::new();
         self.orphans.retain(|flow, lost_at| {

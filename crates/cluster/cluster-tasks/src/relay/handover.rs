@@ -101,6 +101,9 @@ impl Relay {
             let Some(operation) = handover.operation else {
                 return true;
             };
+
+            // An arrival is completed once the packets reach the new owner, and this node has dealt
+            // with its connections. Until then, the handover outlasts its move.
             let may_be_routed_here =
                 handover.sweep.is_routed && arrivals.of(ip) != Arrival::Completed;
             let next = next_owner(state, ip, operation, may_be_routed_here);
@@ -113,33 +116,45 @@ impl Relay {
         });
 
         for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
-            let needs_handover = |operation: &&Operation| {
-                let from = operation
-                    .from
-                    .as_ref()
-                    .filter(|from| from.node == self.0.me && operation.target != from.node);
-                let is_planned = keeps_connections(operation.kind, operation.reason);
-                from.is_some_and(|from| match from.incarnation.cmp(&incarnation) {
-                    // The move takes the address from this very process.
-                    Ordering::Equal => is_planned,
-                    // The move takes it from an earlier process of this node. After that reload or
-                    // restart, this process accepts clients until the provider has changed the
-                    // route.
-                    Ordering::Less => {
-                        ip.provider.is_routed()
-                            && (is_planned || operation.reason == Reason::OwnerStopped)
-                    }
-                    // A later process of this node was the owner.
-                    Ordering::Greater => false,
-                })
-            };
+            let needs_handover =
+                |operation: &&Operation| self.needs_handover(operation, ip, incarnation);
 
+            // The relay knows only the addresses at which it has a role on this node.
             if let Some(operation) = move_to_prepare(state, ip, arrivals).filter(needs_handover)
                 && self.0.roles.is_known(ip.address)
             {
                 let start = || self.start::<M>(ip, vec![operation.target], Some(operation.id));
                 handovers.entry(ip.name.clone()).or_insert_with(start);
             }
+        }
+    }
+
+    /// Whether a move takes an address to another node, while this process has connections to keep.
+    fn needs_handover(
+        &self,
+        operation: &Operation,
+        ip: &FloatingIpSpec,
+        incarnation: Incarnation,
+    ) -> bool {
+        let Some(from) = &operation.from else {
+            return false;
+        };
+        let leaves_this_node = from.node == self.0.me && operation.target != from.node;
+        if !leaves_this_node {
+            return false;
+        }
+
+        let is_planned = keeps_connections(operation.kind, operation.reason);
+        match from.incarnation.cmp(&incarnation) {
+            // The move takes the address from this very process.
+            Ordering::Equal => is_planned,
+            // The move takes it from an earlier process of this node. After that reload or restart,
+            // this process accepts clients until the provider has changed the route.
+            Ordering::Less => {
+                ip.provider.is_routed() && (is_planned || operation.reason == Reason::OwnerStopped)
+            }
+            // A later process of this node was the owner.
+            Ordering::Greater => false,
         }
     }
 
@@ -231,10 +246,21 @@ impl Relay {
             .probe_before_move(sweep.address, M::boot_now());
         ready.send_replace(Some(Ok(())));
 
-        // The next owner also gets the ICE checks of running calls, which it repeats to keep their
-        // media flowing. New sockets wait only for this host's confirmation.
+        self.sweep_until_dropped::<M>(sweep).await
+    }
+
+    /// Keeps binding new sockets. They wait only for this host's confirmation, because step 4 gets
+    /// that of the next owner.
+    ///
+    /// Each sweep also sends the new ICE checks of running calls to the other possible owners. The
+    /// next owner repeats them, to keep the calls' media flowing.
+    async fn sweep_until_dropped<M: NodeRuntime>(
+        &self,
+        sweep: &Sweep,
+    ) -> Result<std::convert::Infallible, HandoverError> {
         self.0.forwarder.lock().own_checks.expire(M::boot_now());
 
+        // `since` advances the cursor, so that each check is sent once.
         let mut cursor = 0;
         loop {
             let checks = self

@@ -191,6 +191,36 @@ impl ReplyPath {
             link.outbox.push(flow, packet);
         }
     }
+
+    /// Updates the way of an address's replies after a message on the link `id`.
+    fn follow_claim(
+        &mut self,
+        address: IpAddr,
+        id: u64,
+        link: &Link,
+        is_claim_new: bool,
+        now: BootTime,
+    ) {
+        let is_claimed = link.holds(address);
+        let is_unserved = self.link().is_none();
+        if is_claimed && (is_claim_new || is_unserved) {
+            self.switch_to(id, link, now);
+            return;
+        }
+
+        let is_serving_link = self.link() == Some(id);
+        if !is_serving_link {
+            return;
+        }
+
+        // A provider's route may differ from the agreed owner, so a routed address needs no claim.
+        if self.is_routed || is_claimed {
+            self.alive_at = now;
+        } else {
+            // The serving forwarder has released the address.
+            self.state = PathState::Vacant;
+        }
+    }
 }
 
 #[derive(Default)]
@@ -394,7 +424,9 @@ impl Keeper {
         true
     }
 
-    /// Takes a forwarder's message. Returns the packets for the sockets.
+    /// Takes a forwarder's message from the link `id`, and returns the packets for the sockets. The
+    /// forwarder's claims decide where replies go. If its host drops packets, the connections
+    /// through it are aborted.
     pub(super) fn receive(
         &mut self,
         id: u64,
@@ -414,27 +446,18 @@ impl Keeper {
             *heard_at = now;
         }
         // This stays `None` for a message without a status, which makes no new claim.
-        let mut held_before = None;
+        let mut earlier_claims = None;
         if let Some(status) = message.status {
             let previous = link.status.replace(status);
-            held_before = Some(previous.unwrap_or_default().held);
+            earlier_claims = Some(previous.unwrap_or_default().held);
         }
 
         // Replies go through the forwarder that has most recently claimed their address.
         for (address, path) in &mut self.paths {
-            let is_claim_new = held_before
+            let is_claim_new = earlier_claims
                 .as_ref()
                 .is_some_and(|held| !held.contains(address));
-            if link.holds(*address) && (is_claim_new || path.link().is_none()) {
-                path.switch_to(id, link, now);
-            } else if path.link() == Some(id) && (path.is_routed || link.holds(*address)) {
-                // A provider's route may differ from the agreed owner, so a routed address needs no
-                // claim.
-                path.alive_at = now;
-            } else if path.link() == Some(id) {
-                // The serving forwarder has released the address.
-                path.state = PathState::Vacant;
-            }
+            path.follow_claim(*address, id, link, is_claim_new, now);
         }
 
         let owner_drops_packets = message.delivers.get(&RelayEnd::Owner) == Some(&false);

@@ -344,6 +344,8 @@ impl Worker {
             ));
         }
 
+        // The first window has shown that the rules are in place. This call also reads the
+        // interface for the announcer, and fails if it is down.
         let interface = self.interface_address.lock().mark_protected()?;
         let link = self.interface_address.lock().link_watch();
         self.holding = Some(ActiveLease {
@@ -353,6 +355,12 @@ impl Worker {
         self.join_group(&lease);
 
         let announcer = AddressAnnouncer::new(self.place.address, &interface, link);
+        self.start_announcing(announcer, lease)
+    }
+
+    /// Runs the announcer on a new thread until the lease ends. It also makes the clients of
+    /// earlier owners notice that their connections are gone, and reports a conflicting host.
+    fn start_announcing(&mut self, announcer: AddressAnnouncer, lease: Lease) -> io::Result<()> {
         let earlier = Arc::clone(&self.earlier);
         let token = lease.token();
         let earlier_connections = Arc::new(move || earlier(token));

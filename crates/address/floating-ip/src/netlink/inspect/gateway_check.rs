@@ -57,6 +57,29 @@ struct Senders {
     answered: Option<BTreeSet<IpAddr>>,
 }
 
+impl Senders {
+    /// Records a recent answer as proof that the gateway accepts the current senders. Returns
+    /// whether there is such a proof, old or new.
+    fn update_proof(&mut self, last_answer_age: Option<Duration>) -> bool {
+        // An earlier answer counts while the interface still has all addresses of that time.
+        if self
+            .answered
+            .as_ref()
+            .is_some_and(|answered| answered.is_subset(&self.current))
+        {
+            return true;
+        }
+
+        // A new answer counts only if its request left after the last change of the addresses.
+        let has_answered =
+            last_answer_age.is_some_and(|age| age + ANSWER_DELAY_MAX < self.since.elapsed());
+        if has_answered {
+            self.answered = Some(self.current.clone());
+        }
+        has_answered
+    }
+}
+
 /// Whether the gateway would answer this host if it worked, so that its silence is a fault. A host
 /// without an address in the gateway's network needs an earlier answer as proof.
 ///
@@ -79,6 +102,7 @@ fn must_answer(
         return Ok(true);
     }
 
+    // Every possible sender is outside the gateway's network, so a proof is needed.
     let current = own.iter().map(|own| own.address).collect();
     let since = Instant::now();
     let mut all = FOREIGN_SENDERS.lock();
@@ -92,22 +116,7 @@ fn must_answer(
         senders.since = since;
     }
 
-    // An earlier answer counts while the interface still has all addresses of that time.
-    if senders
-        .answered
-        .as_ref()
-        .is_some_and(|answered| answered.is_subset(&senders.current))
-    {
-        return Ok(true);
-    }
-
-    // A new answer counts only if its request left after the last change of the addresses.
-    let has_answered =
-        last_answer_age.is_some_and(|age| age + ANSWER_DELAY_MAX < senders.since.elapsed());
-    if has_answered {
-        senders.answered = Some(senders.current.clone());
-    }
-    Ok(has_answered)
+    Ok(senders.update_proof(last_answer_age))
 }
 
 /// The result of a check.
@@ -126,68 +135,13 @@ pub(super) fn check_gateway(
     interface: u32,
     gateway: IpAddr,
 ) -> io::Result<GatewayState> {
-    let request = |kind, state, flags| {
-        let header = NeighbourHeader {
-            family: family(gateway),
-            ifindex: interface,
-            state,
-            flags,
-            ..NeighbourHeader::default()
-        };
-        RawMessage::new(kind, &header).with_address(NDA_DST, gateway)
-    };
-
-    let entry = match socket.get(request(
-        RTM_GETNEIGH,
-        NeighbourState::None,
-        NeighbourFlags::empty(),
-    )) {
-        Err(error) if is_errno(&error, Errno::NOENT) => None,
-        found => found?
-            .pop()
-            .map(|entry| NeighbourEntry::decode(&entry.payload))
-            .transpose()
-            .map_err(invalid)?,
-    };
-    let NeighbourEntry {
-        state,
-        confirmation_age,
-        is_managed,
-    } = entry.unwrap_or_default();
-
-    let is_resolved = !matches!(
-        state,
-        NeighbourState::None | NeighbourState::Incomplete | NeighbourState::Failed
-    );
-    // An entry that an operator or another program has set is trusted without verification. A
-    // change would turn a permanent entry into a dynamic one.
-    let is_fixed = is_resolved
-        && (is_managed || matches!(state, NeighbourState::Permanent | NeighbourState::Noarp));
-    let is_recent = is_resolved && confirmation_age < VERIFY_AFTER;
-
-    let verification = match state {
-        _ if is_fixed || is_recent || is_managed => Ok(()),
-        // The kernel is asking the gateway already.
-        NeighbourState::Probe | NeighbourState::Incomplete => Ok(()),
-        // The state `Probe` makes the kernel ask, while packets keep flowing. `NTF_USE` would not
-        // verify an entry that counts as reachable.
-        _ if is_resolved => socket.change(
-            request(RTM_NEWNEIGH, NeighbourState::Probe, NeighbourFlags::empty()),
-            0,
-        ),
-        // `NTF_USE` starts the resolution, as an outgoing packet would.
-        _ => socket.change(
-            request(RTM_NEWNEIGH, NeighbourState::None, NeighbourFlags::Use),
-            NLM_F_CREATE,
-        ),
-    };
+    let entry = read_entry(socket, interface, gateway)?;
+    let verification = verify_if_due(socket, interface, gateway, entry);
 
     let key = (network_namespace(), interface, gateway);
-    let must_answer = must_answer(
-        socket,
-        key,
-        (is_recent && !is_fixed).then_some(confirmation_age),
-    )?;
+    let has_answered = is_recently_confirmed(entry) && !is_fixed(entry);
+    let must_answer = must_answer(socket, key, has_answered.then_some(entry.confirmation_age))?;
+
     let now = Instant::now();
     let mut outages = OUTAGES.lock();
     outages.retain(|_, outage| now - outage.last_check < PAUSE_MAX);
@@ -196,11 +150,13 @@ pub(super) fn check_gateway(
     let is_unverifiable = verification.is_err_and(|error| is_errno(&error, Errno::PERM));
     // A merely resolved entry starts no outage, but only a confirmation ends one. A request from
     // the gateway also resolves the entry, and does not show that the gateway receives packets.
-    let is_confirmed = is_fixed || is_recent || state == NeighbourState::Reachable;
-    let is_working = is_confirmed || (is_resolved && !outages.contains_key(&key));
-    if is_working || is_unverifiable || !must_answer {
+    let is_confirmed =
+        is_fixed(entry) || is_recently_confirmed(entry) || entry.state == NeighbourState::Reachable;
+    let is_working = is_confirmed || (is_resolved(entry) && !outages.contains_key(&key));
+    let is_silence_evidence = must_answer && !is_unverifiable;
+    if is_working || !is_silence_evidence {
         outages.remove(&key);
-        return Ok(if is_resolved {
+        return Ok(if is_resolved(entry) {
             GatewayState::Answering
         } else {
             GatewayState::Unknown
@@ -217,4 +173,96 @@ pub(super) fn check_gateway(
     } else {
         GatewayState::Silent
     })
+}
+
+/// Reads the gateway's entry. A missing entry is returned as an unresolved one.
+fn read_entry(
+    socket: &mut NetlinkSocket,
+    interface: u32,
+    gateway: IpAddr,
+) -> io::Result<NeighbourEntry> {
+    let request = entry_request(
+        RTM_GETNEIGH,
+        interface,
+        gateway,
+        NeighbourState::None,
+        NeighbourFlags::empty(),
+    );
+    let entry = match socket.get(request) {
+        Err(error) if is_errno(&error, Errno::NOENT) => None,
+        found => found?
+            .pop()
+            .map(|entry| NeighbourEntry::decode(&entry.payload))
+            .transpose()
+            .map_err(invalid)?,
+    };
+    Ok(entry.unwrap_or_default())
+}
+
+/// Makes the kernel ask the gateway, unless that is needless or the entry must stay unchanged.
+fn verify_if_due(
+    socket: &mut NetlinkSocket,
+    interface: u32,
+    gateway: IpAddr,
+    entry: NeighbourEntry,
+) -> io::Result<()> {
+    let must_stay_unchanged = is_fixed(entry) || entry.is_managed;
+    let is_kernel_asking = matches!(
+        entry.state,
+        NeighbourState::Probe | NeighbourState::Incomplete
+    );
+    if must_stay_unchanged || is_kernel_asking || is_recently_confirmed(entry) {
+        return Ok(());
+    }
+
+    let request = |state, flags| entry_request(RTM_NEWNEIGH, interface, gateway, state, flags);
+    if is_resolved(entry) {
+        // The state `Probe` makes the kernel ask, while packets keep flowing. `NTF_USE` would not
+        // verify an entry that counts as reachable.
+        socket.change(request(NeighbourState::Probe, NeighbourFlags::empty()), 0)
+    } else {
+        // `NTF_USE` starts the resolution, as an outgoing packet would.
+        socket.change(
+            request(NeighbourState::None, NeighbourFlags::Use),
+            NLM_F_CREATE,
+        )
+    }
+}
+
+fn entry_request(
+    kind: u16,
+    interface: u32,
+    gateway: IpAddr,
+    state: NeighbourState,
+    flags: NeighbourFlags,
+) -> RawMessage {
+    let header = NeighbourHeader {
+        family: family(gateway),
+        ifindex: interface,
+        state,
+        flags,
+        ..NeighbourHeader::default()
+    };
+    RawMessage::new(kind, &header).with_address(NDA_DST, gateway)
+}
+
+fn is_resolved(entry: NeighbourEntry) -> bool {
+    !matches!(
+        entry.state,
+        NeighbourState::None | NeighbourState::Incomplete | NeighbourState::Failed
+    )
+}
+
+/// Whether an operator or another program has set the entry. It is then trusted without
+/// verification, because a change would turn a permanent entry into a dynamic one.
+fn is_fixed(entry: NeighbourEntry) -> bool {
+    let is_static = matches!(
+        entry.state,
+        NeighbourState::Permanent | NeighbourState::Noarp
+    );
+    is_resolved(entry) && (entry.is_managed || is_static)
+}
+
+fn is_recently_confirmed(entry: NeighbourEntry) -> bool {
+    is_resolved(entry) && entry.confirmation_age < VERIFY_AFTER
 }

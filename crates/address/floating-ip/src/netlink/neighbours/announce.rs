@@ -107,6 +107,43 @@ impl LinkWatch {
     }
 }
 
+/// The times of the announcements: those of [`BURST`], and then one in each [`REPEAT_INTERVAL`].
+struct AnnouncementSchedule {
+    start: Instant,
+    /// Number of announcements that have been taken.
+    taken: usize,
+    /// Time of the next one, counted from `start`.
+    next: Duration,
+}
+
+impl AnnouncementSchedule {
+    const fn starting_at(start: Instant) -> Self {
+        Self {
+            start,
+            taken: 0,
+            next: BURST[0],
+        }
+    }
+
+    /// Returns whether an announcement is due, and then advances to the following one.
+    fn take_due(&mut self) -> bool {
+        if self.start.elapsed() < self.next {
+            return false;
+        }
+
+        self.taken += 1;
+        self.next = BURST
+            .get(self.taken)
+            .copied()
+            .unwrap_or(self.next + REPEAT_INTERVAL);
+        true
+    }
+
+    fn until_next(&self) -> Duration {
+        self.next.saturating_sub(self.start.elapsed())
+    }
+}
+
 /// Announces one address on one interface.
 pub(crate) struct AddressAnnouncer {
     address: IpAddr,
@@ -147,50 +184,42 @@ impl AddressAnnouncer {
         report_conflict: impl Fn(Option<HardwareAddress>),
     ) {
         let taken_over_at = Instant::now();
-        let mut schedule_start = taken_over_at;
+        let mut schedule = AnnouncementSchedule::starting_at(taken_over_at);
         let mut announced_at = taken_over_at;
         let may_send = || is_unblocked() == Some(true);
         let mut tickling = TickleSender::new(self.address, orphans);
-        let mut detector = self.hardware.and_then(|hardware| self.listen(hardware));
-        let schedule = || {
-            BURST
-                .into_iter()
-                .chain((1..).map(|times| BURST[BURST.len() - 1] + REPEAT_INTERVAL * times))
-                .peekable()
-        };
+        let mut detector = self
+            .hardware
+            .and_then(|hardware| self.open_detector(hardware));
 
-        let mut due = schedule();
         while let Some(unblocked) = is_unblocked() {
             if let Some(Interface {
                 index, hardware, ..
             }) = self.link.take_change()
             {
-                schedule_start = Instant::now();
-                due = schedule();
+                schedule = AnnouncementSchedule::starting_at(Instant::now());
+                // The detector listens on one interface, and with one hardware address.
                 if (self.index, self.hardware) != (index, hardware) {
                     self.index = index;
                     self.hardware = hardware;
-                    detector = hardware.and_then(|hardware| self.listen(hardware));
+                    detector = hardware.and_then(|hardware| self.open_detector(hardware));
                 }
             }
 
-            let is_due = unblocked
-                && due
-                    .next_if(|due| schedule_start.elapsed() >= *due)
-                    .is_some();
-            let may_repeat = is_due || (unblocked && announced_at.elapsed() >= REQUEST_INTERVAL);
-            // A scheduled announcement also fulfils a pending request.
-            let is_requested = may_repeat && self.link.take_request();
-            let announces = is_due || is_requested;
-            if announces {
+            // An extra announcement is requested when neighbours may have lost the address. The
+            // request waits until `REQUEST_INTERVAL` after the last one, unless a scheduled one
+            // fulfils it.
+            let is_scheduled = unblocked && schedule.take_due();
+            let may_fulfil_request =
+                is_scheduled || (unblocked && announced_at.elapsed() >= REQUEST_INTERVAL);
+            let is_requested = may_fulfil_request && self.link.take_request();
+            if is_scheduled || is_requested {
                 announced_at = Instant::now();
-            }
-
-            if announces
-                && let Some(hardware) = self.hardware
-                && let Err(error) = self.announce(hardware, &may_send)
-            {
-                tracing::warn!(ip = %self.address, %error, "floating IP announcement failed");
+                if let Some(hardware) = self.hardware
+                    && let Err(error) = self.announce(hardware, &may_send)
+                {
+                    tracing::warn!(ip = %self.address, %error, "floating IP announcement failed");
+                }
             }
 
             // After the announcement, so that the clients' responses reach this host.
@@ -201,7 +230,7 @@ impl AddressAnnouncer {
             // A probe accompanies each scheduled announcement, except the first two. At that time
             // the returning clients have priority. Probes can wait, because a takeover never
             // depends on their result.
-            let is_probe_due = is_due && schedule_start.elapsed() >= FIRST_PROBE_DELAY;
+            let is_probe_due = is_scheduled && schedule.start.elapsed() >= FIRST_PROBE_DELAY;
             if unblocked
                 && let Some(detector) = &mut detector
                 && let Err(error) = check_for_conflicts(detector, &self.link, is_probe_due)
@@ -227,17 +256,12 @@ impl AddressAnnouncer {
                 || tickling.is_sending()
                 || detector.as_ref().is_some_and(ConflictDetector::has_suspect);
 
-            let until_announcement = due
-                .peek()
-                .map(|due| due.saturating_sub(schedule_start.elapsed()));
             let until_tickles = tickling
                 .next_round()
                 .map(|round| round.saturating_sub(taken_over_at.elapsed()));
-            let until_next_work = until_announcement
-                .into_iter()
-                .chain(until_tickles)
-                .min()
-                .unwrap_or(IDLE_POLL_INTERVAL);
+            let until_next_work = until_tickles
+                .unwrap_or(Duration::MAX)
+                .min(schedule.until_next());
             thread::park_timeout(if is_busy {
                 BUSY_POLL_INTERVAL
             } else {
@@ -247,7 +271,7 @@ impl AddressAnnouncer {
         report_conflict(None); // the next holder probes again
     }
 
-    fn listen(&self, hardware: [u8; 6]) -> Option<ConflictDetector> {
+    fn open_detector(&self, hardware: [u8; 6]) -> Option<ConflictDetector> {
         let detector = ConflictDetector::open(self.address, self.index, hardware);
         let failed = |error: &io::Error| {
             tracing::warn!(

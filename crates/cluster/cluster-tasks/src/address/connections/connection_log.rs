@@ -265,7 +265,7 @@ pub(super) struct ConnectionReplica {
     /// The replica may contain changes up to this number, because snapshot parts are read at
     /// different times.
     mixed_until: u64,
-    filling: Option<PartialSnapshot>,
+    snapshot: Option<PartialSnapshot>,
 }
 
 #[derive(Debug)]
@@ -286,7 +286,7 @@ impl ConnectionReplica {
     pub(super) fn apply(&mut self, piece: SyncChunk) -> Result<u64, TooManyConnections> {
         match piece {
             SyncChunk::Changes { from, changes, sum } if from == self.number => {
-                self.change(changes, sum)?;
+                self.apply_changes(changes, sum)?;
             }
             // Out of sequence. The response gives the sender the right position.
             SyncChunk::Changes { .. } => {}
@@ -303,7 +303,7 @@ impl ConnectionReplica {
                 last,
             } => {
                 if part_index == 0 {
-                    self.filling = Some(PartialSnapshot {
+                    self.snapshot = Some(PartialSnapshot {
                         at: snapshot_at,
                         next: 0,
                         open: ConnectionSet::default(),
@@ -312,21 +312,23 @@ impl ConnectionReplica {
 
                 // A part out of order, or of another snapshot, is ignored. The unchanged number in
                 // the last response then makes the sender start again.
-                let expects_this_part = |filling: &&mut PartialSnapshot| {
-                    (filling.at, filling.next) == (snapshot_at, part_index)
+                let expects_this_part = |snapshot: &&mut PartialSnapshot| {
+                    (snapshot.at, snapshot.next) == (snapshot_at, part_index)
                 };
-                if let Some(filling) = self.filling.as_mut().filter(expects_this_part) {
-                    filling.next += 1;
+                if let Some(snapshot) = self.snapshot.as_mut().filter(expects_this_part) {
+                    snapshot.next += 1;
                     for connection in connections {
-                        filling.open.set(connection, true);
+                        snapshot.open.set(connection, true);
                     }
-                    if filling.open.connections.len() > ROLL_MAX {
-                        self.filling = None;
+                    if snapshot.open.connections.len() > ROLL_MAX {
+                        self.snapshot = None;
                         return Err(TooManyConnections);
                     }
-                    if last && let Some(filled) = self.filling.take() {
-                        self.open = filled.open;
+                    if last && let Some(complete) = self.snapshot.take() {
+                        self.open = complete.open;
                         self.number = snapshot_at;
+                        // Later parts may already contain changes after `snapshot_at`. The
+                        // checksums can match only once the replica has caught up with those.
                         self.mixed_until = until;
                     }
                 }
@@ -335,7 +337,7 @@ impl ConnectionReplica {
         Ok(self.number)
     }
 
-    fn change(
+    fn apply_changes(
         &mut self,
         changes: Vec<(ConnectionTuple, bool)>,
         sum: u64,
@@ -344,7 +346,7 @@ impl ConnectionReplica {
         let number = self.number;
 
         // Drop a snapshot started by a late part, because the sender will not continue it.
-        self.filling.take_if(|filling| filling.at <= number);
+        self.snapshot.take_if(|snapshot| snapshot.at <= number);
         for (connection, is_open) in changes {
             self.open.set(connection, is_open);
         }
@@ -367,18 +369,18 @@ impl ConnectionReplica {
     pub(super) fn len(&self) -> usize {
         self.open.connections.len()
             + self
-                .filling
+                .snapshot
                 .as_ref()
-                .map_or(0, |filling| filling.open.connections.len())
+                .map_or(0, |snapshot| snapshot.open.connections.len())
     }
 
     /// Returns all connections that may be open. During a snapshot transfer this includes the
     /// previous contents.
     pub(super) fn connections(&self) -> impl Iterator<Item = ConnectionTuple> {
-        let filling = self
-            .filling
+        let snapshot = self
+            .snapshot
             .iter()
-            .flat_map(|filling| filling.open.connections.iter());
-        self.open.connections.iter().chain(filling).copied()
+            .flat_map(|snapshot| snapshot.open.connections.iter());
+        self.open.connections.iter().chain(snapshot).copied()
     }
 }

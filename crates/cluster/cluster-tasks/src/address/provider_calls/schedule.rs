@@ -28,69 +28,133 @@ pub(super) struct PollIntervals {
 /// This node's polling history for one address.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PollSchedule {
-    /// The last ended call, and the time at which this node learnt of its end.
-    pub(super) last_call: (ProviderCallId, BootTime),
-    /// Time of the last attempt, and the number of consecutive failures.
-    pub(super) attempt: Option<(BootTime, u32)>,
+    /// The last call that has ended, whichever node made it.
+    last_call: ProviderCallId,
+    /// Time at which this node learnt of that end.
+    call_ended_at: BootTime,
+    /// The read from which this node's next one must keep its distance.
+    last_read: Option<ReadAttempt>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct ReadAttempt {
+    at: BootTime,
+    /// Number of reads in a row without a result. Zero means no back-off.
+    failures: u32,
 }
 
 impl PollSchedule {
-    /// Whether the cluster waits for a read.
-    pub(super) fn is_awaited(&self, view: Option<&RoutingView>) -> bool {
-        view.is_none_or(|view| view.busy || view.after < self.last_call.0)
+    /// Creates the schedule of a node that knows of no call and has not read yet.
+    pub(super) const fn new(now: BootTime) -> Self {
+        Self {
+            last_call: ProviderCallId(0),
+            call_ended_at: now,
+            last_read: None,
+        }
     }
 
-    /// Returns the time of the next read. The current reader has rank 0.
-    pub(super) fn due(
+    /// Times the next read from `now`, if the end of `call` is new. After its own call, a node
+    /// reads the result regardless of its earlier reads.
+    pub(super) fn record_ended_call(&mut self, call: ProviderCallId, is_own: bool, now: BootTime) {
+        if self.last_call == call {
+            return;
+        }
+
+        self.last_call = call;
+        self.call_ended_at = now;
+        if is_own {
+            self.last_read = None;
+        }
+    }
+
+    /// Records a read of this node. One without a result lengthens the back-off.
+    pub(super) fn record_read(&mut self, at: BootTime, has_result: bool) {
+        let earlier_failures = self.last_read.map_or(0, |read| read.failures);
+        let failures = if has_result {
+            0
+        } else {
+            earlier_failures.saturating_add(1)
+        };
+        self.last_read = Some(ReadAttempt { at, failures });
+    }
+
+    /// Forgets the failed reads. The minimum distance from the last read still applies.
+    pub(super) fn end_back_off(&mut self) {
+        if let Some(read) = &mut self.last_read {
+            read.failures = 0;
+        }
+    }
+
+    /// Whether the cluster waits for a read.
+    pub(super) fn is_awaited(&self, view: Option<&RoutingView>) -> bool {
+        view.is_none_or(|view| view.busy || view.after < self.last_call)
+    }
+
+    /// Returns the time of this node's next read: a retry after a failure, and otherwise its turn.
+    pub(super) fn next_read_at(
         &self,
         view: Option<&RoutingView>,
         rank: u32,
         intervals: PollIntervals,
         now: BootTime,
     ) -> BootTime {
-        let PollIntervals {
-            idle,
-            awaited,
-            after_call,
-            stagger,
-        } = intervals;
+        let PollIntervals { idle, awaited, .. } = intervals;
 
-        let is_awaited = self.is_awaited(view);
-        if let Some((at, failures @ 1..)) = self.attempt {
+        if let Some(read) = self.last_read
+            && read.failures > 0
+        {
             // A failing node retries regardless of the others, so that its error clears. The pause
             // doubles with each failure, up to a limit that is lower while the cluster waits.
-            let back_off_max = if is_awaited {
+            let back_off_max = if self.is_awaited(view) {
                 awaited.max(idle / 2)
             } else {
                 idle
             };
-            let back_off = awaited.saturating_mul(1 << (failures - 1).min(8));
-            return at + back_off.min(back_off_max);
+            let back_off = awaited.saturating_mul(1 << (read.failures - 1).min(8));
+            return read.at + back_off.min(back_off_max);
         }
 
-        let (call, call_ended_at) = self.last_call;
-        let mut rank_delay = stagger.saturating_mul(rank);
+        // Two reads of this node are at least the interval `awaited` apart. A deferred read brings
+        // no new view, and would otherwise be due again at once.
+        let turn = self.turn_at(view, rank, intervals, now);
+        self.last_read
+            .map_or(turn, |read| turn.max(read.at + awaited))
+    }
 
-        // The reader is due at once without a view, soon after a call that its view predates, and
-        // otherwise when its view is one interval old.
-        let reader_due = match view {
-            None => call_ended_at,
-            Some(view) if view.after < call && rank == 0 => call_ended_at + after_call,
-            Some(view) if view.after < call => call_ended_at + awaited,
-            Some(view) => {
-                let interval = if view.busy { awaited } else { idle };
-                // The rank's delay counts from the time at which the reader was due. If that time
-                // has passed, only the rest of the delay remains.
-                let overdue = view.age.saturating_sub(interval);
-                rank_delay = rank_delay.saturating_sub(overdue);
-                now + interval.saturating_sub(view.age)
-            }
+    /// Returns the time at which the current reader (rank 0) is due, plus the delay for `rank`.
+    fn turn_at(
+        &self,
+        view: Option<&RoutingView>,
+        rank: u32,
+        intervals: PollIntervals,
+        now: BootTime,
+    ) -> BootTime {
+        let rank_delay = intervals.stagger.saturating_mul(rank);
+
+        // The route is unknown, so the reader is due at once.
+        let Some(view) = view else {
+            return self.call_ended_at + rank_delay;
         };
 
-        let due = reader_due + rank_delay;
+        // The view predates the last call. Rank 0 is then the node that made that call.
+        if view.after < self.last_call {
+            let pause = if rank == 0 {
+                intervals.after_call
+            } else {
+                intervals.awaited
+            };
+            return self.call_ended_at + pause + rank_delay;
+        }
 
-        // Two reads of this node are at least the interval `awaited` apart.
-        self.attempt.map_or(due, |(at, _)| due.max(at + awaited))
+        // The reader is due when the view is one interval old. If that time has passed, only the
+        // rest of the rank's delay remains.
+        let interval = if view.busy {
+            intervals.awaited
+        } else {
+            intervals.idle
+        };
+        let overdue = view.age.saturating_sub(interval);
+        now + interval.saturating_sub(view.age) + rank_delay.saturating_sub(overdue)
     }
 }
 
@@ -123,13 +187,17 @@ mod tests {
 
     /// Returns the due time in seconds. Call 5 ended at second 990, and the time is 1,000.
     fn due(view: Option<RoutingView>, rank: u32, attempt: Option<(u64, u32)>) -> u64 {
-        let attempt = attempt.map(|(at, failures)| (BootTime(seconds(at)), failures));
+        let last_read = attempt.map(|(at, failures)| ReadAttempt {
+            at: BootTime(seconds(at)),
+            failures,
+        });
         let schedule = PollSchedule {
-            last_call: (ProviderCallId(5), BootTime(seconds(990))),
-            attempt,
+            last_call: ProviderCallId(5),
+            call_ended_at: BootTime(seconds(990)),
+            last_read,
         };
         schedule
-            .due(view.as_ref(), rank, INTERVALS, BootTime(seconds(1_000)))
+            .next_read_at(view.as_ref(), rank, INTERVALS, BootTime(seconds(1_000)))
             .0
             .as_secs()
     }

@@ -12,7 +12,7 @@ use crate::runtime::NodeRuntime;
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_consensus::{MemberRole, RaftStatus};
 use twinsite_controller::{Contact, Controller};
-use twinsite_model::{ClusterSpec, DisabledRule, NodeId};
+use twinsite_model::{ClusterSpec, DisabledRule, LogIndex, NodeId};
 
 /// Maximum lag, in log entries, at which a learner is promoted to voter.
 const PROMOTION_LAG_MAX: u64 = 20;
@@ -69,13 +69,9 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                     self.raft.change_address(*id, &address).await
                 }
                 Some(member) if member.role == MemberRole::Learner && node.kind.votes() => {
-                    // `matched` is the last entry that the learner has. A lagging voter would count
-                    // towards the majority without helping to commit.
-                    let last_log_index = status.last_log.map_or(0, |index| index.0);
-                    let has_caught_up = member
-                        .matched
-                        .is_some_and(|matched| matched.0 + PROMOTION_LAG_MAX >= last_log_index);
-                    if !has_caught_up || !self.is_connected(*id, status).await {
+                    if !has_caught_up(member.matched, status)
+                        || !self.is_connected(*id, status).await
+                    {
                         continue;
                     }
                     self.raft.promote(*id).await
@@ -90,6 +86,8 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                         node = %node.name,
                         "membership updated to match the specification"
                     );
+                    // The voters may now differ from `status`, so further changes wait for a new
+                    // round. An edge node does not affect the majority.
                     if node.kind.votes() {
                         return;
                     }
@@ -118,6 +116,13 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             }
         }
     }
+}
+
+/// Whether a learner whose log ends at `last_entry` is close to the leader's. A lagging voter would
+/// count towards the majority without helping to commit.
+fn has_caught_up(last_entry: Option<LogIndex>, status: &RaftStatus) -> bool {
+    let leader_index = status.last_log.map_or(0, |index| index.0);
+    last_entry.is_some_and(|entry| entry.0 + PROMOTION_LAG_MAX >= leader_index)
 }
 
 /// `peers` has the peers that each node reaches. A silent voter is down, and no obstacle.

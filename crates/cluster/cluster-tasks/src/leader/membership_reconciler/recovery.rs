@@ -9,7 +9,7 @@ use crate::leader::recovery::pending_recovery;
 use crate::runtime::NodeRuntime;
 use twinsite_controller::{OperatorAction, OperatorRequest};
 use twinsite_model::certificates::WITHDRAWN_MAX;
-use twinsite_model::{Command, Format, MoveKind, MoveRequest, MoveTarget};
+use twinsite_model::{Command, FloatingIpName, Format, MoveKind, MoveRequest, MoveTarget};
 
 impl<M: NodeRuntime> MembershipReconciler<M> {
     /// Raises the generation and retires the lost nodes. If an operator attested that they are
@@ -30,28 +30,34 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         // The proposal above may have changed the state, so the remaining steps are derived again.
         let pending = pending_recovery(note, self.raft.generation(), &self.raft.state());
         for ip in pending.moves {
-            let request = OperatorRequest {
-                by: "recovery".to_owned(),
-                request: None,
-                expected_revision: None,
-                preconditions: Vec::new(),
-                action: OperatorAction::Move(MoveRequest {
-                    ip: ip.clone(),
-                    kind: MoveKind::Forced { attested: true },
-                    to: MoveTarget::Best,
-                    overrides: Vec::new(),
-                    closes: false,
-                }),
-            };
-            if let Ok(Err(refusal)) = self.controller_task.operator(request).await {
-                tracing::warn!(%ip, %refusal, "forced move after recovery rejected");
-            }
+            self.force_move(ip).await;
         }
 
         for node in pending.retire {
             self.propose(Command::RetireNode { node }).await?;
         }
         Ok(())
+    }
+
+    /// Asks the controller to move an address whose owner an operator has attested to be powered
+    /// off. Such a move does not wait for the end of the owner's lease.
+    async fn force_move(&self, ip: FloatingIpName) {
+        let request = OperatorRequest {
+            by: "recovery".to_owned(),
+            request: None,
+            expected_revision: None,
+            preconditions: Vec::new(),
+            action: OperatorAction::Move(MoveRequest {
+                ip: ip.clone(),
+                kind: MoveKind::Forced { attested: true },
+                to: MoveTarget::Best,
+                overrides: Vec::new(),
+                closes: false,
+            }),
+        };
+        if let Ok(Err(refusal)) = self.controller_task.operator(request).await {
+            tracing::warn!(%ip, %refusal, "forced move after recovery rejected");
+        }
     }
 
     /// Commits the exclusions that this node has from a backup, so that later members learn of

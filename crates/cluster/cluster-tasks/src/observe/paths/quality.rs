@@ -98,7 +98,7 @@ impl ProbeHistory {
     /// [`Self::judge`]. A path that passes only handshakes is an MTU black hole, and one with
     /// repeated brief failures is unsteady.
     fn record(&mut self, outcome: ProbeOutcome) -> PathQuality {
-        let is_first_contact = !self.has_connected;
+        let had_never_connected = !self.has_connected;
         self.has_connected |= outcome != ProbeOutcome::Unconnected;
         if self.recent.len() == WINDOW {
             self.recent.pop_front();
@@ -106,12 +106,25 @@ impl ProbeHistory {
         self.recent.push_back(outcome);
 
         let quality = self.judge();
-        if quality == PathQuality::Good && (self.quality.is_bad() || is_first_contact) {
+        if quality == PathQuality::Good && (self.quality.is_bad() || had_never_connected) {
             // Earlier failures must not count against a path that has just begun to work.
             self.recent.clear();
         }
         self.quality = quality;
 
+        self.count_interruptions(outcome);
+
+        if self.recent == [ProbeOutcome::Connected; WINDOW] {
+            PathQuality::BlackHole
+        } else if self.interruptions >= INTERRUPTIONS_MIN && !quality.is_bad() {
+            PathQuality::Unsteady
+        } else {
+            quality
+        }
+    }
+
+    /// Counts each failure that follows a success. A long run of successes clears the count.
+    fn count_interruptions(&mut self, outcome: ProbeOutcome) {
         let is_success = outcome == ProbeOutcome::Complete;
         if !is_success && self.successes > 0 {
             self.interruptions += 1;
@@ -123,14 +136,6 @@ impl ProbeHistory {
         };
         if self.successes >= STEADY_AFTER {
             self.interruptions = 0;
-        }
-
-        if self.recent == [ProbeOutcome::Connected; WINDOW] {
-            PathQuality::BlackHole
-        } else if self.interruptions >= INTERRUPTIONS_MIN && !quality.is_bad() {
-            PathQuality::Unsteady
-        } else {
-            quality
         }
     }
 

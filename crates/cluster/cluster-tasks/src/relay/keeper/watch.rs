@@ -47,6 +47,9 @@ impl Keeper {
 
         let count = path.delivery.probes_due(now);
         self.probe(address, count, now);
+
+        // One silent client may be asleep. So `judge` asks at how many IP addresses clients were
+        // heard lately, before it takes a long silence for a fault.
         let heard_addresses = || {
             let flows = self
                 .flows
@@ -64,20 +67,22 @@ impl Keeper {
             .get_mut(&address)
             .and_then(|path| path.delivery.judge(now, heard_addresses))
         {
+            // Clients have kept answering through the relay, which can clear a host's earlier
+            // fault.
             Some(Verdict::Proven) => {
-                self.report(address, RelayEnd::Keeper, true);
-                self.report(address, RelayEnd::Owner, true);
+                self.report_delivery(address, RelayEnd::Keeper, true);
+                self.report_delivery(address, RelayEnd::Owner, true);
             }
-            Some(Verdict::Broken(end)) => {
+            Some(Verdict::Broken(blamed_end)) => {
                 // A host is blamed only while a connection is still open, because ended ones are
                 // silent anyway. A wrong blame would keep the next move from keeping its
                 // connections.
-                if let Some(end) = end
+                if let Some(end) = blamed_end
                     && self.has_open_connection(address)
                     && let Some(path) = self.paths.get_mut(&address)
                 {
                     path.delivery.fault = Some(end);
-                    self.report(address, end, false);
+                    self.report_delivery(address, end, false);
                 }
                 self.abort(|flow| flow.address == address, UNDELIVERED);
             }
@@ -156,7 +161,7 @@ impl Keeper {
                     .nth(SHARED_FLOWS_MIN - 1)
                     .is_some();
             if path.delivery.record_stall(*since, *end, is_shared) {
-                self.report(flow.address, *end, false);
+                self.report_delivery(flow.address, *end, false);
             }
         }
 
@@ -182,7 +187,7 @@ impl Keeper {
 
     /// Tells the node at one end whether packets pass it. After a reload, another process is the
     /// keeper's node.
-    fn report(&self, address: IpAddr, end: RelayEnd, delivers: bool) {
+    fn report_delivery(&self, address: IpAddr, end: RelayEnd, delivers: bool) {
         let served = self.paths.get(&address).and_then(super::ReplyPath::link);
         for (_, link) in self
             .links

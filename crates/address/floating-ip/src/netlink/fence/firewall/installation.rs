@@ -66,10 +66,12 @@ impl Firewall {
     /// intact shared table; any other table is recreated. `has_egress` adds the rules for raw
     /// frames.
     fn create_rules(&mut self, has_egress: bool) -> io::Result<()> {
+        // This sets `self.tables` to the wanted rules, and does not touch the kernel.
         self.select_tables(has_egress);
         let mut rule_set = self.rule_set.lock();
 
-        // The tables of earlier processes must be listed before this process creates its own.
+        // `remove_replaced` needs the tables of earlier processes. They must be listed before this
+        // process creates its own.
         rule_set.read_leftovers()?;
 
         let mut batch = Vec::new();
@@ -89,6 +91,7 @@ impl Firewall {
         }
 
         rule_set.commit(batch)?;
+        // The node consults this note to remove the rules of an address that it no longer manages.
         note_installation(&self.name, self.address);
 
         // The new rules contain no deadline, so the cached one is obsolete.
