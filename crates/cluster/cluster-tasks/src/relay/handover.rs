@@ -119,7 +119,7 @@ impl Relay {
             let needs_handover =
                 |operation: &&Operation| self.needs_handover(operation, ip, incarnation);
 
-            // The relay knows only the addresses at which it has a role on this node.
+            // An address is known if this node may own it, and its connections can be kept.
             if let Some(operation) = move_to_prepare(state, ip, arrivals).filter(needs_handover)
                 && self.0.roles.is_known(ip.address)
             {

@@ -10,9 +10,9 @@ use super::MembershipReconciler;
 use crate::leader::transfer_leadership::transfer_leadership;
 use crate::runtime::NodeRuntime;
 use std::collections::{BTreeMap, BTreeSet};
-use twinsite_consensus::{MemberRole, RaftStatus};
+use twinsite_consensus::{LogIndex, MemberRole, RaftStatus};
 use twinsite_controller::{Contact, Controller};
-use twinsite_model::{ClusterSpec, DisabledRule, LogIndex, NodeId};
+use twinsite_model::{ClusterSpec, DisabledRule, NodeId};
 
 /// Maximum lag, in log entries, at which a learner is promoted to voter.
 const PROMOTION_LAG_MAX: u64 = 20;
