@@ -259,14 +259,17 @@ fn observed_location(
         expected_here: owner.is_some_and(|owner| is_at_own_site(owner.node)),
     };
     if is_routed {
+        // A site gives the address up as soon as another site owns it. The route is unknown while
+        // the provider changes it, and the site would notice the new route only after its
+        // participants have reconnected.
+        let is_owned_elsewhere = owner.is_some_and(|owner| !is_at_own_site(owner.node));
+        if is_owned_elsewhere {
+            return ObservedLocation::Elsewhere;
+        }
+
         // Every candidate has a routed address bound, so holding it or probing it locally proves no
-        // location. Packets go where the provider routes them. A site gives the address up as soon
-        // as another site owns it, without waiting for the new route. The site would notice that
-        // route only after its participants have reconnected.
-        let is_not_owned_elsewhere = owner.is_none_or(|owner| is_at_own_site(owner.node));
-        return (observations.routed_to)(ip).map_or(nowhere, |node| {
-            location(is_at_own_site(node) && is_not_owned_elsewhere)
-        });
+        // location. Packets go where the provider routes them.
+        return (observations.routed_to)(ip).map_or(nowhere, |node| location(is_at_own_site(node)));
     }
 
     // The local driver's evidence comes first. Only a node without the address relies on its probe,
@@ -565,6 +568,11 @@ mod tests {
             owned_by(far, Some(here)),
             ObservedLocation::Elsewhere,
             "the provider is moving it"
+        );
+        assert_eq!(
+            owned_by(far, None),
+            ObservedLocation::Elsewhere,
+            "the leader reports no route during the provider's move"
         );
         assert_eq!(of(Some(here)), ObservedLocation::Here);
         assert_eq!(
