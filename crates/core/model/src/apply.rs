@@ -89,6 +89,9 @@ impl State {
         }
 
         let former_spec = self.spec.clone();
+
+        // `admit` changes nothing. It recognises a retry, and rejects a command that expects other
+        // revisions or needs a newer format.
         let handled = match self.admit(proposal) {
             Ok(Admission::New) => self.execute(Revision(index), proposal),
             Ok(Admission::Repeated(revision)) => Ok((Effect::Repeated(revision), Vec::new())),
@@ -111,11 +114,15 @@ impl State {
 
         self.revision = Revision(index);
 
-        // These steps follow every change, because many commands can make them necessary. A new
-        // specification ends the trial of the previous one. A change to a held address is
-        // postponed, and comes into force once that address is fenced.
+        // Several commands replace the specification, which ends the trial of the previous one.
         events.extend(self.supersede_trial());
+
+        // A specification's change to an address waits while a node may answer for that address. If
+        // this command has fenced the address, the change now comes into force.
         self.settle_spec(self.revision);
+
+        // Each changed floating IP and upstream gets this revision. `admit` then rejects a request
+        // that expects an earlier one.
         self.record_object_revisions(former_spec.as_ref(), &events);
 
         // A retry with this request id then gets `Repeated`, and is not applied twice.

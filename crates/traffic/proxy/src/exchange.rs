@@ -33,6 +33,7 @@ use crate::respond::error_page;
 use crate::respond::finish::ResponseFinalizer;
 use crate::route::route_options::UpstreamChoice;
 use crate::route::table::{Route, RoutingTable, Upstream};
+use crate::runtime::context::Core;
 use crate::tunnel::Tunnel;
 use crate::tunnel::upgrade::UpgradeKind;
 use http::uri::PathAndQuery;
@@ -115,11 +116,23 @@ enum AttemptError {
     /// This host lacks a port or a descriptor, which is no failure of the upstream.
     Shortage(LocalShortage),
     /// The upstream may have acted on the request.
-    Lost(RequestError),
+    MaybeExecuted(RequestError),
     /// The upstream of the room was given up while the request waited.
     GivenUp,
     /// The client caused the failure.
     Client(RequestError),
+}
+
+impl AttemptError {
+    /// Returns the error that ends the request; `None` if another upstream may be tried.
+    fn into_final_error(self) -> Option<RequestError> {
+        match self {
+            // Even a shortage of local ports concerns only one upstream's address.
+            Self::Unreached | Self::Shortage(_) => None,
+            Self::MaybeExecuted(problem) | Self::Client(problem) => Some(problem),
+            Self::GivenUp => Some(RequestError::RoomUnavailable),
+        }
+    }
 }
 
 impl Exchange {
@@ -267,6 +280,7 @@ impl Exchange {
             };
             self.begin_attempt(route, upstream);
 
+            // Only an upstream with `connections_max` has slots.
             if upstream.slots.is_some() {
                 Box::pin(self.wait_for_slot(route, upstream)).await?;
                 asked_at = Instant::now();
@@ -281,48 +295,20 @@ impl Exchange {
             match attempt {
                 Ok(answered) => match self.handle_response(route, upstream, answered, asked_at)? {
                     UpstreamResult::Answered(mut answered) => {
-                        // The client's next request must find this upstream: by a cookie, or by the
-                        // Socket.IO session id in this response's body.
-                        if let Some(affinity) = &self.request.affinity {
-                            self.finish.sets_affinity = affinity.set_cookie(
-                                &core,
-                                (table, route),
-                                self.request.room,
-                                upstream,
-                                &mut answered.response,
-                            );
-                            self.guards.sid = affinity.recorder(&core, upstream);
-                        }
+                        self.bind_client_to(table, route, upstream, &mut answered.response);
                         return Ok(answered);
                     }
                     UpstreamResult::RoomMoved(room) => {
                         pinned = Some(Box::pin(self.upstream_of_room(table, route, room)).await?);
                     }
                 },
-                // Both errors allow a retry. Even a shortage of local ports concerns only one
-                // upstream's address. But a shortage is this host's fault, so it does not count
-                // towards an ejection.
-                Err(error @ (AttemptError::Unreached | AttemptError::Shortage(_))) => {
-                    match error {
-                        AttemptError::Shortage(LocalShortage::Ports) => {
-                            core.monitor.count_port_shortage();
-                        }
-                        AttemptError::Shortage(LocalShortage::Descriptors) => {}
-                        _ => self.record_failure(upstream),
+                Err(error) => {
+                    self.count_failed_attempt(&error, upstream);
+                    if let Some(problem) = error.into_final_error() {
+                        return Err(problem);
                     }
-
-                    if !core.retries.withdraw(Instant::now()) {
-                        metrics::counter!("twinsite_proxy_retries_refused_total").increment(1);
-                        return Err(RequestError::Unreachable);
-                    }
-                    metrics::counter!("twinsite_proxy_retries_total").increment(1);
+                    withdraw_retry(&core)?;
                 }
-                Err(AttemptError::Lost(problem)) => {
-                    self.record_failure(upstream);
-                    return Err(problem);
-                }
-                Err(AttemptError::GivenUp) => return Err(RequestError::RoomUnavailable),
-                Err(AttemptError::Client(problem)) => return Err(problem),
             }
 
             tried.push(upstream.name.clone());
@@ -330,6 +316,41 @@ impl Exchange {
         }
 
         Err(RequestError::Unreachable)
+    }
+
+    /// Makes the client's next request find this upstream, if the route has affinity. That takes a
+    /// cookie, or the Socket.IO session id that the guards read from this response's body.
+    #[inline]
+    fn bind_client_to(
+        &mut self,
+        table: &RoutingTable,
+        route: &Route,
+        upstream: &Upstream,
+        response: &mut Response<()>,
+    ) {
+        let Some(affinity) = &self.request.affinity else {
+            return;
+        };
+
+        let core = &self.finish.core;
+        self.finish.sets_affinity =
+            affinity.set_cookie(core, (table, route), self.request.room, upstream, response);
+        self.guards.sid = affinity.recorder(core, upstream);
+    }
+
+    /// Counts a failed attempt. Only the upstream's own failures count towards its ejection.
+    fn count_failed_attempt(&self, error: &AttemptError, upstream: &Upstream) {
+        match error {
+            AttemptError::Unreached | AttemptError::MaybeExecuted(_) => {
+                self.record_failure(upstream)
+            }
+            AttemptError::Shortage(LocalShortage::Ports) => {
+                self.finish.core.monitor.count_port_shortage();
+            }
+            AttemptError::Shortage(LocalShortage::Descriptors)
+            | AttemptError::GivenUp
+            | AttemptError::Client(_) => {}
+        }
     }
 
     /// Chooses an upstream by load balancing, among those that the request has not tried.
@@ -446,7 +467,8 @@ impl Exchange {
             let answered = self.attempt(route, upstream, asked_at).await;
             let is_unreachable = matches!(
                 answered,
-                Err(AttemptError::Unreached | AttemptError::Lost(RequestError::Unreachable))
+                Err(AttemptError::Unreached
+                    | AttemptError::MaybeExecuted(RequestError::Unreachable))
             );
 
             // Wait for the verdict, so that the request can follow its room instead of failing.
@@ -546,35 +568,45 @@ impl Exchange {
                 // The upstream may have closed the pooled connection at the same moment.
                 UpstreamError::Lost(_) if reused && self.is_repeatable() => {}
                 UpstreamError::Body(problem) => return Err(AttemptError::Client(problem)),
-                UpstreamError::Late(_) => return Err(AttemptError::Lost(RequestError::Late)),
+                UpstreamError::Late(_) => {
+                    return Err(AttemptError::MaybeExecuted(RequestError::Late));
+                }
                 UpstreamError::Malformed(violation) => {
                     // The upstream may no longer speak the HTTP version that the pool has cached
                     // for it.
                     pool.forget_protocol(&upstream.target);
-                    return Err(AttemptError::Lost(reject_response(upstream, violation)));
+                    return Err(AttemptError::MaybeExecuted(reject_response(
+                        upstream, violation,
+                    )));
                 }
                 UpstreamError::Lost(error) => {
                     tracing::debug!(upstream = %upstream.name, %error, "no answer from upstream");
                     pool.forget_protocol(&upstream.target);
 
-                    // The kernel accepts connections for a dying process, and then resets them. An
-                    // orderly close is not retried, because a request that crashes its upstream
-                    // would crash the next one too. A room's request has no other upstream to try.
-                    let is_reset = matches!(
-                        error.kind(),
-                        io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
-                    );
-                    let may_retry = is_reset && self.is_repeatable() && self.request.room.is_none();
-                    return Err(if may_retry {
-                        AttemptError::Unreached
-                    } else {
-                        AttemptError::Lost(RequestError::Unreachable)
-                    });
+                    return Err(self.classify_broken_connection(&error));
                 }
             }
 
             // The pooled connection was stale, which is no failure of the upstream.
             needs_new_connection = true;
+        }
+    }
+
+    /// Decides whether a request may try another upstream after its connection broke without a
+    /// response.
+    fn classify_broken_connection(&self, error: &io::Error) -> AttemptError {
+        // The kernel accepts connections for a dying process, and then resets them. An
+        // orderly close is not retried, because a request that crashes its upstream
+        // would crash the next one too. A room's request has no other upstream to try.
+        let is_reset = matches!(
+            error.kind(),
+            io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
+        );
+        let may_retry = is_reset && self.is_repeatable() && self.request.room.is_none();
+        if may_retry {
+            AttemptError::Unreached
+        } else {
+            AttemptError::MaybeExecuted(RequestError::Unreachable)
         }
     }
 
@@ -597,27 +629,7 @@ impl Exchange {
     ) -> Result<UpstreamResult, RequestError> {
         let core = &self.finish.core;
         let status = answered.response.status();
-        let now = Instant::now();
-        let duration = now.saturating_duration_since(asked_at);
-
-        // The route's rule can count a status or a slow response as a failure. A success resets the
-        // count of failures in a row. So an attempt that has already failed by being overdue must
-        // not count as one.
-        if let Some(rule) = &route.failure_rule
-            && rule.matches(status, self.waited(asked_at, now))
-        {
-            self.record_failure(upstream);
-        } else if !self.has_failed.get() {
-            upstream.load.outlier_detector.record_success();
-        }
-
-        let sample = RequestSample {
-            status: status.as_u16(),
-            duration,
-            bytes_in: 0,
-            bytes_out: 0,
-        };
-        upstream.stats.count(core.number, sample);
+        self.count_response(route, upstream, status, asked_at);
 
         if status != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(UpstreamResult::Answered(answered));
@@ -647,8 +659,9 @@ impl Exchange {
             kind,
         );
 
-        // The room has moved if the directory now names another upstream. The handshake can be
-        // repeated there only without a body, because this attempt has consumed that.
+        // `remembered` is this node's current record of the room's upstream. If it names another
+        // one, the handshake is repeated there, and needs the client's connection back. A body
+        // rules that out, because this attempt has consumed it.
         if let Some(room) = self.request.room
             && !self.request.has_body
             && core
@@ -669,6 +682,39 @@ impl Exchange {
             response,
             from: UpstreamBody::Http1(None),
         }))
+    }
+
+    /// Counts a response head in the upstream's statistics, and for or against its ejection.
+    #[inline]
+    fn count_response(
+        &self,
+        route: &Route,
+        upstream: &Upstream,
+        status: StatusCode,
+        asked_at: Instant,
+    ) {
+        let core = &self.finish.core;
+        let now = Instant::now();
+        let duration = now.saturating_duration_since(asked_at);
+
+        // The route's rule can make a status or a long wait a failure. Any other response resets
+        // the count of failures in a row, unless this attempt was counted as a failure while it
+        // waited.
+        if let Some(rule) = &route.failure_rule
+            && rule.matches(status, self.waited(asked_at, now))
+        {
+            self.record_failure(upstream);
+        } else if !self.has_failed.get() {
+            upstream.load.outlier_detector.record_success();
+        }
+
+        let sample = RequestSample {
+            status: status.as_u16(),
+            duration,
+            bytes_in: 0,
+            bytes_out: 0,
+        };
+        upstream.stats.count(core.number, sample);
     }
 
     /// Whether the request asked for an upgrade to this protocol.
@@ -705,4 +751,14 @@ pub(crate) fn is_page_view(request: &UpstreamRequest) -> bool {
         wants_html |= name == header::ACCEPT && value.as_bytes().starts_with(b"text/html");
     });
     wants_html && request.method == Method::GET
+}
+
+/// Takes one retry from the core's budget. Fails if the budget is used up.
+fn withdraw_retry(core: &Core) -> Result<(), RequestError> {
+    if !core.retries.withdraw(Instant::now()) {
+        metrics::counter!("twinsite_proxy_retries_refused_total").increment(1);
+        return Err(RequestError::Unreachable);
+    }
+    metrics::counter!("twinsite_proxy_retries_total").increment(1);
+    Ok(())
 }

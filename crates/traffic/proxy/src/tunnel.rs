@@ -234,9 +234,10 @@ impl Tunnel {
 
     /// Copies bytes until both sides close, or an event ends the tunnel.
     async fn carry(&mut self, copy: &mut Relay) -> EndReason {
-        // The time at which a drain closes this tunnel, if there is one.
-        let mut leave_at = None;
-        if let Some(ended) = self.apply_phase(&mut leave_at) {
+        // The time at which a drain closes this tunnel, if there is one. `apply_phase` sets or
+        // clears it, and returns a reason if the group has closed.
+        let mut drain_deadline = None;
+        if let Some(ended) = self.apply_phase(&mut drain_deadline) {
             return ended;
         }
 
@@ -244,16 +245,18 @@ impl Tunnel {
             // This client may be reconnecting because the drain has closed its previous tunnel. The
             // new one stays until the group closes, so that the client is not disconnected again
             // and again.
-            leave_at = None;
+            drain_deadline = None;
         }
         if *self.given_up.borrow_and_update() {
             return EndReason::UpstreamLost; // given up during the handshake
         }
 
         loop {
+            // `copy.active` is the time of the last data. It comes from the cheaper coarse clock,
+            // so the idle deadline must be converted for the timer.
             let silence = coarse_now().saturating_sub(copy.active);
             let idle_at = Instant::now() + self.idle_timeout.saturating_sub(silence);
-            let wake_at = leave_at.map_or(idle_at, |leave_at: Instant| leave_at.min(idle_at));
+            let wake_at = drain_deadline.map_or(idle_at, |at: Instant| at.min(idle_at));
 
             // Traffic wakes this task often. `poll_on_wake` polls the rare events only when one of
             // them has caused the wake-up.
@@ -283,7 +286,7 @@ impl Tunnel {
 
             match event {
                 Event::Phase => {
-                    if let Some(ended) = self.apply_phase(&mut leave_at) {
+                    if let Some(ended) = self.apply_phase(&mut drain_deadline) {
                         return ended;
                     }
                 }
@@ -296,7 +299,7 @@ impl Tunnel {
                 Event::Ended(ended) => return ended,
                 // Traffic does not reset the timer, so both deadlines are checked again.
                 Event::Timer => {
-                    if leave_at.is_some_and(|leave_at| Instant::now() >= leave_at) {
+                    if drain_deadline.is_some_and(|at| Instant::now() >= at) {
                         return EndReason::Moved;
                     }
                     if coarse_now() >= copy.active + self.idle_timeout {
@@ -309,11 +312,11 @@ impl Tunnel {
 
     /// Applies the group's phase to this tunnel. During a drain, tunnels close at random times,
     /// because each causes a handshake at another node.
-    fn apply_phase(&mut self, leave_at: &mut Option<Instant>) -> Option<EndReason> {
+    fn apply_phase(&mut self, drain_deadline: &mut Option<Instant>) -> Option<EndReason> {
         match *self.phases.borrow_and_update() {
-            Phase::Open | Phase::Draining(None) | Phase::Kept => *leave_at = None,
+            Phase::Open | Phase::Draining(None) | Phase::Kept => *drain_deadline = None,
             Phase::Draining(Some(window)) => {
-                *leave_at = Some(Instant::now() + window.mul_f64(fastrand::f64()));
+                *drain_deadline = Some(Instant::now() + window.mul_f64(fastrand::f64()));
             }
             Phase::Closed(CloseMode::Planned) => return Some(EndReason::Moved),
             Phase::Closed(CloseMode::Involuntary) => return Some(EndReason::Lost),

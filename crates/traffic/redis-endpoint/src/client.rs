@@ -44,7 +44,7 @@ pub(crate) async fn serve(
         held: None,
         input: BytesMut::new(),
         scanner: Scanner::of_commands(),
-        too_large: false,
+        is_discarding: false,
         ended: false,
     };
     poll_fn(|cx| client.poll(cx)).await;
@@ -67,7 +67,7 @@ struct Client {
     input: BytesMut,
     scanner: Scanner,
     /// The input belongs to an oversized command, which is discarded and answered with an error.
-    too_large: bool,
+    is_discarding: bool,
     /// No more commands will be read.
     ended: bool,
 }
@@ -80,18 +80,12 @@ impl Client {
                 return Poll::Ready(());
             }
 
-            // Retry the held command. `take` holds it again if earlier replies are still missing.
-            // Otherwise the commands that were buffered behind it can follow.
-            if let Some((message, class)) = self.held.take() {
-                self.take(message, class, Instant::now());
-                if self.held.is_none() {
-                    self.take_all();
-                    continue;
-                }
+            if self.retry_held_command() {
+                continue;
             }
 
             // While no command is read, only progress of the replies can wake this task.
-            let awaits_replies = self.ended || !self.has_room();
+            let awaits_replies = self.ended || !self.may_read_commands();
             self.outbox.register_waker(cx.waker(), awaits_replies);
 
             // A client that has closed its side still gets its replies.
@@ -105,7 +99,7 @@ impl Client {
                 };
             }
 
-            if !self.has_room() {
+            if !self.may_read_commands() {
                 return Poll::Pending;
             }
 
@@ -117,15 +111,33 @@ impl Client {
                 Poll::Pending => return Poll::Pending,
                 // Close at once, or a waiting `BLPOP` would take an element for a client that has
                 // left.
-                Poll::Ready(Ok(0)) if self.dispatcher.has_blocked => return Poll::Ready(()),
+                Poll::Ready(Ok(0)) if self.dispatcher.has_sent_blocking_command => {
+                    return Poll::Ready(());
+                }
                 Poll::Ready(Ok(0)) => self.ended = true,
                 Poll::Ready(Err(_)) => return Poll::Ready(()),
-                Poll::Ready(Ok(_)) => self.take_all(),
+                Poll::Ready(Ok(_)) => self.process_input(),
             }
         }
     }
 
-    fn has_room(&self) -> bool {
+    /// Dispatches the held command if it need not wait any longer, and then those buffered behind
+    /// it. Returns whether it did so, because there may then be replies to write.
+    fn retry_held_command(&mut self) -> bool {
+        let Some((message, class)) = self.held.take() else {
+            return false;
+        };
+
+        self.dispatch_or_hold(message, class, Instant::now());
+        if self.held.is_some() {
+            return false;
+        }
+
+        self.process_input();
+        true
+    }
+
+    fn may_read_commands(&self) -> bool {
         self.outbox.unanswered_commands() < UNANSWERED_MAX
             && self.outbox.unwritten_bytes() < UNREAD_BYTES_MAX
             && self.held.is_none()
@@ -133,7 +145,7 @@ impl Client {
 
     /// Processes all buffered commands. One read may slightly exceed the limit of unanswered
     /// commands.
-    fn take_all(&mut self) {
+    fn process_input(&mut self) {
         let mut batch = CommandBatch {
             received_at: Instant::now(),
             bytes: 0,
@@ -141,7 +153,7 @@ impl Client {
         };
 
         while !self.ended && self.held.is_none() {
-            match self.take_next(&mut batch) {
+            match self.process_next_command(&mut batch) {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(RespError(problem)) => {
@@ -159,13 +171,13 @@ impl Client {
     ///
     /// A repeatable command only extends `batch`, and stays in the input until the batch is
     /// submitted. Any other command submits the batch first, which keeps the order.
-    fn take_next(&mut self, batch: &mut CommandBatch) -> Result<bool, RespError> {
+    fn process_next_command(&mut self, batch: &mut CommandBatch) -> Result<bool, RespError> {
         let rest = &self.input[batch.bytes..];
 
         // Libraries send arrays, which begin with `*`. Any other command is a line of words. The
         // first byte counts only at the start of a command, and not within one that is partly
         // scanned or discarded.
-        let is_inline = !self.too_large
+        let is_inline = !self.is_discarding
             && self.scanner.is_new()
             && rest.first().is_some_and(|first| *first != b'*');
         if is_inline {
@@ -174,21 +186,21 @@ impl Client {
                 return Ok(false);
             };
             let class = classify(CommandArguments::of(&message));
-            self.take(message, class, batch.received_at);
+            self.dispatch_or_hold(message, class, batch.received_at);
             return Ok(true);
         }
 
         let Some(length) = self.scanner.scan(rest)? else {
             // An oversized command is discarded as it arrives, and rejected at its end.
-            if self.too_large || rest.len() > COMMAND_BYTES_MAX {
+            if self.is_discarding || rest.len() > COMMAND_BYTES_MAX {
                 self.submit_batch(batch);
-                self.too_large = true;
+                self.is_discarding = true;
                 self.input.advance(self.scanner.take_scanned_length());
             }
             return Ok(false);
         };
 
-        let was_discarded = std::mem::take(&mut self.too_large);
+        let was_discarded = std::mem::take(&mut self.is_discarding);
         if was_discarded || length > COMMAND_BYTES_MAX {
             self.submit_batch(batch);
             self.input.advance(length);
@@ -211,7 +223,7 @@ impl Client {
         } else {
             self.submit_batch(batch);
             let message = self.input.split_to(length).freeze();
-            self.take(message, class, batch.received_at);
+            self.dispatch_or_hold(message, class, batch.received_at);
         }
 
         Ok(true)
@@ -274,7 +286,7 @@ impl Client {
     }
 
     /// Handles one command that is not part of a batch.
-    fn take(&mut self, message: Bytes, class: CommandClass, received_at: Instant) {
+    fn dispatch_or_hold(&mut self, message: Bytes, class: CommandClass, received_at: Instant) {
         if self.dispatcher.must_wait(class) {
             self.held = Some((message, class));
         } else {

@@ -32,7 +32,7 @@ pub(crate) struct Dispatcher {
     transaction: Option<Transaction>,
     subscriber: Option<Subscriber>,
     /// Whether the client has sent a blocking command. The end of its input then ends its commands.
-    pub(crate) has_blocked: bool,
+    pub(crate) has_sent_blocking_command: bool,
     /// The number of server losses when this client first sent a script that could not be kept.
     losses_at_unkept_script: Option<u64>,
 }
@@ -60,7 +60,7 @@ impl Dispatcher {
             session,
             transaction: None,
             subscriber: None,
-            has_blocked: false,
+            has_sent_blocking_command: false,
             losses_at_unkept_script: None,
         }
     }
@@ -113,6 +113,9 @@ impl Dispatcher {
     ///
     /// The command is answered here, queued in the open transaction, or sent to the server. The
     /// order of the arms matters: those before `_ if is_subscribed` also apply in subscriber mode.
+    ///
+    /// An ordinary command is `Repeatable` if it may be resent after a disconnect, and otherwise
+    /// `Once`. A `Local` one concerns the client's own connection.
     pub(crate) fn take(&mut self, message: Bytes, class: CommandClass, received_at: Instant) {
         use CommandClass::{
             Blocking, CallsScript, DefinesScript, Local, Nothing, Once, Publish, Refused,
@@ -124,35 +127,16 @@ impl Dispatcher {
 
         match (class, &mut self.transaction) {
             (Nothing, _) => {}
-            // The endpoint keeps each script, so that it can load it into the next server.
-            // `remember` fails if the store is full. The current number of lost servers is then
-            // noted, so that the next arm can tell when the script is gone.
+            // Once its script is kept, the command is an ordinary one.
             (DefinesScript { at, once }, _) => {
-                if let Some(text) = CommandArguments::of(&message).nth(at)
-                    && !self.servers.scripts.remember(text)
-                {
-                    self.losses_at_unkept_script
-                        .get_or_insert(self.servers.scripts.losses());
+                if let Some(text) = CommandArguments::of(&message).nth(at) {
+                    self.keep_script(text);
                 }
                 self.take(message, if once { Once } else { Repeatable }, received_at);
             }
-            // A script of this client was not kept, and the server was lost since. The close makes
-            // the client reconnect, and send its scripts again.
-            (CallsScript, _)
-                if self
-                    .losses_at_unkept_script
-                    .is_some_and(|at| at != self.servers.scripts.losses()) =>
-            {
-                tracing::warn!(
-                    "connection closed: the new server lacks one of its scripts, because \
-                     clients have sent too many"
-                );
-                self.session.must_close = true;
-            }
-
-            // Both are ordinary commands from here on: the server has the client's scripts, and
-            // Redis does not block within a transaction.
-            (CallsScript, _) | (Blocking { .. }, Some(_)) => self.take(message, Once, received_at),
+            (CallsScript, _) => self.call_script(message, received_at),
+            // Redis does not block within a transaction, so the command is an ordinary one.
+            (Blocking { .. }, Some(_)) => self.take(message, Once, received_at),
             (Refused(why), _) => self.reject(&format!(
                 "twinsite: '{}' does not go through this endpoint: {why}",
                 name()
@@ -195,7 +179,7 @@ impl Dispatcher {
             (Blocking { time, once }, None) => {
                 // On the shared connection, this command would block all other clients.
                 self.dedicate();
-                self.has_blocked = true;
+                self.has_sent_blocking_command = true;
                 self.server.submit(Request::blocking(
                     message,
                     time,
@@ -215,6 +199,33 @@ impl Dispatcher {
                 received_at,
                 &self.outbox,
             )),
+        }
+    }
+
+    /// Keeps a script, so that the endpoint can load it into the next server. If the store is full,
+    /// only the current server has the script, and the next loss of a server takes it away.
+    fn keep_script(&mut self, text: &[u8]) {
+        let is_kept = self.servers.scripts.remember(text);
+        if !is_kept {
+            self.losses_at_unkept_script
+                .get_or_insert(self.servers.scripts.losses());
+        }
+    }
+
+    /// Handles the call of a script as an ordinary command, unless one of this client's scripts is
+    /// lost. The close then makes the client reconnect, and send its scripts again.
+    fn call_script(&mut self, message: Bytes, received_at: Instant) {
+        let has_lost_script = self
+            .losses_at_unkept_script
+            .is_some_and(|losses| losses != self.servers.scripts.losses());
+        if has_lost_script {
+            tracing::warn!(
+                "connection closed: the new server lacks one of its scripts, because \
+                 clients have sent too many"
+            );
+            self.session.must_close = true;
+        } else {
+            self.take(message, CommandClass::Once, received_at);
         }
     }
 

@@ -62,6 +62,29 @@ impl Inner {
         self.wake();
     }
 
+    /// Drops the writer and all replies. The woken task finds the writer gone, and closes the
+    /// connection.
+    fn disconnect(&mut self) {
+        let task = self.task.take();
+        *self = Self {
+            has_left: true,
+            ..Self::default()
+        };
+        if let Some(task) = task {
+            task.wake();
+        }
+    }
+
+    /// Moves the early replies that are now next in order to `out`.
+    #[inline]
+    fn release_early_replies(&mut self) {
+        while let Some((early, commands)) = self.early.remove(&self.oldest) {
+            self.early_bytes -= early.len();
+            self.out.extend_from_slice(&early);
+            self.oldest += commands as u64;
+        }
+    }
+
     fn wake(&mut self) {
         if (self.awaits_replies || !self.out.is_empty())
             && let Some(task) = self.task.take()
@@ -106,15 +129,7 @@ impl Outbox {
                 UNREAD_BYTES_MAX >> 20
             );
 
-            // The reset drops the writer. The woken task finds it gone, and closes the connection.
-            let task = inner.task.take();
-            *inner = Inner {
-                has_left: true,
-                ..Inner::default()
-            };
-            if let Some(task) = task {
-                task.wake();
-            }
+            inner.disconnect();
             return;
         }
 
@@ -141,12 +156,7 @@ impl Outbox {
         };
         inner.out.extend_from_slice(&answers[written..]);
 
-        // Replies that came too early may be next in order now.
-        while let Some((early, commands)) = inner.early.remove(&inner.oldest) {
-            inner.early_bytes -= early.len();
-            inner.out.extend_from_slice(&early);
-            inner.oldest += commands as u64;
-        }
+        inner.release_early_replies();
 
         // After a direct write, the client's task sends any rest. Otherwise one write serves the
         // whole batch, unless too much has collected.

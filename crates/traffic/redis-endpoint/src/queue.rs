@@ -127,6 +127,12 @@ impl Request {
         self.commands + self.answered == 1 && !matches!(self.kind, RequestKind::Transaction { .. })
     }
 
+    /// Whether this is a transaction whose `MULTI` is unanswered. If the server refuses `MULTI`, it
+    /// may still execute the following commands one by one.
+    const fn awaits_reply_to_multi(&self) -> bool {
+        matches!(self.kind, RequestKind::Transaction { skipped: 0, .. })
+    }
+
     /// Returns the reply to each command when no server has answered.
     const fn failure<'a>(&self, error: &'a [u8]) -> &'a [u8] {
         if matches!(self.kind, RequestKind::Publish) {
@@ -321,24 +327,29 @@ impl Queue {
         // The newest comes first, so that `push_front` restores the order.
         for (index, request) in sent_requests.into_iter().enumerate().rev() {
             if request.reply_to.is_none() {
-                continue; // already timed out
+                continue; // timed out, or the endpoint's own command: no client waits for it
             }
 
-            // A refused command was not executed, so it may be resent. The exception is a refused
-            // `MULTI` (no reply skipped yet): the server may have executed its commands one by one.
-            let was_refused = refused
-                && index == 0
-                && !matches!(request.kind, RequestKind::Transaction { skipped: 0, .. });
-            if request.once && !was_refused {
+            // Replies come in order, so a refusal concerns the oldest request.
+            let was_refused = refused && index == 0;
+            let may_have_run = !was_refused || request.awaits_reply_to_multi();
+            if request.once && may_have_run {
                 unrepeatable.push(request);
             } else {
                 self.requests.push_front(request.rest());
             }
         }
 
-        // Redis forgets `WATCH` with the connection, so a watched key may change unnoticed. A
-        // waiting transaction therefore gets the null reply of a conflict, and its client can
-        // retry.
+        self.fail_watched_transactions();
+        self.recount();
+        unrepeatable.reverse();
+        unrepeatable
+    }
+
+    /// Ends each waiting transaction that watches keys with the null reply of a conflict, so that
+    /// its client can retry. Redis forgets `WATCH` with the connection, so a key may change
+    /// unnoticed.
+    fn fail_watched_transactions(&mut self) {
         for request in std::mem::take(&mut self.requests) {
             match request.kind {
                 RequestKind::Transaction {
@@ -350,10 +361,6 @@ impl Queue {
                 _ => self.requests.push_back(request),
             }
         }
-
-        self.recount();
-        unrepeatable.reverse();
-        unrepeatable
     }
 
     fn recount(&mut self) {

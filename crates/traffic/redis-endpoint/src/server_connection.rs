@@ -246,6 +246,7 @@ impl ServerConnection {
 
         // The `expire` task sleeps while no timeout runs, so the first timeout must wake it. A test
         // for an empty queue would miss cases: sent commands stay queued after they time out.
+        // `oldest` skips those, and finds only a command whose timeout runs.
         let starts_first_timeout = queue.oldest().is_none();
         match queue.push(request, self.options.get().waiting_bytes_max) {
             Ok(()) if starts_first_timeout => self.timeout_started.notify_one(),
@@ -438,23 +439,9 @@ impl ServerConnection {
         self.scripts.record_loss();
 
         // The time spent at or behind a blocking command must not count as waiting for a server.
-        self.end_blocking();
+        self.restart_timeouts_after_blocking();
 
-        {
-            // An outage keeps its start, and is logged again only if its cause changes.
-            let mut outage = self.outage.borrow_mut();
-            if outage.as_ref().is_none_or(|(_, why)| *why != text) {
-                tracing::warn!(
-                    database = self.database,
-                    why = %text,
-                    "Redis unavailable; commands wait"
-                );
-            }
-            let since = outage
-                .as_ref()
-                .map_or_else(Instant::now, |(since, _)| *since);
-            *outage = Some((since, text));
-        }
+        self.record_outage(text);
 
         // A refusal proves that the oldest command was not executed. Any other sent command may
         // have been, so the queue returns those that are unsafe to repeat.
@@ -473,8 +460,24 @@ impl ServerConnection {
         }
     }
 
+    /// Begins an outage, or updates the cause of the running one. Only a new cause is logged.
+    fn record_outage(&self, text: String) {
+        let mut outage = self.outage.borrow_mut();
+        if outage.as_ref().is_none_or(|(_, why)| *why != text) {
+            tracing::warn!(
+                database = self.database,
+                why = %text,
+                "Redis unavailable; commands wait"
+            );
+        }
+        let since = outage
+            .as_ref()
+            .map_or_else(Instant::now, |(since, _)| *since);
+        *outage = Some((since, text));
+    }
+
     /// Starts the timeouts again if a blocking command has kept the queue waiting.
-    fn end_blocking(&self) {
+    fn restart_timeouts_after_blocking(&self) {
         if self.queue.borrow_mut().restart_timeouts_if_blocked() {
             self.timeout_started.notify_one();
         }
@@ -489,24 +492,13 @@ impl ServerConnection {
             return Ok(());
         }
 
-        // Retrying ends when the oldest command is about to time out, because the server's reason
-        // is more useful than a timeout. For a while, later refusals then reach their clients at
-        // once.
         let now = Instant::now();
-        let oldest = self.queue.borrow().oldest();
-        let is_near_timeout = oldest.is_some_and(|received_at| {
-            now.duration_since(received_at) >= self.options.get().timeout / 4 * 3
-        });
-        if is_near_timeout {
-            self.pass_refusals_until
-                .set(Some(now + PASS_REFUSALS_PERIOD));
-        }
-
-        if self
+        self.stop_retrying_if_near_timeout(now);
+        let passes_refusals = self
             .pass_refusals_until
             .get()
-            .is_some_and(|until| now < until)
-        {
+            .is_some_and(|until| now < until);
+        if passes_refusals {
             return Ok(());
         }
 
@@ -521,8 +513,21 @@ impl ServerConnection {
         ))
     }
 
+    /// Lets refusals reach their clients for a while, if the oldest command is about to time out.
+    /// The server's reason is more useful to a client than a timeout.
+    fn stop_retrying_if_near_timeout(&self, now: Instant) {
+        let oldest = self.queue.borrow().oldest();
+        let is_near_timeout = oldest.is_some_and(|received_at| {
+            now.duration_since(received_at) >= self.options.get().timeout / 4 * 3
+        });
+        if is_near_timeout {
+            self.pass_refusals_until
+                .set(Some(now + PASS_REFUSALS_PERIOD));
+        }
+    }
+
     /// Returns the number of outstanding replies for the next batch.
-    fn awaited(&self) -> usize {
+    fn awaited_reply_count(&self) -> usize {
         self.queue
             .borrow()
             .awaited()
@@ -530,8 +535,12 @@ impl ServerConnection {
     }
 
     /// Delivers the replies to commands of one batch.
-    fn answered(&self, answers: &[u8], commands: usize) -> Result<(), ServerDisconnect> {
-        self.end_blocking();
+    fn deliver_to_awaited_request(
+        &self,
+        answers: &[u8],
+        commands: usize,
+    ) -> Result<(), ServerDisconnect> {
+        self.restart_timeouts_after_blocking();
         let mut queue = self.queue.borrow_mut();
         let request = queue
             .awaited()
@@ -693,8 +702,9 @@ impl ActiveConnection<'_> {
 
             end += length;
             commands += 1;
-            if commands >= self.connection.awaited() {
-                self.connection.answered(&self.input[..end], commands)?;
+            if commands >= self.connection.awaited_reply_count() {
+                self.connection
+                    .deliver_to_awaited_request(&self.input[..end], commands)?;
                 self.input.advance(end);
                 end = 0;
                 commands = 0;
@@ -703,14 +713,15 @@ impl ActiveConnection<'_> {
 
         // The replies before an incomplete or a bad one are valid.
         if commands > 0 {
-            self.connection.answered(&self.input[..end], commands)?;
+            self.connection
+                .deliver_to_awaited_request(&self.input[..end], commands)?;
             self.input.advance(end);
         }
 
         if self.input.len() > ANSWER_BYTES_MAX {
             // Fail the command, because a retry would get an equally large reply.
             self.connection
-                .answered(b"-ERR twinsite: the answer is too large\r\n", 1)?;
+                .deliver_to_awaited_request(b"-ERR twinsite: the answer is too large\r\n", 1)?;
             return Err(ServerDisconnect::Failed(StoreDownReason::Protocol));
         }
 

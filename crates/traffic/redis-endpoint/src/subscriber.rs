@@ -123,6 +123,8 @@ impl Subscriber {
             .filter(|name| !subscriptions.contains(kind, name))
             .map(|name| (*name).into())
             .collect();
+
+        // `add` records the names, and builds their confirmations. It refuses beyond a size limit.
         let Some(reply) = subscriptions.add(kind, &names, state.protocol.get()) else {
             return state.outbox.answer(
                 number,
@@ -250,15 +252,7 @@ impl SubscriberState {
 
     /// Restores the subscriptions, and relays messages until the connection fails.
     async fn relay(&self, mut stream: RedisStream) -> StoreDownReason {
-        // The reply to this ping confirms all subscriptions that are pending now.
-        let pending_end = self
-            .pending
-            .borrow()
-            .back()
-            .map_or(0, |pending| pending.number + 1);
-        self.outgoing.replace(Some(
-            [self.subscriptions.borrow().restore(), ping(pending_end)].concat(),
-        ));
+        self.queue_restoring_commands();
 
         let mut input = BytesMut::new();
         let mut scanner = Scanner::of_answers();
@@ -281,10 +275,7 @@ impl SubscriberState {
                 return StoreDownReason::Closed;
             }
 
-            // The server is not read while the client lags. Each message takes a place in the
-            // outbox, so those that wait behind an earlier reply count as unanswered commands.
-            let has_room = self.outbox.unwritten_bytes() < BACKLOG_BYTES_MAX
-                && self.outbox.unanswered_commands() < BACKLOG_MESSAGES_MAX;
+            let has_room = self.client_has_room();
             input.reserve(READ_BYTES);
             tokio::select! {
                 read = stream.read_buf(&mut input), if has_room => {
@@ -314,7 +305,30 @@ impl SubscriberState {
         }
     }
 
+    /// Queues the first commands of a new connection: all subscriptions, and a ping whose reply
+    /// confirms those that are pending now.
+    fn queue_restoring_commands(&self) {
+        let pending_end = self
+            .pending
+            .borrow()
+            .back()
+            .map_or(0, |pending| pending.number + 1);
+        self.outgoing.replace(Some(
+            [self.subscriptions.borrow().restore(), ping(pending_end)].concat(),
+        ));
+    }
+
+    /// Whether the client keeps up, so that the server may be read. Each message takes a place in
+    /// the outbox, so those that wait behind an earlier reply count as unanswered commands.
+    fn client_has_room(&self) -> bool {
+        self.outbox.unwritten_bytes() < BACKLOG_BYTES_MAX
+            && self.outbox.unanswered_commands() < BACKLOG_MESSAGES_MAX
+    }
+
     /// Handles the complete replies in `input`. Messages for ended subscriptions are dropped.
+    ///
+    /// The outbox collects the messages for one write, so the caller must flush it. A pong sets
+    /// `is_restored`, because the server has then answered the restoring commands.
     fn relay_all(
         &self,
         input: &mut BytesMut,

@@ -43,24 +43,7 @@ impl State {
                 ip,
                 operation,
                 step,
-            } => {
-                self.running(ip, *operation)?.start(now, *step)?;
-
-                // The fence waits for the end of the old owner's lease, so no renewal may be
-                // granted any more.
-                if *step == Step::Fence
-                    && let Some(owner) = &mut self.floating_ip_mut(ip)?.owner
-                {
-                    owner.revoked = true;
-                }
-
-                let event = Event::StepStarted {
-                    ip: ip.clone(),
-                    operation: *operation,
-                    step: *step,
-                };
-                Ok((Effect::Done, vec![event]))
-            }
+            } => self.start_step(ip, *operation, *step),
             Command::FinishStep {
                 ip,
                 operation,
@@ -138,6 +121,31 @@ impl State {
         }
     }
 
+    /// Records the start of a step. The start of the fence also revokes the owner's right to renew.
+    fn start_step(
+        &mut self,
+        ip: &FloatingIpName,
+        operation: OperationId,
+        step: Step,
+    ) -> HandlerResult {
+        let now = self.wall;
+        self.running(ip, operation)?.start(now, step)?;
+
+        // The fence waits for the end of the old owner's lease, which a renewal would extend.
+        if step == Step::Fence
+            && let Some(owner) = &mut self.floating_ip_mut(ip)?.owner
+        {
+            owner.revoked = true;
+        }
+
+        let event = Event::StepStarted {
+            ip: ip.clone(),
+            operation,
+            step,
+        };
+        Ok((Effect::Done, vec![event]))
+    }
+
     fn floating_ip_mut(&mut self, ip: &FloatingIpName) -> Result<&mut FloatingIpState, Refusal> {
         self.floating_ips
             .get_mut(ip)
@@ -210,24 +218,16 @@ impl State {
 
         self.check_target(*target, *target_incarnation)?;
         let entry = self.floating_ip_mut(ip)?;
-        if let Some(running) = &entry.operation {
-            return Err(Refusal::OperationRunning(running.id));
-        }
-
-        // A decision about an earlier owner is outdated.
-        let current = entry.owner.as_ref().map(|owner| owner.token);
-        if current != *from {
-            return Err(Refusal::OwnerChanged {
-                given: *from,
-                current,
-            });
-        }
-
+        check_move_may_begin(entry, *from)?;
         let old_owner = entry.owner.clone();
+
         // A graceful stop is not a failure, because a rolling upgrade must not open the breaker.
         let is_automatic_failover = *kind == OperationKind::Failover
             && *reason != Reason::OwnerStopped
             && proposal.is_by_controller();
+
+        // The breaker counts the loss of a process once, however many addresses it owned.
+        // `is_counted` looks the owner up in `lost_incarnations`.
         let is_loss_already_counted = old_owner
             .as_ref()
             .is_some_and(|owner| self.is_counted(owner, *reason, now));
@@ -235,15 +235,14 @@ impl State {
 
         // The breaker blocks only moves away from a living owner, because keeping an owner that is
         // gone would cause an outage. In older formats it blocks every counted failover.
-        if counts_for_breaker
-            && (self.format < Format::AVAILABILITY || reason.leaves_living_owner())
-        {
+        let breaker_may_block = self.format < Format::AVAILABILITY || reason.leaves_living_owner();
+        if counts_for_breaker && breaker_may_block {
             self.check_breaker()?;
         }
 
         let tracks_failed_owners = self.format >= Format::AVAILABILITY;
         if tracks_failed_owners && let Some(owner) = &old_owner {
-            self.note_failure(ip, owner, *reason, proposal)?;
+            self.update_failed_owners(ip, owner, *reason, proposal)?;
         }
 
         let entry = self.floating_ip_mut(ip)?;
@@ -293,13 +292,10 @@ impl State {
         });
 
         if counts_for_breaker {
-            if self.automatic_failovers.len() >= AUTOMATIC_FAILOVERS_MAX {
-                self.automatic_failovers.pop_front();
-            }
-            self.automatic_failovers.push_back(now);
+            self.count_for_breaker(now);
         }
 
-        // The breaker counts the loss of a process once, however many addresses it owned.
+        // This record keeps the moves of the owner's other addresses from counting again.
         if tracks_failed_owners
             && is_automatic_failover
             && let Some(owner) = old_owner
@@ -329,9 +325,17 @@ impl State {
         Ok((Effect::Began(id), vec![began, started]))
     }
 
+    /// Adds a failover to those that [`Self::check_breaker`] counts.
+    fn count_for_breaker(&mut self, now: WallTime) {
+        if self.automatic_failovers.len() >= AUTOMATIC_FAILOVERS_MAX {
+            self.automatic_failovers.pop_front();
+        }
+        self.automatic_failovers.push_back(now);
+    }
+
     /// Remembers an owner that did not serve, so that the address goes elsewhere next. A manual
     /// move clears the list.
-    fn note_failure(
+    fn update_failed_owners(
         &mut self,
         ip: &FloatingIpName,
         owner: &Owner,
@@ -393,8 +397,9 @@ impl State {
         }
         self.check_target(target, incarnation)?;
 
-        // Two counters grow: the cluster's, which guards session writes, and the address's, which
-        // forms its token.
+        // `moves` counts the changes of owner of all addresses. The session store rejects a writer
+        // with an older count, because that writer has missed a move. The token uses the address's
+        // own count.
         self.moves = Epoch(self.moves.0 + 1);
         let entry = self.floating_ip_mut(ip)?;
         entry.epoch = Epoch(entry.epoch.0 + 1);
@@ -532,6 +537,23 @@ impl State {
             outcome,
         }]
     }
+}
+
+/// Rejects a move while another one runs, or if `from` is no longer the owner's token.
+fn check_move_may_begin(entry: &FloatingIpState, from: Option<Token>) -> Result<(), Refusal> {
+    if let Some(running) = &entry.operation {
+        return Err(Refusal::OperationRunning(running.id));
+    }
+
+    // A decision about an earlier owner is outdated.
+    let current = entry.owner.as_ref().map(|owner| owner.token);
+    if current != from {
+        return Err(Refusal::OwnerChanged {
+            given: from,
+            current,
+        });
+    }
+    Ok(())
 }
 
 fn finished(

@@ -27,25 +27,23 @@ impl State {
 
             let entries = Arc::make_mut(&mut self.outages.entries);
             let last = entries.iter_mut().rfind(|known| known.ip == new.ip);
-            let recorded =
-                match last.filter(|last| last.ended.is_none_or(|ended| new.began < ended)) {
-                    // The record changes only if it gets its first end, or a later one. The
-                    // comparison covers both, because `None` sorts before every time.
-                    Some(last) if new.ended <= last.ended => continue,
-                    Some(last) => {
-                        last.ended = new.ended;
-                        last.clone()
-                    }
-                    None => {
-                        let cause = new.cause.chars().take(CAUSE_LENGTH_MAX).collect();
-                        let outage = Outage {
-                            cause,
-                            ..new.clone()
-                        };
-                        entries.push_back(outage.clone());
-                        outage
-                    }
-                };
+            let overlapped = last.filter(|last| last.ended.is_none_or(|ended| new.began < ended));
+            let recorded = match overlapped {
+                Some(last) if !brings_later_end(new, last) => continue,
+                Some(last) => {
+                    last.ended = new.ended;
+                    last.clone()
+                }
+                None => {
+                    let cause = new.cause.chars().take(CAUSE_LENGTH_MAX).collect();
+                    let outage = Outage {
+                        cause,
+                        ..new.clone()
+                    };
+                    entries.push_back(outage.clone());
+                    outage
+                }
+            };
             events.push(Event::OutageRecorded(recorded));
         }
 
@@ -85,4 +83,11 @@ impl State {
             }
         }
     }
+}
+
+/// Whether a report gives a recorded outage its first end, or a later one.
+fn brings_later_end(report: &Outage, recorded: &Outage) -> bool {
+    report
+        .ended
+        .is_some_and(|end| recorded.ended.is_none_or(|recorded_end| recorded_end < end))
 }

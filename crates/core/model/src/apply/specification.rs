@@ -52,34 +52,7 @@ impl State {
         }
 
         if let Some(former) = self.wanted_spec().cloned() {
-            // An outdated file must not remove nodes by omitting them.
-            if let Some(missing) = former
-                .nodes
-                .iter()
-                .find(|node| spec.node(node.id).is_none())
-            {
-                return Err(Refusal::NodeMissing(missing.id));
-            }
-
-            for node in &spec.nodes {
-                check_vote_is_kept(&former, node)?;
-            }
-            self.ids_keep_their_machines(&former, spec)?;
-
-            // Older formats must reject a change to a held address. Newer ones postpone it, in
-            // `addresses_in_force`.
-            if self.format < Format::AVAILABILITY {
-                self.check_floating_ip_changes(&former, spec)?;
-            }
-
-            // The primary's server can be removed only together with all other managed servers.
-            if let Some(primary) = self.redis.primary.as_ref().map(|primary| primary.node)
-                && former.redis_server(primary).is_some()
-                && spec.redis_server(primary).is_none()
-                && !spec.redis.servers.is_empty()
-            {
-                return Err(Refusal::RedisPrimaryMissing(primary));
-            }
+            self.check_spec_change(&former, spec)?;
         }
 
         self.remember_spec(by);
@@ -87,6 +60,39 @@ impl State {
         self.forget_failed_owners();
         self.adopt_spec(revision, Arc::clone(spec));
         Ok((Effect::Done, vec![Event::SpecApplied { by: by.to_owned() }]))
+    }
+
+    /// Rejects a change that endangers the members, a held address or the primary Redis.
+    fn check_spec_change(&self, former: &ClusterSpec, spec: &ClusterSpec) -> Result<(), Refusal> {
+        // An outdated file must not remove nodes by omitting them.
+        if let Some(missing) = former
+            .nodes
+            .iter()
+            .find(|node| spec.node(node.id).is_none())
+        {
+            return Err(Refusal::NodeMissing(missing.id));
+        }
+
+        for node in &spec.nodes {
+            check_vote_is_kept(former, node)?;
+        }
+        self.ids_keep_their_machines(former, spec)?;
+
+        // Older formats must reject a change to a held address. Newer ones postpone it, in
+        // `addresses_in_force`.
+        if self.format < Format::AVAILABILITY {
+            self.check_floating_ip_changes(former, spec)?;
+        }
+
+        // The primary's server can be removed only together with all other managed servers.
+        if let Some(primary) = self.redis.primary.as_ref().map(|primary| primary.node)
+            && former.redis_server(primary).is_some()
+            && spec.redis_server(primary).is_none()
+            && !spec.redis.servers.is_empty()
+        {
+            return Err(Refusal::RedisPrimaryMissing(primary));
+        }
+        Ok(())
     }
 
     /// Adds the current specification to the history, for rollbacks.
@@ -283,16 +289,7 @@ impl State {
         // In `spec`, each dynamic upstream is expanded to one upstream for each resolved address.
         let spec = self.set_spec(as_written);
 
-        let upstreams = self.upstream_index.names(&spec);
-        retain(&mut self.verdicts, |name, _| upstreams.contains(name));
-        retain(&mut self.drains, |name, _| upstreams.contains(name));
-        retain(&mut self.announced, |name, _| upstreams.contains(name));
-        self.nodes.retain(|id, _| spec.node(*id).is_some());
-        self.lost_incarnations
-            .retain(|id, _| spec.node(*id).is_some());
-        retain(&mut self.sessions.pins, |_, pin| {
-            upstreams.contains(&pin.upstream)
-        });
+        self.forget_removed_upstreams_and_nodes(&spec);
 
         for ip in &spec.floating_ips {
             // Entries are never deleted, so that a name keeps its epoch if it is removed and added
@@ -313,6 +310,21 @@ impl State {
         self.prune_acme(&spec);
         self.end_outages_of_removed(&spec);
         self.reopen_required_entrances(&spec);
+    }
+
+    /// Drops the records of the upstreams and nodes that `spec` lacks, including the placements of
+    /// rooms on such upstreams.
+    fn forget_removed_upstreams_and_nodes(&mut self, spec: &Arc<ClusterSpec>) {
+        let upstreams = self.upstream_index.names(spec);
+        retain(&mut self.verdicts, |name, _| upstreams.contains(name));
+        retain(&mut self.drains, |name, _| upstreams.contains(name));
+        retain(&mut self.announced, |name, _| upstreams.contains(name));
+        self.nodes.retain(|id, _| spec.node(*id).is_some());
+        self.lost_incarnations
+            .retain(|id, _| spec.node(*id).is_some());
+        retain(&mut self.sessions.pins, |_, pin| {
+            upstreams.contains(&pin.upstream)
+        });
     }
 
     /// Keeps the resolved addresses only of upstreams that stay dynamic, with the same host name,

@@ -121,9 +121,10 @@ impl State {
 
         let deadline = |drain: &Drain| drain.deadline;
         let running = self.drains.get(upstream);
-        if running.is_some() == drain.is_some()
-            && running.map(deadline) == drain.as_ref().map(deadline)
-        {
+        // The outer option tells whether there is a drain, and the inner one whether it has a
+        // deadline.
+        let is_unchanged = running.map(deadline) == drain.as_ref().map(deadline);
+        if is_unchanged {
             return Ok((Effect::Unchanged, Vec::new()));
         }
 

@@ -98,6 +98,7 @@ impl Admission {
         limits: &ProxySpec,
         allows_overload_response: bool,
     ) -> Option<ConnectionPermit> {
+        // `stream` and `is_nearly_full` get no specification, so the limit is stored for them.
         let configured_max = limits.connections_max;
         self.max.store(
             configured_max.min(self.descriptors.connections_max()),
@@ -114,34 +115,42 @@ impl Admission {
         // The cause of a refusal decides the advice: raise `connections_max`, or add descriptors.
         let by_specification = leaves_reserve && max == configured_max;
 
-        let mut taken = None;
+        let mut serving_permit = None;
         if leaves_reserve {
-            taken = self.connections.take(max, || Some(ClientKey::of(peer)));
+            serving_permit = self.connections.take(max, || Some(ClientKey::of(peer)));
         }
-        if taken.is_none() {
+        if serving_permit.is_none() {
             self.record_full(&self.connections, by_specification);
 
-            // The permit keeps this limit for its confirmation. Without spare descriptors the limit
-            // is zero, so that the node counts as full even with few connections.
-            taken = self.take_provisional(peer, limits, if leaves_reserve { max } else { 0 });
+            // `confirm` later tests by this limit whether the node is still full. Without spare
+            // descriptors it is zero, so that the node counts as full even with few connections.
+            let max_at_confirmation = if leaves_reserve { max } else { 0 };
+            serving_permit = self.take_provisional(peer, limits, max_at_confirmation);
         }
 
-        let is_for_rejection = taken.is_none();
-        if is_for_rejection {
-            self.record_refusal(configured_max, by_specification);
-            if allows_overload_response {
-                let responses_max = self.descriptors.overload_responses_max();
-                taken = self.overload_responses.take(responses_max, || None);
+        let is_for_rejection = serving_permit.is_none();
+        let share = match serving_permit {
+            Some(permit) => permit,
+            None => {
+                self.record_refusal(configured_max, by_specification);
+                if !allows_overload_response {
+                    return None;
+                }
+                self.take_for_overload_response()?
             }
-        }
-
-        let share = taken?;
+        };
         core_connections.fetch_add(1, Ordering::AcqRel);
         Some(ConnectionPermit {
             core: Arc::clone(core_connections),
             share,
             is_for_rejection,
         })
+    }
+
+    /// Takes one of the few permits for overload responses. They are attributed to no client.
+    fn take_for_overload_response(&self) -> Option<SharePermit> {
+        let responses_max = self.descriptors.overload_responses_max();
+        self.overload_responses.take(responses_max, || None)
     }
 
     fn take_provisional(&self, peer: IpAddr, limits: &ProxySpec, max: u32) -> Option<SharePermit> {

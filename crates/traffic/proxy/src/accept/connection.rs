@@ -75,6 +75,9 @@ async fn serve_admitted(
 ) {
     let table = core.table();
     let limits = table.limits.clone();
+
+    // A request's route sets the timeout for a client that stops reading. No route is known yet, so
+    // the connection checks its timeouts often enough for the shortest one.
     let stall_min = table.body_idle_timeout_min;
     drop(table); // a connection must not keep an old table alive
 
@@ -135,7 +138,8 @@ async fn serve_admitted(
     // The wait above may have consumed a change of phase, which `drive` must still see.
     phases.mark_changed();
 
-    // Behind a load balancer, the limits apply to the client that its PROXY header names.
+    // The limits on connections and on memory apply per client. The permit was taken for the peer,
+    // so it changes hands if a load balancer's PROXY header has named another client.
     if client != peer {
         guard.permit.share.assign(ClientKey::of(client.ip()));
     }
@@ -229,7 +233,11 @@ enum Event {
 }
 
 /// Drives a connection until it ends, its group closes, or it times out. `shut_down` starts a
-/// graceful shutdown. Returns the connection's result unless a timeout or its group ended it.
+/// graceful shutdown. Returns the connection's result, or `None` if this node ended it.
+///
+/// `timeouts` follows the state of the connection: idle between requests, reading a head, or
+/// serving a request. It expires if the client stays idle, sends its head too slowly, or stops
+/// reading.
 async fn drive<C: Future>(
     connection: C,
     shut_down: impl Fn(Pin<&mut C>),
@@ -275,6 +283,7 @@ async fn drive<C: Future>(
                 // The connection outlives its address or its node, and must get no further request.
                 // An HTTP/1.1 request that still awaits its response is left alone: that response
                 // asks for the close itself, and hyper's shutdown would spoil an upgrade.
+                // Once a response has begun, its head can no longer ask for the close.
                 if sends_goaway || timeouts.is_idle() || timeouts.is_responding() {
                     shut_down(connection.as_mut());
                 }

@@ -85,6 +85,55 @@ impl Http1ClientIo {
         }
         Poll::Ready(Ok(()))
     }
+
+    /// Reads from the client. The bytes land in `buf` if they need no encoding, and otherwise in
+    /// `unread`.
+    #[inline]
+    fn poll_read_and_encode(
+        &mut self,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+
+        // A client that holds much memory is read in steps of `SLOW_READ_BYTES`. A smaller `buf`
+        // needs no such limit.
+        let limit = if buf.remaining() > SLOW_READ_BYTES {
+            self.shared.memory.read_limit()
+        } else {
+            None
+        };
+        match limit {
+            None => ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?,
+            limit => ready!(read_and(cx, &mut self.stream, limit, |_, read| {
+                buf.put_slice(read);
+                Poll::Ready(Ok(()))
+            }))?,
+        }
+
+        // Encoding makes the bytes longer, so they may not fit into `buf`. The read is undone,
+        // and the encoded bytes are delivered from `unread` instead.
+        if let Some(encoded) = self.encoder.encode(&buf.filled()[before..]) {
+            self.unread = encoded.into();
+            buf.set_filled(before);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Raises the charge after hyper has got `count` more bytes. It falls only between requests.
+    #[inline]
+    fn charge_input(&mut self, count: usize, is_body: bool) {
+        // hyper keeps a head until it is complete, so its reads add up. It passes a body on, so
+        // only the largest read counts.
+        let buffered = if is_body {
+            self.request_peak.max(count)
+        } else {
+            self.request_peak + count
+        };
+        self.request_peak = buffered.min(self.buffer_bytes);
+        self.connection_peak = self.connection_peak.max(self.request_peak);
+        self.input_charge.raise(INPUT_COPIES * self.request_peak);
+    }
 }
 
 impl AsyncRead for Http1ClientIo {
@@ -107,43 +156,14 @@ impl AsyncRead for Http1ClientIo {
         // This must be read before `encode` moves the encoder past the new bytes.
         let is_body = this.encoder.is_within_body();
         if this.unread.is_empty() {
-            // A client that holds much memory is read in small steps.
-            let limit = if buf.remaining() > SLOW_READ_BYTES {
-                this.shared.memory.read_limit()
-            } else {
-                None
-            };
-            match limit {
-                None => ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?,
-                limit => ready!(read_and(cx, &mut this.stream, limit, |_, read| {
-                    buf.put_slice(read);
-                    Poll::Ready(Ok(()))
-                }))?,
-            }
-
-            // Encoding makes the bytes longer, so they may not fit into `buf`. The read is undone,
-            // and the encoded bytes are delivered from `unread` instead.
-            if let Some(encoded) = this.encoder.encode(&buf.filled()[before..]) {
-                this.unread = encoded.into();
-                buf.set_filled(before);
-            }
+            ready!(this.poll_read_and_encode(cx, buf))?;
         }
 
         if !this.unread.is_empty() {
             buf.put_slice(&this.unread.split_to(this.unread.len().min(buf.remaining())));
         }
 
-        // hyper keeps a head until it is complete, so its reads add up. It passes a body on, so
-        // only the largest read counts.
-        let count = buf.filled().len() - before;
-        let buffered = if is_body {
-            this.request_peak.max(count)
-        } else {
-            this.request_peak + count
-        };
-        this.request_peak = buffered.min(this.buffer_bytes);
-        this.connection_peak = this.connection_peak.max(this.request_peak);
-        this.input_charge.raise(INPUT_COPIES * this.request_peak);
+        this.charge_input(buf.filled().len() - before, is_body);
         Poll::Ready(Ok(()))
     }
 }

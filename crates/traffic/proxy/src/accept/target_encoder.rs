@@ -59,13 +59,14 @@ impl TargetEncoder {
 
                     at += offset + 1;
 
-                    // This call also advances `position` at a space or at the path's `?`.
                     if self.needs_encoding(rest[offset]) {
                         encoded.extend_from_slice(&bytes[copied..at - 1]);
                         encoded.extend_from_slice(
                             percent_encoding::percent_encode_byte(rest[offset]).as_bytes(),
                         );
                         copied = at;
+                    } else {
+                        self.position = self.after_delimiter(rest[offset]);
                     }
                 }
                 // Body bytes are only counted, to find the start of the next request.
@@ -97,18 +98,23 @@ impl TargetEncoder {
         )
     }
 
-    /// Consumes a special character of the request line.
-    fn needs_encoding(&mut self, byte: u8) -> bool {
-        self.position = match (self.position, byte) {
-            (Position::Path, b'<' | b'>' | b'`') | (Position::Query, b'"' | b'#' | b'<' | b'>') => {
-                return true;
-            }
+    /// Whether a byte must be encoded in the current part of the request line.
+    fn needs_encoding(&self, byte: u8) -> bool {
+        matches!(
+            (self.position, byte),
+            (Position::Path, b'<' | b'>' | b'`') | (Position::Query, b'"' | b'#' | b'<' | b'>')
+        )
+    }
+
+    /// Returns the position after a byte of the request line. A space ends a part, and `?` ends the
+    /// path.
+    fn after_delimiter(&self, byte: u8) -> Position {
+        match (self.position, byte) {
             (Position::Method, b' ') => Position::Path,
             (Position::Path, b'?') => Position::Query,
             (_, b' ') => Position::Version,
             (position, _) => position,
-        };
-        false
+        }
     }
 
     /// Consumes bytes up to the end of a line, and returns their number.

@@ -120,6 +120,27 @@ impl ResponseGuards {
         Poll::Ready(limit)
     }
 
+    /// Looks for the session's id in the body of a Socket.IO handshake. It is recorded before the
+    /// client sees it, so that the next request finds this upstream.
+    #[inline]
+    fn record_session_id(&mut self, frame: &Frame<Bytes>) {
+        if let Some(recorder) = &mut self.sid
+            && let Some(data) = frame.data_ref()
+        {
+            let is_done = recorder.read(data);
+            if is_done {
+                self.sid = None;
+            }
+        }
+    }
+
+    /// Whether the response has an upstream, and that upstream is not lost.
+    fn has_live_upstream(&self) -> bool {
+        self.upstream
+            .as_ref()
+            .is_some_and(|upstream| !upstream.load.is_lost())
+    }
+
     /// Adds the reason for a failure to the access log entry.
     pub(crate) fn log_error(&mut self, error: &dyn Display) {
         if let Some(record) = self.log_record() {
@@ -350,6 +371,8 @@ impl ResponseBody {
     }
 
     /// Polls the next frame before compression, and enforces the idle timeout.
+    ///
+    /// An error takes two steps: `fail` stores it as `Source::Failed`, and a later poll returns it.
     fn poll_source(
         &mut self,
         cx: &mut Context<'_>,
@@ -383,10 +406,7 @@ impl ResponseBody {
                     ready!(idle_timeout.poll_expired(cx));
 
                     // For a quiet stream, the timeout only checks whether its upstream is lost.
-                    while quiet.is_some()
-                        && let Some(upstream) = &self.guards.upstream
-                        && !upstream.load.is_lost()
-                    {
+                    while quiet.is_some() && self.guards.has_live_upstream() {
                         idle_timeout.reset();
                         ready!(idle_timeout.poll_expired(cx));
                     }
@@ -396,18 +416,7 @@ impl ResponseBody {
                 idle_timeout.reset();
                 match frame {
                     Some(Err(error)) => return self.fail(cx, error),
-                    Some(Ok(ref frame)) => {
-                        // The body of a Socket.IO handshake has the session's id. It is recorded
-                        // before the client sees it, so that the next request finds this upstream.
-                        if let Some(recorder) = &mut self.guards.sid
-                            && let Some(data) = frame.data_ref()
-                        {
-                            let is_done = recorder.read(data);
-                            if is_done {
-                                self.guards.sid = None;
-                            }
-                        }
-                    }
+                    Some(Ok(ref frame)) => self.guards.record_session_id(frame),
                     None => {}
                 }
 

@@ -125,17 +125,13 @@ impl ResponseFinalizer {
 
         self.core.count(status);
 
-        if self.version == Version::HTTP_2 {
-            // HTTP/2 signals closing at the connection level.
-            response.headers_mut().remove(header::CONNECTION);
-        } else if (self.context.group.is_leaving() || self.core.admission.is_nearly_full())
-            && !is_upgrade
-        {
-            // The close moves the client to the next owner, or frees a permit at a full node.
-            response
-                .headers_mut()
-                .insert(header::CONNECTION, HeaderValue::from_static("close"));
-        }
+        set_connection_header(
+            &self.core,
+            &self.context,
+            self.version,
+            is_upgrade,
+            &mut response,
+        );
 
         // The trace headers show which node has answered. At a floating IP they add the lease's
         // token, which changes with each change of owner.
@@ -168,4 +164,28 @@ fn compressed(
         }
     };
     Response::from_parts(head, body)
+}
+
+/// Asks an HTTP/1 client to reconnect if its group is leaving, or the node is nearly full.
+#[inline]
+fn set_connection_header(
+    core: &Core,
+    context: &Context,
+    version: Version,
+    is_upgrade: bool,
+    response: &mut Response<ResponseBody>,
+) {
+    if version == Version::HTTP_2 {
+        // HTTP/2 signals closing at the connection level.
+        response.headers_mut().remove(header::CONNECTION);
+        return;
+    }
+
+    // The close moves the client to the address's next owner, or makes room for another client.
+    let must_close = context.group.is_leaving() || core.admission.is_nearly_full();
+    if must_close && !is_upgrade {
+        response
+            .headers_mut()
+            .insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
 }

@@ -45,7 +45,7 @@ pub(super) struct Relay {
     /// Time of the last data from either side, by [`coarse_now`].
     pub(super) active: Duration,
     /// Stop reading from the upstream once the client is at a frame boundary.
-    holding_back: bool,
+    stops_at_frame_end: bool,
     /// Which direction has the first turn.
     upwards_first: bool,
     pub(super) load: Arc<UpstreamLoad>,
@@ -67,7 +67,7 @@ impl Relay {
             unsent: tunnel.memory.charge(0),
             boundary: tunnel.is_websocket.then(FrameBoundary::default),
             active: coarse_now(),
-            holding_back: false,
+            stops_at_frame_end: false,
             upwards_first: true,
             load: Arc::clone(&tunnel.opened.load),
             in_room: tunnel
@@ -84,8 +84,8 @@ impl Relay {
 
     /// Copies as much as possible. Ready when both directions are done.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut sent = false;
-        let mut received = false;
+        let mut moved_up = false;
+        let mut moved_down = false;
 
         // A client that holds much memory gets small reads, so that little data waits here.
         let limit = self.unsent.account().read_limit();
@@ -95,20 +95,32 @@ impl Relay {
         // The directions take turns to go first, so that neither starves the other.
         self.upwards_first = !self.upwards_first;
         let (up, down) = if self.upwards_first {
-            let up = self.poll_up(cx, &mut sent);
-            (up, self.poll_down(cx, &mut received))
+            let up = self.poll_up(cx, &mut moved_up);
+            (up, self.poll_down(cx, &mut moved_down))
         } else {
-            let down = self.poll_down(cx, &mut received);
-            (self.poll_up(cx, &mut sent), down)
+            let down = self.poll_down(cx, &mut moved_down);
+            (self.poll_up(cx, &mut moved_up), down)
         };
         self.unsent
             .set(self.to_upstream.held_bytes() + self.to_client.held_bytes());
 
-        if sent || received {
+        self.record_activity(moved_up, moved_down);
+
+        match (up, down) {
+            (Poll::Ready(Err(error)), _) | (_, Poll::Ready(Err(error))) => Poll::Ready(Err(error)),
+            (Poll::Ready(Ok(())), Poll::Ready(Ok(()))) => Poll::Ready(Ok(())),
+            _ => Poll::Pending,
+        }
+    }
+
+    /// Reports the traffic of one poll to the idle timeout, the upstream's health and the room.
+    #[inline]
+    fn record_activity(&mut self, moved_up: bool, moved_down: bool) {
+        if moved_up || moved_down {
             self.active = coarse_now();
         }
         // Data from the upstream shows that it does not hang, even if its probes fail.
-        if received {
+        if moved_down {
             self.load.loss.received(self.active);
         }
         // The client counts as having left its room as soon as it closes its side. The end of the
@@ -117,12 +129,6 @@ impl Relay {
             && let Some(in_room) = self.in_room.take()
         {
             in_room.client_left.store(true, Ordering::Relaxed);
-        }
-
-        match (up, down) {
-            (Poll::Ready(Err(error)), _) | (_, Poll::Ready(Err(error))) => Poll::Ready(Err(error)),
-            (Poll::Ready(Ok(())), Poll::Ready(Ok(()))) => Poll::Ready(Ok(())),
-            _ => Poll::Pending,
         }
     }
 
@@ -133,14 +139,14 @@ impl Relay {
 
     fn poll_down(&mut self, cx: &mut Context<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
         let boundary = &mut self.boundary;
-        let holding_back = self.holding_back;
+        let stops_at_frame_end = self.stops_at_frame_end;
         self.to_client
             .poll(cx, &mut self.upstream, &mut self.client, moved, |bytes| {
                 let Some(boundary) = boundary else {
                     return true;
                 };
                 boundary.take(bytes);
-                !holding_back || !boundary.is_between_frames()
+                !stops_at_frame_end || !boundary.is_between_frames()
             })
     }
 
@@ -154,7 +160,7 @@ impl Relay {
     /// Sends this close frame at a frame boundary, so that the client reconnects. Then waits
     /// briefly for the client to close, because a reset would overtake the frame.
     pub(super) async fn send_close_frame(&mut self, close: [u8; 4]) {
-        self.holding_back = true;
+        self.stops_at_frame_end = true;
         let between = poll_fn(|cx| {
             if self.is_between_frames() {
                 return Poll::Ready(true);
@@ -231,8 +237,8 @@ impl Direction {
         }
     }
 
-    /// Copies bytes as far as both sides allow. `wrote` receives the written bytes and returns
-    /// whether to continue.
+    /// Copies bytes as far as both sides allow. `may_continue_after` receives the written bytes and
+    /// returns whether to continue.
     ///
     /// Sets `moved` if any byte passed. Ready once the reader has ended and the writer is shut
     /// down.
@@ -242,7 +248,7 @@ impl Direction {
         reader: &mut (impl AsyncRead + Unpin),
         writer: &mut (impl AsyncWrite + Unpin),
         moved: &mut bool,
-        mut wrote: impl FnMut(&[u8]) -> bool,
+        mut may_continue_after: impl FnMut(&[u8]) -> bool,
     ) -> Poll<io::Result<()>> {
         for _ in 0..STEPS_MAX {
             if self.done {
@@ -261,9 +267,9 @@ impl Direction {
                 } else {
                     self.rest.split_to(count)
                 };
-                if !wrote(&taken) && self.is_empty() {
-                    // `wrote` has stopped the copy between two frames. `send_close_frame` checks
-                    // for that after each poll, so no wake-up is needed.
+                if !may_continue_after(&taken) && self.is_empty() {
+                    // `may_continue_after` has stopped the copy between two frames.
+                    // `send_close_frame` checks for that after each poll, so no wake-up is needed.
                     return Poll::Pending;
                 }
                 continue;
@@ -282,7 +288,7 @@ impl Direction {
             }
 
             let goes_on = read_and(cx, reader, self.read_limit, |cx, read| {
-                self.pass_on(cx, read, writer, moved, &mut wrote)
+                self.pass_on(cx, read, writer, moved, &mut may_continue_after)
             });
 
             // This is the same stop between two frames as above.
@@ -303,7 +309,7 @@ impl Direction {
         mut read: &[u8],
         writer: &mut (impl AsyncWrite + Unpin),
         moved: &mut bool,
-        wrote: &mut impl FnMut(&[u8]) -> bool,
+        may_continue_after: &mut impl FnMut(&[u8]) -> bool,
     ) -> Poll<io::Result<bool>> {
         self.read_ended = read.is_empty();
         self.last_read = read.len();
@@ -317,7 +323,7 @@ impl Direction {
             };
             let (taken, left) = read.split_at(written?);
             self.unflushed = true;
-            goes_on = wrote(taken);
+            goes_on = may_continue_after(taken);
             read = left;
         }
         Poll::Ready(Ok(goes_on))

@@ -147,9 +147,19 @@ impl CertificateLoader {
     /// Switches to a new list of sources: forgets removed certificates, loads new ones, and
     /// activates the result. Unchanged certificates stay loaded.
     fn follow(&mut self, sources: CertificateSources) {
+        self.replace_file_sources(sources.files);
+        self.replace_automatic_sources(sources.automatic);
+        self.available_until = sources.available_until;
+        self.reload_changed();
+        self.load_automatic();
+        self.publish();
+    }
+
+    /// Replaces the list of files, and drops all records of the removed ones. It reads no file.
+    fn replace_file_sources(&mut self, files: Vec<CertificateSpec>) {
         // Forgetting a certificate's file metadata makes `reload_changed` read it again. That is
         // needed if its paths have changed.
-        let former_specs = std::mem::replace(&mut self.specs, sources.files);
+        let former_specs = std::mem::replace(&mut self.specs, files);
         let specs = &self.specs;
         self.seen
             .retain(|name, _| named(specs, name) == named(&former_specs, name));
@@ -162,10 +172,13 @@ impl CertificateLoader {
             expiry_gauge(&name).set(f64::NAN);
         }
         self.problems.retain(|name, _| named(specs, name).is_some());
+    }
 
+    /// Replaces the automatic sources. One that stays keeps its certificate or its error.
+    fn replace_automatic_sources(&mut self, sources: Vec<AutomaticSource>) {
         // A new automatic source starts as failed, so that `load_automatic` loads it.
         let mut former_automatic = std::mem::take(&mut self.automatic);
-        for source in sources.automatic {
+        for source in sources {
             let kept = former_automatic
                 .iter()
                 .position(|(old, _)| *old == source)
@@ -173,11 +186,6 @@ impl CertificateLoader {
             self.automatic
                 .push(kept.unwrap_or((source, Err(String::new()))));
         }
-
-        self.available_until = sources.available_until;
-        self.reload_changed();
-        self.load_automatic();
-        self.publish();
     }
 
     fn poll_files(&mut self) {

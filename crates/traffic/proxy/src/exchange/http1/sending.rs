@@ -147,6 +147,10 @@ impl RequestWriter {
     }
 
     /// Sends as much as both sides allow. Ready once sending has finished or failed.
+    ///
+    /// `Ok` does not mean that the whole request was sent; [`Self::is_done`] tells that. Only a
+    /// failed body or a failed first write is an error here. The caller's read finds any other
+    /// failure.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -168,13 +172,7 @@ impl RequestWriter {
             }
 
             if !self.has_unwritten() {
-                let flushed = if self.unflushed {
-                    ready!(Pin::new(&mut *stream).poll_flush(cx))
-                } else {
-                    Ok(())
-                };
-                self.unflushed = false;
-                self.is_broken = flushed.is_err();
+                ready!(self.poll_flush(cx, stream));
 
                 // More of the body must come from the client, whose data wakes this task.
                 return if self.body.is_some() {
@@ -198,6 +196,19 @@ impl RequestWriter {
         }
     }
 
+    /// Flushes the bytes that TLS may still buffer. A failure stops the sending.
+    #[inline]
+    fn poll_flush(&mut self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<()> {
+        let flushed = if self.unflushed {
+            ready!(Pin::new(&mut *stream).poll_flush(cx))
+        } else {
+            Ok(())
+        };
+        self.unflushed = false;
+        self.is_broken = flushed.is_err();
+        Poll::Ready(())
+    }
+
     /// Takes the next body part from the client, if one has arrived, and frames it for the next
     /// write.
     fn take_body_part(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
@@ -219,6 +230,18 @@ impl RequestWriter {
             }
         };
 
+        self.frame_body_part(data, is_last);
+
+        // Until the first write, the body stays here, so that `take_back` can return it.
+        if is_last && self.has_written {
+            self.body = None;
+        }
+        Ok(())
+    }
+
+    /// Puts a body part and its chunk framing into `prefix`, `data` and `tail`.
+    #[inline]
+    fn frame_body_part(&mut self, data: Bytes, is_last: bool) {
         // An unwritten head stays in `prefix`, and the first part is appended to it.
         if self.written == self.prefix.len() {
             self.prefix.clear();
@@ -245,12 +268,6 @@ impl RequestWriter {
         } else {
             self.data = data;
         }
-
-        // Until the first write, the body stays here, so that `take_back` can return it.
-        if is_last && self.has_written {
-            self.body = None;
-        }
-        Ok(())
     }
 
     fn write(&self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<io::Result<usize>> {

@@ -76,9 +76,18 @@ impl OutcomeJudge {
     pub(super) fn advance(&mut self, sample: OutcomeSample) -> Option<FailingScope> {
         self.seconds.truncate(WINDOW_SECONDS - 1);
         self.seconds.push_front(sample);
+        self.learn_prompt_scopes();
+
         let silent = self.silent_scopes();
         let scopes = self.histories(&silent);
 
+        self.end_recovered_faults(&scopes);
+        self.begin_new_faults(&scopes);
+        self.failing.first().copied()
+    }
+
+    /// Ends the faults of the scopes that have recovered, or have no failure left in the window.
+    fn end_recovered_faults(&mut self, scopes: &BTreeMap<OutcomeScope, Clients>) {
         let has_ended = |fault: &mut FailingScope| {
             scopes
                 .get(&fault.scope)
@@ -90,9 +99,12 @@ impl OutcomeJudge {
                 sample.retain(|(key, counts)| key.scope != ended.scope || counts.failures() == 0);
             }
         }
+    }
 
-        let served = served_clients(&scopes);
-        for (scope, clients) in &scopes {
+    /// Begins a fault for each failing scope that has none.
+    fn begin_new_faults(&mut self, scopes: &BTreeMap<OutcomeScope, Clients>) {
+        let served = served_clients(scopes);
+        for (scope, clients) in scopes {
             let is_new = || self.failing.iter().all(|fault| fault.scope != *scope);
 
             // `is_failing` judges the whole window, and `has_recovered` only its newest seconds.
@@ -108,15 +120,10 @@ impl OutcomeJudge {
                 }));
             }
         }
-
-        self.failing.first().copied()
     }
 
-    /// Returns the scopes whose unanswered requests are failures, and learns which scopes are
-    /// prompt.
-    ///
-    /// A route that has never been prompt may be slow by nature, so only its timeouts count.
-    fn silent_scopes(&mut self) -> BTreeSet<OutcomeScope> {
+    /// Adds the newest second to `prompt_responses`.
+    fn learn_prompt_scopes(&mut self) {
         for (scope, counts) in totals(self.seconds.front()) {
             let balance = self.prompt_responses.entry(scope).or_default();
             if *balance < PROMPT_RESPONSES_MIN {
@@ -128,7 +135,12 @@ impl OutcomeJudge {
                 *balance += i64::from(counts[Outcome::Served]);
             }
         }
+    }
 
+    /// Returns the scopes whose unanswered requests are failures.
+    ///
+    /// A route that has never been prompt may be slow by nature, so only its timeouts count.
+    fn silent_scopes(&self) -> BTreeSet<OutcomeScope> {
         let mut scopes = totals(&self.seconds);
         scopes.retain(|scope, counts| {
             let is_silent = counts[Outcome::Unanswered] / SILENCE_FACTOR >= counts.responses();

@@ -140,33 +140,7 @@ impl RoutingTable {
     ///
     /// [`Self::updated`] adds the site orders, the data for TLS and the state.
     fn rebuilt(&self, state: &State, spec: &ClusterSpec, stats: &TableStats) -> Self {
-        let upstream = |(index, of): (usize, &UpstreamSpec)| Upstream {
-            index,
-            name: of.name.clone(),
-            site: of.site.clone(),
-            id: rendezvous::score(of.name.as_str(), spec.cluster.as_str().as_bytes()),
-            target: Arc::new(ConnectTarget::of(of)),
-            weight: of.weight,
-            idle_max: of.keep_alive_timeout.map_or(IDLE_MAX, |timeout| timeout.0),
-            slots: of.connections_max.map(|max| {
-                // The semaphore is sized for one limit, so a changed limit gets a new one.
-                let former = self
-                    .upstream(&of.name)
-                    .and_then(|former| former.slots.clone());
-                former
-                    .filter(|former| former.0 == max)
-                    .unwrap_or_else(|| (max, Arc::new(Semaphore::new(max as usize))))
-            }),
-            may_be_replica: of.is_tcp() && spec.may_be_replica(&of.name),
-            sets: Vec::new(),
-            load: self
-                .upstream(&of.name)
-                .map(|former| Arc::clone(&former.load))
-                .unwrap_or_default(),
-            stats: stats.upstreams.of(of.name.as_str(), stats.cores),
-        };
-
-        let mut upstreams: Vec<_> = spec.upstreams.iter().enumerate().map(upstream).collect();
+        let mut upstreams = self.rebuilt_upstreams(spec, stats);
         let index: BTreeMap<_, _> = upstreams
             .iter()
             .map(|it| (it.name.clone(), it.index))
@@ -193,6 +167,8 @@ impl RoutingTable {
                         .filter_map(|name| index.get(name).copied())
                         .collect()
                 };
+
+                // Each upstream lists its sets, so that `with_verdicts` updates only those.
                 for member in &members {
                     upstreams[*member].sets.push(sets.len());
                 }
@@ -219,20 +195,7 @@ impl RoutingTable {
         };
         let tcp_routes = spec.tcp_routes.iter().map(tcp_route).collect();
 
-        // Drop the statistics of removed routes and upstreams.
-        let route_names = spec
-            .tcp_routes
-            .iter()
-            .map(|route| &route.name)
-            .chain(routes.iter().map(|route| &route.name));
-        let route_names: BTreeSet<_> = route_names.map(RouteName::as_str).collect();
-        stats.routes.keep(|name| route_names.contains(name));
-
-        let upstream_names: BTreeSet<_> = upstreams
-            .iter()
-            .map(|upstream| upstream.name.as_str())
-            .collect();
-        stats.upstreams.keep(|name| upstream_names.contains(name));
+        drop_stats_of_removed(stats, spec, &routes, &upstreams);
 
         let body_idle_timeout_min = routes.iter().map(|route| route.body_idle_timeout).min();
         let unhealthy = (0..upstreams.len()).filter(|index| verdicts[*index] == Verdict::Unhealthy);
@@ -262,6 +225,60 @@ impl RoutingTable {
             ..Self::empty()
         }
     }
+
+    /// Builds the upstreams of a new specification, which belong to no set yet.
+    fn rebuilt_upstreams(&self, spec: &ClusterSpec, stats: &TableStats) -> Vec<Upstream> {
+        let upstream = |(index, of): (usize, &UpstreamSpec)| Upstream {
+            index,
+            name: of.name.clone(),
+            site: of.site.clone(),
+            // Affinity cookies name the upstream by this hash, which is the same on all nodes.
+            id: rendezvous::score(of.name.as_str(), spec.cluster.as_str().as_bytes()),
+            target: Arc::new(ConnectTarget::of(of)),
+            weight: of.weight,
+            idle_max: of.keep_alive_timeout.map_or(IDLE_MAX, |timeout| timeout.0),
+            slots: of.connections_max.map(|max| {
+                // The semaphore is sized for one limit, so a changed limit gets a new one.
+                let former = self
+                    .upstream(&of.name)
+                    .and_then(|former| former.slots.clone());
+                former
+                    .filter(|(former_max, _)| *former_max == max)
+                    .unwrap_or_else(|| (max, Arc::new(Semaphore::new(max as usize))))
+            }),
+            // A database behind a `primary_only` route keeps its clients only while it is primary.
+            may_be_replica: of.is_tcp() && spec.may_be_replica(&of.name),
+            sets: Vec::new(),
+            load: self
+                .upstream(&of.name)
+                .map(|former| Arc::clone(&former.load))
+                .unwrap_or_default(),
+            stats: stats.upstreams.of(of.name.as_str(), stats.cores),
+        };
+        spec.upstreams.iter().enumerate().map(upstream).collect()
+    }
+}
+
+/// Drops the statistics of the routes and upstreams that a new specification lacks.
+fn drop_stats_of_removed(
+    stats: &TableStats,
+    spec: &ClusterSpec,
+    routes: &[Route],
+    upstreams: &[Upstream],
+) {
+    let route_names = spec
+        .tcp_routes
+        .iter()
+        .map(|route| &route.name)
+        .chain(routes.iter().map(|route| &route.name));
+    let route_names: BTreeSet<_> = route_names.map(RouteName::as_str).collect();
+    stats.routes.keep(|name| route_names.contains(name));
+
+    let upstream_names: BTreeSet<_> = upstreams
+        .iter()
+        .map(|upstream| upstream.name.as_str())
+        .collect();
+    stats.upstreams.keep(|name| upstream_names.contains(name));
 }
 
 #[cfg(test)]
