@@ -172,6 +172,9 @@ impl Loopback {
     ///
     /// The kernel may keep a socket briefly after its last descriptor was closed. The locks must
     /// outlast it, or the next holder would share the port with that socket.
+    ///
+    /// Success empties `opened`. The call fails if any process still listens at one of those
+    /// addresses after `CLOSE_TIMEOUT`. The caller then keeps the locks.
     async fn wait_until_closed(&self) -> Result<(), AddressProviderError> {
         let deadline = tokio::time::Instant::now() + CLOSE_TIMEOUT;
         let opened = self.state().opened.clone();

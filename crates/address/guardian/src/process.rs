@@ -78,6 +78,9 @@ pub trait ReleaseObserver: Send + Sync + 'static {
 
 /// Runs the guardian until `stop` is cancelled. It resumes the watches that the previous guardian
 /// recorded, and starts one for each node process that connects.
+///
+/// Returning aborts all watches, and kills no process. The processes stay in the record for the
+/// next guardian.
 pub async fn run(
     config: &GuardianConfig,
     releases: Arc<dyn ReleaseObserver>,
@@ -264,6 +267,8 @@ impl IncarnationRegistry {
 
 /// Guards the peer process of a connection. It reads the process's `Hello`, takes over any earlier
 /// watch of that incarnation, records the process, and then acknowledges it.
+///
+/// The call then runs the watch to its end. An error means that this connection got no watch.
 async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
     let process = Process::peer_of(&stream)?;
     let mut reader = FrameReader {
@@ -332,6 +337,9 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
 
 /// Resumes a watch that an earlier guardian recorded. A live process is expected to reconnect. The
 /// addresses of a process that has exited are released at once.
+///
+/// A live process is killed unless it reconnects within `RECONNECT_TIMEOUT`. Its recorded leases
+/// are enforced meanwhile, but only after `RECONNECT_GRACE_PERIOD`.
 async fn resume(
     record: ProcessRecord,
     registration: Registration,
@@ -343,6 +351,7 @@ async fn resume(
         started,
         held,
     } = record;
+    // The start time distinguishes the recorded process from a later one with the same PID.
     let Some(process) = Process::recorded(pid, started)? else {
         tracing::info!(
             %incarnation,
@@ -458,6 +467,9 @@ impl Watch {
     }
 
     /// Whether the process is exiting, and its addresses can be released before it has exited.
+    ///
+    /// The process must hold addresses, all of them on interfaces, where the firewall can block
+    /// them. Any other address is free only when its sockets are closed.
     fn can_release_before_exit(&mut self) -> bool {
         if !self.process.is_exiting() {
             return false;
@@ -562,6 +574,9 @@ async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, context: &Gua
 
 /// Removes an abandoned address from its interface. The kernel already blocks its traffic, or will
 /// in a moment. Retries indefinitely, because the caller reports the address as free afterwards.
+///
+/// Each attempt blocks the address, removes it, and verifies the removal. `threads` limits the
+/// concurrent attempts for the addresses of one process.
 async fn clear_until_done(
     ip: &FloatingIpName,
     addresses: &[SocketAddr],

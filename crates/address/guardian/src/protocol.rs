@@ -50,14 +50,17 @@ struct Wire {
     kind: u32,
     #[prost(fixed64, tag = "2")]
     incarnation: u64,
+    /// Name of the floating IP.
     #[prost(string, tag = "3")]
     ip: String,
+    /// Socket addresses of the floating IP, one for each port.
     #[prost(string, repeated, tag = "4")]
     addresses: Vec<String>,
     #[prost(uint64, tag = "5")]
     generation: u64,
     #[prost(uint64, tag = "6")]
     epoch: u64,
+    /// End of the lease, counted from the host's boot.
     #[prost(uint64, tag = "7")]
     until_nanos: u64,
     #[prost(uint64, tag = "8")]
@@ -77,7 +80,8 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Encodes a frame with its length prefix.
+/// Encodes a frame: the body's length in four little-endian bytes, and then the body. Only `decode`
+/// enforces `FRAME_BYTES_MAX`.
 pub(super) fn encode(frame: &Frame) -> Vec<u8> {
     use prost::Message;
 
@@ -150,6 +154,9 @@ pub(super) fn decode(buffer: &mut Vec<u8>) -> Result<Option<Frame>, BadFrame> {
 }
 
 /// Decodes the body of one frame, without its length prefix.
+///
+/// An unknown kind, or an invalid name or address, makes the frame invalid. Fields that the kind
+/// does not use are ignored.
 fn frame(body: &[u8]) -> Result<Frame, BadFrame> {
     use prost::Message;
 

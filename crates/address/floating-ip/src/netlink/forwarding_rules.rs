@@ -162,6 +162,9 @@ pub(super) fn relayed() -> [Rule; 2] {
 /// Returns the rules of one floating IP. They lead its UDP and TCP packets to the chain of the
 /// instances, and masquerade the forwarded ones. They drop its packets while this host lacks the
 /// address.
+///
+/// The chain `arrive` filters incoming packets, and `leave` filters outgoing ones. `send` jumps to
+/// the rules from `to_instance`, which translate the destination. `return` masquerades.
 pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
     let Family {
         version,

@@ -56,8 +56,10 @@ impl ReplyRoute {
 }
 
 /// Adds the missing rules and routes of `wanted`, and removes all others of the addresses in
-/// `managed`. The kernel's state is read each time, so outside changes are repaired. After an
-/// error, the other tables are still written.
+/// `managed`. The kernel's state is read each time, so outside changes are repaired.
+///
+/// If filling one table fails, the other tables and the rules are still written. Any other error
+/// ends the call at once.
 pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::Result<()> {
     let mut socket = NetlinkSocket::open_strict()?;
     let mut installed_rules = list_own_rules(&mut socket)?;
@@ -132,8 +134,9 @@ fn list_own_rules(socket: &mut NetlinkSocket) -> io::Result<BTreeSet<(IpAddr, u3
     Ok(installed_rules)
 }
 
-/// Writes a table's routes: to the prefix, through the gateway, and around this host's inner
-/// networks.
+/// Writes a table's missing routes: a direct route to the prefix, and a default route through the
+/// gateway. Private networks behind this host, such as those of containers, are left to the main
+/// table.
 fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io::Result<()> {
     let address_family = family(wanted.address);
     let interface = read_link(socket, Link::named(wanted.interface.as_str()))?

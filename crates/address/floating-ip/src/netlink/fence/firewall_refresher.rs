@@ -72,6 +72,7 @@ enum WorkerCommand {
 /// Handle of the thread. Dropping it releases the address; the rules remain in the blocked state.
 pub(crate) struct FirewallRefresher {
     commands: Arc<Sender<WorkerCommand>>,
+    /// Passes requests for an extra announcement to the announcer's thread.
     link: LinkWatch,
     shared: Arc<RefresherState>,
 }
@@ -127,6 +128,9 @@ impl FirewallRefresher {
     /// Blocks and removes the address, whatever an earlier process left, and starts the thread that
     /// executes the commands. `layers` selects the kernel deadlines that end the address with its
     /// lease.
+    ///
+    /// `earlier` lists the connections of former owners. After the address is unblocked, the
+    /// announcer makes their clients notice that those connections are gone.
     pub(crate) fn start(
         place: InterfaceBinding,
         layers: Layers,
@@ -299,6 +303,9 @@ impl Worker {
 
     /// Adds the address to its interface for the duration of a lease, ready for [`Self::unblock`].
     /// The rules come first, because they block the address in time if this process freezes.
+    ///
+    /// The call rebuilds incomplete rules, and destroys the connections of earlier holders. It
+    /// fails if the interface is down.
     fn prepare(&mut self, lease: Lease) -> io::Result<()> {
         self.is_removed = false;
 
@@ -479,6 +486,10 @@ impl Worker {
     ///
     /// The rules alone would not suffice. Only the refreshes notice missing rules, and they stop
     /// here. After `nft flush ruleset`, an address on the interface would thus answer again.
+    ///
+    /// The address counts as unprotected afterwards, so the lifetime's thread cannot add it again.
+    /// A failure to block is only logged. A failure to remove the address or to rebuild incomplete
+    /// rules is returned.
     fn block(&mut self) -> io::Result<()> {
         // Another program may use a removed address by now, so neither it nor its rules are
         // touched.

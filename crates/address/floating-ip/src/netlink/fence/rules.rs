@@ -26,9 +26,13 @@ use std::net::IpAddr;
 pub(crate) const UNBLOCKED_SET: &str = "lit";
 /// Start of the name of a relay's device.
 pub(crate) const RELAY_PREFIX: &str = "twrelay";
-/// The chain that accepts packets until a deadline.
+/// The chain that accepts packets until a deadline. The tables here leave the chain empty.
+/// Unblocking the address adds the rule from `before`.
 pub(crate) const DEADLINE: &str = "deadline";
 /// Names of the rules in the base chains, which lead the packets of an address to its gates.
+///
+/// `ipv4`, `arp` and `ipv6` must use exactly these names, because `rule_label.rs` recognises the
+/// kernel's rules by them.
 pub(crate) const ENTRY_RULES: [&str; 5] = [
     "to the address",
     "from the address",
@@ -264,6 +268,8 @@ fn ipv4(key: Vec<u8>) -> Table {
 /// Gates all ARP with the address as its sender. Otherwise an open socket on a blocked host would
 /// announce the address when it resolves its peer. The kernel's ARP is gated on all interfaces,
 /// because it answers on each for all addresses.
+///
+/// `key` is the IPv4 address in network byte order. `hook_point` is `ArpOutput` or `Egress`.
 fn arp(key: Vec<u8>, hook_point: HookPoint) -> Table {
     let sender = [load(ARP_SENDER), equals(&key), jump("gate-out")];
 

@@ -64,6 +64,9 @@ pub(super) fn invalidate_connection_cache() {
 
 /// Destroys the TCP connections with this local address, except the kept ones. Returns their
 /// number.
+///
+/// Call this while the address is blocked. Otherwise the resets reach the clients, and the cached
+/// list may lack new connections.
 pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
     let (family, any_socket) = match address {
         IpAddr::V4(_) => (AF_INET, SocketId::new_v4()),

@@ -107,6 +107,7 @@ impl NetworkReading {
             return Ok(fault);
         }
 
+        // A route of another type, such as `blackhole` or `local`, reaches no client.
         let Some(route) = self
             .route(address)?
             .filter(|route| route.kind == RouteType::Unicast)

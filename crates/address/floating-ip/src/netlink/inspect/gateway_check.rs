@@ -122,14 +122,20 @@ fn must_answer(
 /// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GatewayState {
+    /// The entry is resolved, and no outage is in progress.
     Answering,
+    /// The outage is shorter than `SILENT_AFTER`, or the unresolved entry proves no fault.
     Unknown,
+    /// The outage has lasted for at least `SILENT_AFTER`.
     Silent,
 }
 
-/// Reads the gateway's entry, and starts its verification if that is due. It does not wait for the
-/// reply. The gateway is silent once its entry has stayed unconfirmed for [`SILENT_AFTER`] after a
-/// failure.
+/// Reads the gateway's entry, and starts its verification if that is due. The call does not wait
+/// for the reply, and does not fail if the verification cannot start.
+///
+/// An *outage* begins with an unresolved entry, and ends with a confirmation. The gateway is silent
+/// once an outage has lasted for [`SILENT_AFTER`]. The caller must repeat the check within
+/// `PAUSE_MAX`, or the outage is forgotten.
 pub(super) fn check_gateway(
     socket: &mut NetlinkSocket,
     interface: u32,

@@ -128,6 +128,8 @@ fn list_at_port<T>(
             continue;
         }
 
+        // The kernel selects by state and port, and the loop below by address. `INFO` requests each
+        // socket's `struct tcp_info`.
         let extensions = ExtensionFlags::INFO;
         let states = states.clone();
         let socket_id = SocketId {
@@ -203,6 +205,7 @@ fn abort(
             if servers.contains(&server)
                 && is_selected_peer(ends.destination_address.to_canonical())
             {
+                // `ENOENT` means that the socket has closed since the listing.
                 match socket.change(SockDiagDestroy::new(request_for(ends)), 0) {
                     Err(error) if !is_errno(&error, Errno::NOENT) => return Err(error),
                     _ => count += 1,

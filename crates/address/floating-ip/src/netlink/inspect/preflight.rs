@@ -71,6 +71,9 @@ pub enum ExpectedHolder {
 
 /// Checks whether this host could hold the address on the interface. An address that is in use is
 /// no finding if the `expected` holder explains it.
+///
+/// If this host lacks the address, the check probes the local network for another holder. The
+/// findings also cover missing capabilities and a virtual machine.
 pub fn preflight_check(
     ip: IpAddr,
     interface: &InterfaceName,
@@ -151,6 +154,7 @@ pub fn preflight_check(
 
 struct State {
     is_up: bool,
+    /// Whether the interface has an Ethernet address other than zero.
     hardware: bool,
     has_address: bool,
     /// Remedy for an assignment by the host's own network configuration.

@@ -140,6 +140,9 @@ impl PolicyRoutes {
 
     /// Returns the route of a packet from `source`: the first usable one in the tables of the
     /// matching rules. Returns `None` if there is none, or if a rule rejects the packet.
+    ///
+    /// The route itself may reject packets, as a `blackhole` route does. The caller must check the
+    /// route's `kind`.
     pub(crate) fn route(
         &mut self,
         socket: &mut NetlinkSocket,

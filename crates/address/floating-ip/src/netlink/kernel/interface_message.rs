@@ -82,6 +82,9 @@ pub(crate) enum InterfaceMessage {
 
 impl InterfaceMessage {
     /// Returns the payload for the kernel: the message's fixed header, followed by its attributes.
+    ///
+    /// A link's only encoded attribute is its name. `hardware` and `carrier_changes` are only read
+    /// from responses.
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut append = |part: &dyn Emitable| {

@@ -85,6 +85,7 @@ pub(crate) fn commit(
 
     let generation = generation
         .map(|generation| DefaultNla::new(NFNL_BATCH_GENID, generation.to_be_bytes().to_vec()));
+    // The kernel treats the messages between `begin` and `BatchEnd` as one transaction.
     let begin = ControlMessage::Other {
         message_type: BATCH_BEGIN,
         attributes: generation.into_iter().collect(),

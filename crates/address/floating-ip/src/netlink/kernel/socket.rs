@@ -107,7 +107,8 @@ impl NetlinkSocket {
         }
     }
 
-    /// Reads all responses up to the kernel's final message. Fails with the first error among them.
+    /// Reads responses until the socket is empty, and returns those with data. Fails with the first
+    /// error among them, or if neither an acknowledgement nor the end of a dump has arrived.
     fn responses<M: NetlinkDeserializable>(&mut self) -> io::Result<Vec<M>> {
         let mut found = Vec::new();
         let mut error_code = None;

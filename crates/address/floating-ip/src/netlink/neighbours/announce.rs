@@ -293,6 +293,8 @@ impl AddressAnnouncer {
     }
 }
 
+/// Reads the detector's messages, and requests an announcement if another host claims the address.
+/// Sends a probe if `is_due` is set, or if the detector needs one.
 fn check_for_conflicts(
     detector: &mut ConflictDetector,
     link: &LinkWatch,

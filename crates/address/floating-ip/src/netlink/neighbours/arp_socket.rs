@@ -90,7 +90,8 @@ impl ArpSocket {
     /// descriptors of that one socket.
     fn open(index: u32) -> io::Result<Arc<Mutex<Self>>> {
         // With `DGRAM`, Linux adds and removes the link header. The socket starts without a
-        // protocol, so that binding it waits for no grace period in the kernel.
+        // protocol, so that binding it waits for no read-copy-update (RCU) grace period in the
+        // kernel.
         let receiver = Socket::new(Domain::PACKET, Type::DGRAM, None)?;
         receiver.set_nonblocking(true)?;
 

@@ -79,6 +79,8 @@ pub(crate) struct TickleSender {
     left: Vec<ConnectionTuple>,
     deferred: BTreeSet<ConnectionTuple>,
     socket: Option<Socket>,
+    /// Adds each orphan to the kernel's connection tracking. Otherwise a tickle ACK looks like a
+    /// new connection, which a firewall may masquerade or drop.
     tracker: ConnectionTracker,
 }
 
@@ -97,6 +99,10 @@ impl TickleSender {
 
     /// Sends the next batch if one is due. `since` is the time since unblocking. `may_send` is
     /// checked immediately before each segment.
+    ///
+    /// The caller repeats the call while `is_sending` holds, and again at `next_round`. Only a
+    /// failure to open the socket is returned. A full buffer or a false `may_send` leaves the rest
+    /// of the batch for the next call.
     pub(crate) fn send_due(
         &mut self,
         since: Duration,

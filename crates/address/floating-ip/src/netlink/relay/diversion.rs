@@ -67,7 +67,8 @@ impl Diversion {
         self.table.counted_packets()
     }
 
-    /// Adds connections to the set, or removes them.
+    /// Starts to divert these connections, or stops if `is_diverted` is false. Many connections
+    /// take several transactions. After an error, the completed transactions remain in effect.
     pub(super) fn set<'a>(
         &mut self,
         flows: impl Iterator<Item = &'a Flow>,
@@ -167,12 +168,13 @@ fn set_mark(index: u32, mark: u32) -> Vec<Expressions> {
     ]
 }
 
-/// Copies a TCP packet of a connection in the set to the device, and drops the original.
+/// Returns the rule that copies each TCP packet of a connection in the set to the device with this
+/// index. The rule counts the packet for `Diversion::packets`, and drops the original.
 fn divert(index: u32, is_ipv6: bool) -> Vec<Expressions> {
     use Register::{Reg1, Reg2, Reg32_01, Reg32_02, Reg32_03, Reg32_04, Reg32_05, Reg32_09};
 
-    // The fields fill adjacent registers, so that the lookup reads them as one key. An IPv6 address
-    // takes four 32-bit registers.
+    // The fields fill adjacent registers, so that the lookup reads them as one key. `Reg1` starts
+    // at the 32-bit register 0, and an IPv6 address takes four such registers.
     let key = if is_ipv6 {
         [
             (Reg1, IPV6_SOURCE),
@@ -200,7 +202,8 @@ fn divert(index: u32, is_ipv6: bool) -> Vec<Expressions> {
             Lookup::SourceRegister(Reg1),
         ]),
         counter(),
-        // `dup` reads the copy's next hop and device from these two registers.
+        // `dup` reads the copy's next hop and device from these two registers. The next hop is no
+        // real router, and only selects a route of `routes.rs`.
         constant(Reg1, octets(gateway(is_ipv6))),
         constant(Reg2, index.to_ne_bytes().to_vec()),
         Expressions::Other {

@@ -61,6 +61,9 @@ pub(super) const fn gateway(is_ipv6: bool) -> IpAddr {
 /// Configures the device, and adds the missing routes and rules of one family. The table `outgoing`
 /// sends packets into the device, where the relay reads them. The table `incoming` delivers the
 /// packets that the relay writes to local sockets.
+///
+/// `name` and `index` identify the same existing device. The name must be `RELAY_PREFIX` followed
+/// by a number, which selects the tables.
 pub(super) fn add(name: &str, index: u32, is_ipv6: bool) -> io::Result<()> {
     let mut socket = NetlinkSocket::open(NETLINK_ROUTE)?;
     socket.change(link_settings(index), 0)?;

@@ -62,9 +62,11 @@ impl Firewall {
         }
     }
 
-    /// Writes this address's rules in one transaction, in the blocked state. The address joins an
-    /// intact shared table; any other table is recreated. `has_egress` adds the rules for raw
-    /// frames.
+    /// Writes this address's rules in one transaction, in the blocked state, and then removes the
+    /// rules that they replace. The address joins an intact shared table; any other table is
+    /// recreated.
+    ///
+    /// `has_egress` adds a table for an IPv4 address, which also blocks ARP from packet sockets.
     fn create_rules(&mut self, has_egress: bool) -> io::Result<()> {
         // This sets `self.tables` to the wanted rules, and does not touch the kernel.
         self.select_tables(has_egress);

@@ -79,6 +79,7 @@ pub fn remove_rules(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> 
 /// Does the work of [`remove_rules`], but also fails where nftables is not accessible.
 fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
     let rule_set = RuleSet::of_this_namespace()?;
+    // The lock keeps other threads from installing an address's first rules during the removal.
     let _installing = INSTALLING.lock();
 
     // A holder still has the address on an interface, and needs the rules to silence it after a
@@ -115,6 +116,8 @@ fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
         // and its holder restores the rules.
         rule_set.commit(changes)?;
     }
+    // `rule_set` and `INSTALLED` are this process's records. Both may still list rules that another
+    // program has deleted.
     rule_set.forget_address(&own_table, address);
     INSTALLED
         .lock()
@@ -145,6 +148,8 @@ fn removals(
         .filter(is_candidate)
     {
         let rules = nftables::labels(socket, family, table)?;
+        // An entry rule is a base chain's jump to the address's own chains. In a shared table,
+        // `owns_chain` recognises those chains by the suffix of their names.
         let is_entry_rule = |rule: &RuleLabel| rule.gated_address() == Some(address);
         let is_of_address =
             |rule: &RuleLabel| is_entry_rule(rule) || shared.owns_chain(&rule.chain);
@@ -174,6 +179,9 @@ fn removals(
 }
 
 /// Returns the messages that delete an address's chains and its set from a shared table.
+///
+/// `rules` are all rules of the table. The result is empty if the address's chains contain none of
+/// them. The transaction must delete the jumps from the base chains first.
 fn delete_objects(table: &str, shared: &Placement, rules: &[RuleLabel]) -> Vec<NfTablesMessage> {
     let own_rules = rules.iter().filter(|rule| shared.owns_chain(&rule.chain));
     let mut chains: BTreeSet<_> = own_rules.map(|rule| rule.chain.clone()).collect();
