@@ -154,6 +154,7 @@ struct ExecResponse {
 struct Route {
     config: Arc<ExecConfig>,
     to: RouteTargets,
+    /// The last move that the program accepted, until the address arrives or `ROUTED_TIMEOUT` ends.
     accepted: PendingCall<()>,
 }
 
@@ -180,7 +181,8 @@ impl Route {
     }
 
     /// Runs the program with one request, and parses its response. A failure before its start is
-    /// `Refused`. A later one is `Unanswered`, because the program may have changed the route.
+    /// `Refused`. A later one is `Unanswered`, because the program may have changed the route. The
+    /// program is not started after `until`, and is killed after the request's `within_ms`.
     async fn call(
         &self,
         request: &ExecRequest<'_>,
@@ -239,7 +241,9 @@ impl Route {
         })
     }
 
-    /// Asks the program to route the address to the call's target, no later than `until`.
+    /// Asks the program to route the address to the call's target, no later than `until`. `Ok`
+    /// means that the move is done or in progress. A target without a server name in the
+    /// specification is `Refused`.
     async fn request_move(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
         let target = self.to.server_of(call.to);
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;

@@ -275,6 +275,7 @@ impl Route {
             ));
         }
 
+        // `send_move` replaces this state when the request ends.
         self.set_move_state(Some(MoveState::Open));
         tracing::info!(
             ip = %self.to.ip,
@@ -364,6 +365,7 @@ impl Route {
         result.inspect_err(|error| tracing::warn!(ip = %self.to.ip, %error, "Hetzner move failed"))
     }
 
+    /// Returns the error message for a node whose server has no identifier at Robot.
     fn unknown_server(&self, node: NodeId) -> String {
         let kind = if self.to.address.is_ipv6() {
             "an IPv6 subnet"

@@ -129,7 +129,8 @@ impl HttpsClient {
         &self.endpoint
     }
 
-    /// Sends a request and reads the response. `path` is appended to the endpoint's path.
+    /// Sends a request and reads the response. `path` is appended to the endpoint's path. A
+    /// complete response is `Ok` whatever its status. The request is never retried.
     pub(super) async fn send(
         &self,
         request: http::request::Builder,
@@ -172,7 +173,8 @@ impl HttpsClient {
         Err(kind(format!("{}: {failed}", self.endpoint.host())))
     }
 
-    /// Opens a TLS connection, sends the request, and reads the whole response.
+    /// Opens a TLS connection, sends the request, and reads the whole response. The caller must
+    /// limit the total time with `options.timeout`.
     async fn exchange(
         &self,
         request: Request<Full<Bytes>>,

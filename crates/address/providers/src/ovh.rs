@@ -100,7 +100,8 @@ struct Route {
     to: RouteTargets,
     /// `/ip/198.51.100.7%2F32`.
     path: String,
-    /// This node's last call, with its task ID if it was answered.
+    /// This node's last call. Its `response` is the task ID, if OVH has answered. The entry expires
+    /// after the timeout given to `begin`.
     pending_call: PendingCall<Option<u64>>,
     /// The unfinished task, and the last provider call at the time. A later call makes the entry
     /// obsolete.
@@ -212,7 +213,8 @@ impl Route {
     }
 
     /// Asks OVH to move the address to the call's target, and remembers the resulting task. The
-    /// address counts as busy while `pending_call` is set.
+    /// address counts as busy while `pending_call` is set. No data is sent after `until`. `Ok`
+    /// means only that OVH has created the task.
     async fn call(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
         let target = self.to.server_of(call.to);
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
@@ -267,6 +269,7 @@ impl Route {
             Err(error) if error.is_deferred() => return None,
             Err(error) => return Some(vec![format!("{address}: {error}")]),
         };
+        // `check_credential` also returns `None` if the budget defers its request.
         let mut findings = self
             .client
             .check_credential(&format!("{}/move", self.path))

@@ -72,8 +72,9 @@ pub(super) struct StrictServer {
 }
 
 impl StrictServer {
-    /// Starts the server on a free loopback port, with a self-signed certificate that clients find
-    /// in `ca.pem`. `answers` chooses the response to each request.
+    /// Starts the server on a free loopback port, with a self-signed certificate for `localhost`.
+    /// Clients must trust the file that `authorities` returns. `answers` chooses the response to
+    /// each request; the server itself checks no path or credential.
     pub(super) async fn start(
         answers: impl FnMut(&RecordedRequest) -> MockResponse + Send + 'static,
     ) -> Self {

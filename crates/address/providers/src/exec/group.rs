@@ -55,6 +55,7 @@ pub(super) async fn run(
         .map_err(|error| RunError::NotStarted(format!("cannot be started: {error}")))?;
     let mut group = ProcessGroup::of(child)
         .map_err(|error| RunError::Failed(format!("cannot be monitored: {error}")))?;
+    // After a timeout or an I/O error, dropping `group` kills the processes.
     match tokio::time::timeout(timeout, communicate(&mut group, request)).await {
         Ok(Ok((status, response, _))) if status.success() => Ok(response),
         Ok(Ok((status, _, error_output))) => Err(RunError::Failed(format!(
@@ -127,6 +128,7 @@ async fn communicate(
     Ok((status, response, error_output))
 }
 
+/// Reads at most `bytes_max + 1` bytes. The extra byte shows that the stream exceeds the limit.
 async fn read(stream: impl AsyncRead + Unpin, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     stream.take(bytes_max + 1).read_to_end(&mut bytes).await?;

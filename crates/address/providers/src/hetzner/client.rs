@@ -87,11 +87,13 @@ pub(super) struct RobotError {
 
 /// Why a call failed.
 pub(super) enum CallError {
+    /// No complete response arrived. The inner error tells whether the request was sent.
     NoAnswer(HttpsError),
     Status {
         status: StatusCode,
         error: RobotError,
     },
+    /// Robot responded with success, but the body cannot be parsed.
     NotUnderstood(String),
 }
 
@@ -111,7 +113,8 @@ const LOGIN_REMEDY: &str = "write the password of the web service user to its fi
 
 impl From<CallError> for RoutedError {
     /// Classifies a failed call by whether it may have changed the route, and adds the remedy.
-    /// `Refused` means that it has not, and `Unanswered` that it may have.
+    /// `Refused` means that it has not, and `Unanswered` that it may have. A request that the
+    /// budget held back is `Deferred`.
     fn from(error: CallError) -> Self {
         match error {
             CallError::NoAnswer(why) => why.into(),
@@ -239,7 +242,8 @@ impl Client {
             .active_server_ip)
     }
 
-    /// Sends one authenticated request, and records a failed login or a reached rate limit.
+    /// Sends one authenticated request, and records a failed login or a reached rate limit. A POST
+    /// is a move, with `form` as its URL-encoded body. Any status other than 2xx is an error.
     async fn call(
         &self,
         method: Method,
@@ -287,7 +291,8 @@ impl Client {
             .map_err(CallError::NoAnswer)?;
         let status = response.status;
 
-        // A server error says nothing about the password.
+        // A server error says nothing about the password. Of the other statuses, only 401 counts as
+        // a failed login.
         if !status.is_server_error() {
             let mut logins = match first_login_lock {
                 Some(logins) => logins,

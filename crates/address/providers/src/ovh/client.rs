@@ -269,7 +269,9 @@ impl Client {
     }
 
     /// Sends a GET request, and retries transient failures with growing pauses within `timeout`.
-    /// Returns the response and its query ID.
+    /// One attempt may take half of `timeout`, which leaves time for a retry. A stale clock or
+    /// token is retried once. Returns the response and the query ID, OVH's identifier of the
+    /// request.
     async fn get(
         &self,
         path: &str,
@@ -346,7 +348,8 @@ impl Client {
     }
 
     /// Sends a request when the budget has room for it, and parses the response. Only a read is
-    /// retried after a failure that may have taken effect.
+    /// retried after a failure that may have taken effect. After `BUDGET_TIMEOUT`, a last attempt
+    /// is made, and a deferral is returned as an error.
     pub(super) async fn background<T: DeserializeOwned>(
         &self,
         method: &Method,
@@ -433,7 +436,8 @@ impl Client {
     }
 
     /// Sends one authenticated request. Returns the response and its query ID. If OVH reports its
-    /// rate limit, all requests of this budget pause.
+    /// rate limit, all requests of this budget pause. `timeout` includes fetching the clock or
+    /// token. No data of the request itself is sent after `until`.
     async fn call(
         &self,
         method: &Method,
@@ -527,9 +531,9 @@ impl Client {
         Ok(time)
     }
 
-    /// Returns the service account's bearer token, from the cache or from the token endpoint. A
-    /// failure never counts as a lost call, because the call that needs the token has not been
-    /// sent.
+    /// Returns the service account's bearer token, from the cache or from the endpoint `tokens`.
+    /// The budget does not count this request. Every failure is `NotSent`, because the call that
+    /// needs the token has not been sent.
     async fn token(
         &self,
         id: &str,
@@ -602,6 +606,7 @@ fn query(response: &HttpResponse) -> String {
     id.unwrap_or("id unknown").chars().take(80).collect()
 }
 
+/// Returns the error for any status other than 2xx, including a server error.
 fn refusal(response: &HttpResponse, query: &str) -> Option<CallError> {
     (!response.status.is_success()).then(|| CallError::Status {
         status: response.status,

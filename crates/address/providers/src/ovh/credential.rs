@@ -13,6 +13,7 @@ const EXPIRY_WARNING_PERIOD: Duration = Duration::from_hours(14 * 24);
 /// `api.Credential`.
 #[derive(Debug, Deserialize)]
 pub(super) struct Credential {
+    /// State of the key; `validated` for a usable one.
     status: Option<String>,
     /// Expiry time, such as `2026-01-01T00:00:00+01:00`; `None` for never.
     expiration: Option<String>,
@@ -26,8 +27,9 @@ struct Rule {
     path: String,
 }
 
-/// Returns the problems that keep the key from moving an address, now or soon. `moves` is the path
-/// of the move call; `now` is in seconds since 1970.
+/// Returns a message for each problem that keeps the key from moving an address, now or soon.
+/// `moves` is the path of the move call, such as `/ip/198.51.100.7%2F32/move`. `now` is in seconds
+/// since 1970. An expiry time that cannot be parsed is not reported.
 pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<String> {
     let mut findings = Vec::new();
     if let Some(status) = credential

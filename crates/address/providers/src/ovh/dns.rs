@@ -144,7 +144,9 @@ impl OvhClient {
         Ok(())
     }
 
-    /// Returns a name's subdomain and zone, and its records that have the value.
+    /// Splits `name` into subdomain and zone, and returns both with the IDs of the name's TXT
+    /// records that contain `value`. Adds unknown and forbidden domains to `zones.absent`, so that
+    /// later searches skip them. Fails if no parent domain is an accessible zone.
     async fn find<'a>(
         &self,
         name: &'a str,

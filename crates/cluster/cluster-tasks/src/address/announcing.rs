@@ -104,7 +104,8 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
     }
 
     /// Records and logs the result of a delivery. `failures` holds the current error of each
-    /// instance, so that an error is logged only once.
+    /// instance, so that an error is logged only once. The token is stored for this node's reports
+    /// even if an instance has failed.
     fn record_delivery(
         &self,
         wanted: &Announcement,
@@ -219,7 +220,9 @@ fn desired_announcement(
 }
 
 /// Returns the observed location of an address. Ignores a response under a token older than the
-/// committed one, because that owner is about to stop.
+/// committed one, because that owner is about to stop. With `Here`, the site may announce the
+/// address. With `Elsewhere`, the site falls back to another floating IP or to its own address.
+/// `Nowhere` alone changes no announcement.
 fn observed_location(
     state: &State,
     spec: &ClusterSpec,

@@ -452,10 +452,10 @@ impl Worker {
         self.deps.guard.holding(holding, until, slack)
     }
 
-    /// Handles the result of a hold. After a failure the address is or will be unreachable, and no
-    /// other node may take it. Brief failures are tolerated, such as a restarting guardian or a
-    /// previous holder being killed. After that the token is given up while part of the lease
-    /// remains.
+    /// Gives a token up once its holds have failed for half a lease. Each grant retries the hold,
+    /// which bridges brief failures such as a restarting guardian or a previous holder being
+    /// killed. A lasting failure leaves the address unreachable, and no other node may take the
+    /// address while this node keeps the token.
     fn handle_hold_result(&mut self, now: BootTime, token: Token, result: Result<(), HoldError>) {
         let Err(error) = result else {
             self.failing_since = None;

@@ -87,6 +87,7 @@ struct FloatingIpTask {
     assigned_driver: watch::Sender<AssignedDriver>,
     /// Address settings and driver; `None` while this node must not hold the address.
     driver: Option<ActiveDriver>,
+    /// Makes the lease task release the address and end.
     stop: CancellationToken,
 }
 
@@ -203,6 +204,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
     }
 
     /// Starts a driver for an address, and passes it to the lease task, which starts on first use.
+    /// A lease task with an earlier driver releases the address before it uses the new driver.
     fn start_driver<P: PeerRpc>(
         &mut self,
         spec: &ClusterSpec,

@@ -80,6 +80,7 @@ pub(crate) struct LeaseTask<M: NodeRuntime, P: PeerRpc> {
     timing: Timing,
     /// Whether a reload has waited long enough after the leader learnt of its release.
     is_reload_settled: Arc<AtomicBool>,
+    /// Collects the measured delays of renewals.
     margins: Margins,
 }
 
@@ -109,8 +110,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     }
 
     /// Turns each event into an input of the lease client: responses, timers, and changes of owner,
-    /// leader or driver. After `stop`, it releases the address, and returns once that release is
-    /// settled.
+    /// leader or driver. After `stop`, the task releases the address. The task returns once the
+    /// sockets are closed, and the cluster has reassigned the address or the wait for that has
+    /// ended.
     pub(crate) async fn run(mut self, mut watch: OwnerWatch, stop: CancellationToken) {
         let LeaseIdentity {
             ip,
@@ -308,8 +310,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         stop
     }
 
-    /// Sends a renewal to the leader. A late response is dropped, because the next renewal is
-    /// already in flight.
+    /// Sends a renewal to the leader in the background, and passes the grant or refusal to
+    /// `results`. A missing leader, an error or a whole lease without a response produces no input.
+    /// The lease client sends the next renewal on its own timer.
     fn renew(&self, renewal: Renewal, results: mpsc::Sender<LeaseClientInput>) {
         let controller_task = self.controller_task.clone();
         let peers = self.peers.clone();
@@ -374,6 +377,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
 
         let is_settled = Arc::clone(&self.is_reload_settled);
         drop(M::spawn(async move {
+            // Only a receiver that still leads can acknowledge a release over the network. For the
+            // local controller, queueing the release is enough.
             let is_acknowledged = match leader {
                 Some(leader) if leader == me => controller_task.released(release).await.is_ok(),
                 Some(leader) => match peers.release(leader, &release, timeout).await {

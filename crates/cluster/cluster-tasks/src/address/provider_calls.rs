@@ -73,7 +73,8 @@ pub struct ProviderCallRunner<M: NodeRuntime, P: PeerRpc> {
 }
 
 impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
-    /// Polls the provider and makes assigned calls until cancelled.
+    /// Polls the provider and makes assigned calls until cancelled. `stop` takes effect only
+    /// between passes, so it interrupts no call or read.
     pub async fn run(self, stop: CancellationToken) {
         let (_, mut changes) = self.raft.subscribe();
         let mut schedule = PollSchedule::new(M::boot_now());
@@ -180,6 +181,8 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         });
     }
 
+    /// Returns the pauses between reads: `idle` while no change is expected, `awaited` during a
+    /// move, and `after_call` after this node's own call. Each rank of reader adds `stagger`.
     fn intervals(&self) -> PollIntervals {
         let timing = timing(&self.raft);
         let idle = self.api.poll_interval(false);
@@ -334,7 +337,9 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         }
     }
 
-    /// Makes one provider call, if it is still wanted.
+    /// Asks the provider to move the address, if a quorum confirms that the call is still wanted.
+    /// `Accepted` does not mean that the address has arrived. After `Refused` and `NotMade` the
+    /// route is unchanged, and after `Unanswered` the route may have changed.
     async fn make_call(&self, call: &ProviderCall) -> ProviderCallOutcome {
         // The timeout includes the quorum check, so a leader that recalls the call can wait it out.
         let until = M::boot_now() + call.timeout;

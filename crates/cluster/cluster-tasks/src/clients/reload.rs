@@ -32,8 +32,8 @@ pub enum ReloadRefusal {
     NotKept { ip: FloatingIpName, why: String },
 }
 
-/// Checks that a reload harms no client, and binds the connections to the relay. Returns the state
-/// that it has checked.
+/// Admits a reload, and hands the connections to the relay. Refuses if the quorum needs this node,
+/// an address is still moving after `MOVE_TIMEOUT`, or a handover fails. Returns the checked state.
 pub async fn admit_reload<M: NodeRuntime, P: PeerRpc>(
     context: &NodeContext<M, P>,
     traffic: Option<&ClientTraffic>,
@@ -84,8 +84,8 @@ fn moving_address(state: &State) -> Option<&FloatingIpName> {
 
 impl ClientTraffic {
     /// Hands the connections of all own addresses to the relay, so that they survive the reload.
-    /// Each possible next owner among `others` must confirm that it will pass their packets back
-    /// here. One failure cancels all handovers.
+    /// `others` lists the reachable peers. Each possible next owner among them must confirm that it
+    /// will pass the packets back here. One failure cancels all handovers.
     async fn hand_over_all<M: NodeRuntime>(
         &self,
         state: &State,

@@ -282,7 +282,9 @@ pub struct TooManyConnections;
 
 impl ConnectionReplica {
     /// Applies a message and returns the number of the last applied change. The parts of a snapshot
-    /// are collected in order, and replace the replica when the last one arrives.
+    /// are collected in order, and replace the replica when the last one arrives. Above `ROLL_MAX`
+    /// connections the call fails: an oversized snapshot is discarded, and oversized changes empty
+    /// the replica.
     pub(super) fn apply(&mut self, piece: SyncChunk) -> Result<u64, TooManyConnections> {
         match piece {
             SyncChunk::Changes { from, changes, sum } if from == self.number => {
