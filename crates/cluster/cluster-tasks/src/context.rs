@@ -58,7 +58,9 @@ pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
 }
 
 impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
-    /// Starts the controller's task, and returns the context for all others.
+    /// Starts the controller task, which makes the cluster's decisions while this node leads.
+    /// Returns the context with which the caller starts the other tasks. Those tasks fill the
+    /// shared observations, which begin empty.
     pub fn start(
         incarnation: Incarnation,
         raft: Consensus<M>,

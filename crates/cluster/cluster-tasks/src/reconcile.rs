@@ -115,7 +115,9 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         }
     }
 
-    /// Reconciles until cancelled, then releases every floating IP gracefully.
+    /// Runs a pass at the start, after changes of the state, and when a route or a closure changes.
+    /// Once `stop` is cancelled or the consensus has stopped, releases every floating IP
+    /// gracefully.
     pub async fn run(mut self, stop: CancellationToken) {
         let raft = self.context.raft.clone();
         let (state, mut changes) = raft.subscribe();
@@ -252,6 +254,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         self.context.quorum.applied(state);
         self.observe_arrivals(state);
 
+        // `spec_changed` is the revision at which the specification last changed.
         let is_new_spec = before.spec.is_none() || before.spec_changed() != state.spec_changed();
         if is_new_spec && let Some(spec) = &state.spec {
             self.hooks.configure(spec);
@@ -291,6 +294,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             self.ip_supervisor.reconcile_ports(spec, &self.closed);
             self.disconnect_closed();
         }
+        // Wakes the task that tells the meeting instances which media address to announce.
         self.context.announce_again.notify_one();
     }
 
@@ -375,8 +379,9 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         })
     }
 
-    /// Deals with the connections of earlier owners, for each address whose packets now reach its
-    /// new owner. Returns whether it completed such an arrival.
+    /// Completes the `Observed` arrivals, and returns whether it completed any. A lost owner's
+    /// connections at this host are aborted. At a routed address, the new owner resets the earlier
+    /// clients, and the other nodes relay or close their connections.
     fn complete_arrivals(&mut self, state: &State) -> bool {
         if self.arrivals.are_completed() {
             return false;

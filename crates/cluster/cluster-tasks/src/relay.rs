@@ -221,7 +221,8 @@ impl Relay {
         self.0.forwarder.lock().own_checks.insert(check, now);
     }
 
-    /// Keeps the keeper's links open, and runs all timers. Never returns.
+    /// Opens the keeper's missing links, and runs the periodic work of keeper and forwarder. A peer
+    /// is the forwarder of this process or of a possible owner. Never returns.
     pub async fn run<M: NodeRuntime>(self, dialer: Arc<dyn RelayDialer>) {
         let mut cleaned_at = M::boot_now();
         loop {
@@ -341,8 +342,9 @@ impl Relay {
             .collect()
     }
 
-    /// Opens a link from the keeper to one forwarder, and delivers the clients' packets from it to
-    /// the local sockets until it ends.
+    /// Opens a link from the keeper to one forwarder, and delivers the clients' packets to the
+    /// local sockets until the link ends. The caller must add `peer` to `dialling`. This task
+    /// removes the entry when the link works, or `REDIAL_PAUSE` after a failed attempt.
     async fn link<M: NodeRuntime>(self, peer: Peer, dialer: Arc<dyn RelayDialer>) {
         // This time shows later whether the link predates a new certificate. The link within this
         // process uses none.

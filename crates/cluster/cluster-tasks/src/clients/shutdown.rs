@@ -34,7 +34,8 @@ pub enum ShutdownCause {
 }
 
 /// Shuts down in order: the leadership, the floating IPs, the connections, the primary Redis, and
-/// the log. `stop_reconciler` gives the addresses up. A witness has no `traffic`.
+/// the consensus. Awaiting `stop_reconciler` releases the addresses. `traffic` is `None` on a
+/// witness, a node that votes and has no proxy.
 pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
     context: &NodeContext<M, P>,
     traffic: Option<&ClientTraffic>,
@@ -46,6 +47,8 @@ pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
     // The leader gives a draining node no further address.
     context.set_draining(true);
     let keeps_connections = cause == ShutdownCause::Reload;
+    // The lease tasks read this flag when they release. In a reload, they shorten their wait for
+    // the next owner.
     context
         .is_reloading
         .store(keeps_connections, Ordering::Relaxed);

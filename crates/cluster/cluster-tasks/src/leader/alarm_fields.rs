@@ -14,7 +14,7 @@ pub(crate) struct AlarmFields<'a> {
 }
 
 impl<'a> AlarmFields<'a> {
-    /// Builds the log fields for an alarm.
+    /// Returns the address, node and details of an alarm. The caller logs the alarm's name.
     pub(crate) fn of(alarm: &'a Alarm) -> Self {
         match alarm {
             Alarm::RedundancyLost { missing, tolerated } => {
@@ -31,7 +31,9 @@ impl<'a> AlarmFields<'a> {
                 detail: Some(cause(obstacle)),
                 ..Self::about(ip)
             },
+            // The breaker opens after too many automatic failovers, and closes at `until`.
             Alarm::BreakerOpen { until } => Self::detail(format!("until {until}")),
+            // No external probe has confirmed the move `operation`.
             Alarm::NotVerified { ip, operation } => Self {
                 detail: Some(format!("operation {operation}")),
                 ..Self::about(ip)
@@ -75,6 +77,7 @@ impl<'a> AlarmFields<'a> {
         }
     }
 
+    /// Describes a drift: an inconsistency between the committed owner and the observations.
     fn drift(ip: &'a FloatingIpName, what: &Drift) -> Self {
         let (node, detail) = match what {
             Drift::OwnerDoesNotHold { owner } => {

@@ -65,7 +65,8 @@ pub struct ControllerHandle {
 pub struct ControllerBusy;
 
 impl ControllerHandle {
-    /// Starts the controller task.
+    /// Starts the controller task, and returns the handle through which other tasks reach it. The
+    /// task runs on leaders and followers alike, until `stop` is cancelled or the consensus stops.
     pub fn start<M: NodeRuntime, P: PeerRpc>(
         me: NodeId,
         raft: Consensus<M>,
@@ -246,12 +247,15 @@ struct ControllerTask<M: NodeRuntime, P> {
     raft: Consensus<M>,
     peers: P,
     supervisor: Supervisor,
+    /// Reply channels of the renewals that the controller has not answered yet.
     renewals: BTreeMap<CallId, oneshot::Sender<RenewalAnswer>>,
+    /// Reply channels of the operator requests that the controller has not answered yet.
     operators: BTreeMap<CallId, oneshot::Sender<Result<OperatorAnswer, OperatorRefusal>>>,
     /// The values of the alarm gauges.
     alarm_counts: BTreeMap<&'static str, u32>,
     /// Inputs for the next step.
     inputs: Vec<Input>,
+    /// Number of the last `CallId`, which pairs a request with the controller's answer.
     calls: u64,
     /// The term in which this node believes it is the leader.
     term: Option<u64>,
@@ -273,7 +277,8 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         let mut status = self.raft.status();
         let (_, mut changes) = self.raft.subscribe();
 
-        // The controller's estimate of the cluster's time begins with the stored state.
+        // `Applied` makes the controller read the replicated state. The controller's estimate of
+        // the cluster's time begins with that state.
         self.step(Input::Applied, &results);
 
         // A new receiver treats the current value as seen, and this node may already be the leader.
@@ -462,6 +467,8 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
     }
 
     /// Executes one effect of the controller without waiting. Slow work runs in a task of its own.
+    /// The outcome of a quorum round returns through `results`. The outcome of a leadership
+    /// transfer is only logged.
     fn perform(&mut self, effect: ControllerEffect, results: &mpsc::Sender<Input>) {
         match effect {
             // `process_inputs` proposes all commands of one decision together.

@@ -10,7 +10,8 @@ use twinsite_model::{OperationId, State, Step};
 pub(crate) struct MoveSpans(BTreeMap<OperationId, (Span, Option<Step>)>);
 
 impl MoveSpans {
-    /// Opens the spans of new moves, logs their steps, and closes the spans of ended moves.
+    /// Opens the spans of new moves, logs their steps, and closes the spans of ended moves. A span
+    /// closes when it is dropped. A step that begins and ends between two calls is not logged.
     pub(crate) fn follow(&mut self, state: &State) {
         // Each running move takes its span back, so only the ended ones remain here.
         let mut ended = std::mem::take(&mut self.0);

@@ -38,10 +38,12 @@ fn decisions(kind: &'static str) -> metrics::Counter {
     metrics::counter!("twinsite_decisions_total", "kind" => kind)
 }
 
-/// Logs a notice and counts it.
+/// Logs a notice, which is the controller's message about a decision or an alarm. Only decided
+/// moves and near failovers are also counted in metrics.
 pub(crate) fn log(notice: &Notice) {
     match notice {
         Notice::Decided(decision) => {
+            // `title` is the kind's name, but `handover` for a failover after a graceful stop.
             decisions(decision.kind.title(decision.reason)).increment(1);
             tracing::warn!(
                 ip = %decision.ip, kind = decision.kind.as_str(), reason = decision.reason.as_str(),
@@ -62,6 +64,8 @@ pub(crate) fn log(notice: &Notice) {
             rules,
             unfit,
         } => {
+            // `rules` has the rule results for the best candidate. `unfit` has one line for each
+            // node that is no candidate.
             let rules: Vec<_> = rules.iter().map(|rule| rule.detail.as_str()).collect();
             tracing::error!(
                 %ip, reason = reason.as_str(), rules = %rules.join("; "), unfit = %unfit.join("; "),

@@ -29,7 +29,8 @@ pub async fn transfer_leadership_to<M: NodeRuntime, P: PeerRpc>(
 }
 
 /// Transfers the leadership of a leaving node, so that the cluster is not leaderless during an
-/// election. Voters with a fault come last.
+/// election. Tries the other voters in turn, and those with a fault last. Does nothing on a
+/// follower. If all attempts fail, the caller gets no error, and this node may still lead.
 pub async fn transfer_leadership<M: NodeRuntime>(
     me: NodeId,
     raft: &Consensus<M>,

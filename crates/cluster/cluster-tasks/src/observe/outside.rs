@@ -84,6 +84,7 @@ impl ExternalProber {
     ) {
         let pace = ProbePace::of(spec);
         let config = |ip: &FloatingIpSpec| {
+            // The main port is the first one without TLS. An address without one is not probed.
             let address = SocketAddr::new(ip.address, ip.probe_port()?);
             // If the configuration redirects this address, the redirection may cover only the main
             // port. The other ports are then not probed.
@@ -211,7 +212,8 @@ struct AddressProbe {
 }
 
 impl AddressProbe {
-    /// Keeps asking which node answers at the address, and does so faster while it is newly silent.
+    /// Keeps asking which node answers at the address, and publishes the results. A silent address
+    /// is probed faster for `FAST_PACE_DURATION` after its last answer or change of owner.
     async fn follow_identity<M: NodeRuntime>(&self) {
         let pace = self.config.pace;
         let mut fast_until = M::boot_now() + FAST_PACE_DURATION;

@@ -218,7 +218,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         }
     }
 
-    /// Reads the host's addresses and load, and chooses the targets of the probes.
+    /// Reads the host's addresses and load, and rebuilds `observers` with the probe targets of each
+    /// address. Starts the probes of new targets and stops those of former ones.
     fn survey(&mut self, state: &State, spec: &ClusterSpec) {
         // An address that stays on this machine, as on loopback, has no path to measure.
         let remote = |ip: &FloatingIpSpec| {
@@ -282,7 +283,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
     }
 
     /// Judges this node's path to the clients of each address that it may own. The evidence is the
-    /// kernel's carrier, route and gateway, and the probes of the configured `probe_target`.
+    /// kernel's carrier, route and gateway, and the probes of the configured `probe_target`. Also
+    /// sets or clears this node's `ProbeTarget` fault.
     fn own_paths(
         &mut self,
         spec: &ClusterSpec,

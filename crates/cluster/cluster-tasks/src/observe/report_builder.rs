@@ -118,7 +118,8 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
         self.host.vote(upstream)
     }
 
-    /// Collects this node's readiness, load, faults and views of the addresses for the leader.
+    /// Collects this node's readiness, load, faults and views of the addresses for the leader. The
+    /// caller adds the votes on the upstreams' health.
     ///
     /// `seq` numbers the reports of this process, so that the leader can ignore an overtaken one.
     /// `with_rooms` asks for the list of rooms in use, which is long and goes only into some
@@ -292,8 +293,9 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
         }
     }
 
-    /// Returns the observations of each address that has any. They come from the local driver, the
-    /// provider's API, and this node's probes from outside.
+    /// Returns a view of each address that has a local driver or any observation. The observations
+    /// come from the driver, the provider's API, the path monitor and the probes from outside. Also
+    /// sets the gauge `twinsite_provider_able`.
     fn floating_ips(
         &self,
         spec: &ClusterSpec,

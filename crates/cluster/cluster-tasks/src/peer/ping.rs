@@ -46,6 +46,7 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
             let heard = Arc::clone(&heard);
             let node = *node;
             let margins = voters.contains(&node).then(|| margins.clone());
+            // Each ping has its own task, so that a silent peer does not delay the others.
             drop(M::spawn(async move {
                 let sent_at = M::boot_now();
                 let answered = peers.ping(node, interval).await.is_ok();

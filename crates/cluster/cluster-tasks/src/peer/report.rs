@@ -188,6 +188,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             // Votes have a slower pace than reports, so that close changes share a log entry.
             let repeats_votes = is_repeat_round && resends;
             let has_votes_to_send = tracker.has_pending() || repeats_votes;
+            // Changes are numbered from 1, so an acknowledgement of zero covers none.
             let mut newest_sent_change = 0;
             let are_votes_paused = now < next_votes_at;
             if are_votes_paused && tracker.has_pending() {
@@ -291,9 +292,9 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         selection.through
     }
 
-    /// Sends a faulty node's report to the other voters while no leader confirms a quorum. With a
-    /// blocked disk or without descriptors, a node does not learn of a new leader, which must name
-    /// that fault.
+    /// Sends the report to the other voters if this node has a disk or descriptor fault, and has
+    /// seen no quorum for half a lease. Such a node may not learn of a new leader, which must still
+    /// name that fault. The known `leader` is skipped, because it gets the ordinary report.
     fn spread_fault(
         &self,
         leader: Option<NodeId>,
@@ -348,12 +349,14 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         let Some(leader) = leader else { return };
         let routes = self.routes.clone();
         let statuses = self.provider_statuses.clone();
+        // Ages in the response count from before the request, in case this node is suspended.
         let sent_at = M::boot_now();
         let adopt_routing = move |digest: ProviderDigest| {
             statuses.adopt(sent_at, &digest);
             routes.update(sent_at, digest);
         };
 
+        // For the local controller, a place in its queue counts as the acknowledgement.
         if leader == self.me {
             if self.controller_task.report(report).is_ok() {
                 votes.acknowledge();

@@ -95,6 +95,8 @@ impl Drains {
                     stop: stop.clone(),
                 },
             );
+            // This future completes when the running requests have ended. For an address that a
+            // provider routes, it waits only for the handover of the connections to the relay.
             let drained = traffic.drain_for_move::<M>(ip);
             let report_soon = Arc::clone(&context.report_soon);
             let drain = drain(

@@ -12,12 +12,14 @@ use twinsite_model::{FloatingIpName, NodeId, Reason, State};
 /// The two ends of the connections to abort.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StaleConnections {
+    /// Addresses of all upstreams, except those given by host name.
     pub servers: Vec<SocketAddr>,
+    /// IP addresses of the lost node.
     pub clients: Vec<IpAddr>,
 }
 
-/// Returns the connections of the silent node from which an address has moved. A node that
-/// responds, or that still has an address, is spared.
+/// Returns the connections to abort after `ip` has moved away from a silent owner. Returns `None`
+/// after any other move, and if that node is in `reachable` or still owns a first entrance.
 pub(super) fn stale_connections(
     state: &State,
     ip: &FloatingIpName,

@@ -80,8 +80,10 @@ impl ConditionTracker {
         self.primary_offsets.push_back(OffsetSample { at, offset });
     }
 
-    /// Returns the server's status with its condition. `at` is a time before the inspection, and
-    /// `token` is set if this incarnation is the primary.
+    /// Records one inspection, and returns the server's status with its condition: disk failure,
+    /// memory and progress. Progress bounds the age of the primary's writes that this server may
+    /// lack. `at` is a time before the inspection. `token` is set if the cluster has appointed this
+    /// incarnation as primary, whereas `part` is the role that the server itself reports.
     pub(super) fn observe(
         &mut self,
         at: BootTime,

@@ -106,7 +106,8 @@ pub trait PermitClient {
 }
 
 /// Requests a permit from one node after another while the renewal is overdue. Requests overlap, so
-/// a dead node does not delay the others.
+/// a dead node does not delay the others. The check runs `RENEWALS` times per permit duration.
+/// Never returns.
 pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
     let mut requests = FuturesUnordered::new();
     let mut turn = 0_usize;

@@ -81,6 +81,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             let inspection_interval = if is_swapping {
                 INTERVAL_MIN
             } else {
+                // `renew` is the interval between renewals of a floating IP's lease.
                 (timing(&self.raft).renew * 2).clamp(INTERVAL_MIN, INTERVAL_MAX)
             };
 

@@ -200,8 +200,10 @@ impl FlowDelivery {
 /// A conclusion about all connections of an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
+    /// Packets pass in both directions. The keeper reports that, which can clear a host's fault.
     Proven,
-    /// No packets pass. A silence does not show where they are lost.
+    /// No packets pass, so the keeper aborts the connections. The value names the host that loses
+    /// the packets, if the evidence shows one.
     Broken(Option<RelayEnd>),
 }
 
@@ -316,8 +318,9 @@ impl PathDelivery {
         }
     }
 
-    /// Returns a new conclusion. `heard_addresses` counts the addresses of the clients that were
-    /// heard lately.
+    /// Judges whether the address's packets pass the relay. Returns each verdict once, and `None`
+    /// while there is no new one. The caller must first record any due probes with the same `now`.
+    /// `heard_addresses` counts the IP addresses of the clients heard within `HEARD_LATELY`.
     pub(super) fn judge(
         &mut self,
         now: BootTime,

@@ -129,6 +129,7 @@ pub(super) struct Forwarder {
     next_link: u64,
     /// The connections that their keeper has lost, with the time of the loss.
     orphans: BTreeMap<Flow, BootTime>,
+    /// The addresses whose kernel rules `prepare_addresses` has installed.
     prepared: BTreeSet<IpAddr>,
     requests: Blockage,
     replies: Blockage,
@@ -320,7 +321,8 @@ impl Forwarder {
         Ok(())
     }
 
-    /// Applies the changes of a keeper's list, and updates the kernel's diversions to match.
+    /// Applies a keeper's changes to the list of link `id`, and updates the kernel's diversions to
+    /// match. An error may leave the changes partly applied, and the link must then close.
     fn apply(&mut self, id: u64, changes: &[(Flow, FlowChange)], now: BootTime) -> io::Result<()> {
         if changes.is_empty() {
             return Ok(());

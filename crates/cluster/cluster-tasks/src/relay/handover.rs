@@ -73,6 +73,7 @@ pub(super) struct Handover {
     operation: Option<OperationId>,
     sweep: Sweep,
     readiness: watch::Receiver<Readiness>,
+    /// Cancels the task that binds the sockets when the handover is dropped.
     _stop: DropGuard,
 }
 
@@ -88,7 +89,8 @@ struct Sweep {
 }
 
 impl Relay {
-    /// Begins and ends the handovers of the moves that leave this node.
+    /// Drops the handovers of ended moves, and begins one for each move from this node that can
+    /// keep its connections. Dropping only stops the sweeps; `finish_handover` runs steps 3 and 4.
     pub(super) fn follow_moves<M: NodeRuntime>(
         &self,
         state: &State,
@@ -205,8 +207,9 @@ impl Relay {
         }
     }
 
-    /// Binds the open sockets, reports that on `ready`, and then binds new ones until it is
-    /// dropped.
+    /// Runs steps 1 and 2 of the module's list, and reports success on `ready`. Then binds new
+    /// sockets until the future is dropped. The caller reports an error on `ready`. To *list* a
+    /// connection is to ask the forwarders to divert its packets.
     async fn keep_binding<M: NodeRuntime>(
         &self,
         sweep: &Sweep,
@@ -339,7 +342,9 @@ impl Relay {
     }
 
     /// Ends the handover of an address that leaves now. Returns whether its connections are kept.
-    /// It runs steps 3 and 4 of the module's list, provided that the first two have succeeded.
+    /// It runs steps 3 and 4 of the module's list, provided that the first two have succeeded. The
+    /// call itself removes the handover and stops its sweeps, before the future is polled.
+    /// `timeout` covers both steps.
     pub fn finish_handover<M: NodeRuntime>(
         &self,
         ip: &FloatingIpName,

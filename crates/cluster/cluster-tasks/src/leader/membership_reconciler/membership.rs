@@ -44,8 +44,10 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         reach_each_other(learner, self.me, status.voters(), &peers.collect())
     }
 
-    /// Reconciles the membership with the specification. A round changes at most one voter, and any
-    /// number of edge nodes. `warned_nodes` has the nodes whose failed change is logged already.
+    /// Runs one round of changes that bring the membership closer to the specification. An
+    /// interrupted change is completed first. Additions, new addresses and promotions precede
+    /// removals. A round changes at most one voter, and removes at most one member. `warned_nodes`
+    /// has the nodes whose failed change is logged already.
     pub(super) async fn compare_members(
         &self,
         spec: &ClusterSpec,

@@ -74,7 +74,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             self.propose(Command::RetireNode { node }).await?;
         }
 
-        // Older formats cannot record a withdrawal.
+        // The format is the version of the replicated state. Older ones cannot record a withdrawal.
         if state.format < Format::AVAILABILITY {
             return Ok(());
         }
@@ -92,6 +92,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                 serial: serial.clone(),
                 reason: withdrawal.reason.clone(),
             };
+            // The log entry names the withdrawal's original author instead of this node.
             self.propose_as(withdrawal.by.clone(), command).await?;
         }
 

@@ -12,18 +12,21 @@ use twinsite_model::{ClusterSpec, NodeId, Owner};
 /// The targets of one node for one address.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Targets {
+    /// The floating IP itself.
     pub(super) address: Option<ProbeTarget>,
     /// The own public addresses of the other candidates, and the further ports there.
     pub(super) candidates: BTreeMap<NodeId, ProbeTarget>,
     pub(super) candidate_ports: BTreeMap<(NodeId, u16), ProbeTarget>,
+    /// The host that the operator has configured for testing the path. Its probes send no data.
     pub(super) probe_target: Option<ProbeTarget>,
 }
 
 impl Targets {
     /// Returns what this node probes for an address. A candidate probes the configured
-    /// `probe_target`, to test its own path. A node without the address probes the address, and the
-    /// candidates' own addresses for comparison. Only voters send large probes, so that many edge
-    /// nodes do not multiply them. `hosts` has the public addresses of the other running nodes.
+    /// `probe_target`, to test its own path. A voter without the address probes the address, and
+    /// the candidates' own addresses for comparison. Nodes without a vote skip those large probes,
+    /// because there may be many such nodes. `hosts` has the public addresses of the other running
+    /// nodes.
     pub(super) fn choose(
         spec: &ClusterSpec,
         ip: &FloatingIpSpec,
@@ -52,6 +55,7 @@ impl Targets {
         if !is_observer {
             return targets;
         }
+        // The probes need a port without TLS.
         let Some(port) = ip.probe_port() else {
             return targets;
         };
