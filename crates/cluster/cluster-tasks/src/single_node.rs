@@ -145,8 +145,8 @@ impl SingleNode {
         self.spec.floating_ips[0].name.clone()
     }
 
-    /// Completes a move by proposing all of its final steps. Steps that are already done are
-    /// rejected, which is harmless.
+    /// Proposes the steps that follow the assignment of the address, and closes the move as
+    /// verified. Ignores every rejection, such as that of a step that is already done.
     pub(crate) async fn finish(&self, operation: OperationId) {
         let ip = self.ip();
         for step in [Step::Observe, Step::Announce, Step::Verify] {

@@ -483,6 +483,8 @@ impl Controller {
                 self.proposal_done(now, ticket, outcome, effects);
                 EvaluationScope::Everything
             }
+            // A new leader that still lacks reports holds the request, at most until its deadline.
+            // Any other request is carried out or refused at once.
             Input::Operator { call, request } => {
                 self.try_request(
                     now,

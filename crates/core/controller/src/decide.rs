@@ -64,8 +64,8 @@ impl Controller {
                         .floating_ips
                         .get(&ip.name)
                         .is_some_and(|ip| ip.operation.is_some());
-                    // A running move also waits for facts beyond its address, such as the
-                    // announcements of the meeting instances.
+                    // A running move also waits for facts beyond its address, such as the media
+                    // addresses that the meeting servers announce to clients.
                     if moving || seen.contains(&ip.name) {
                         pass.place_address(ip);
                         pass.reconcile_routing(ip);
@@ -243,6 +243,7 @@ impl EvaluationPass<'_> {
     }
 
     /// Begins a decided move, tells operators about a blocked move, or schedules the next decision.
+    /// With `observe_only`, a decided move causes only a notice.
     fn apply_placement(
         &mut self,
         ip: &FloatingIpSpec,
@@ -268,6 +269,7 @@ impl EvaluationPass<'_> {
                 }
 
                 let Some(view) = self.view() else { return };
+                // The list is empty because an automatic move overrides no safety rule.
                 let command = wanted.command(&view, ip, owner, Vec::new());
                 let is_proposed = self.propose(subject, vec![command]);
                 if is_proposed {
@@ -336,7 +338,8 @@ impl EvaluationPass<'_> {
             return;
         }
 
-        // The count consumes the record of changed votes, so it comes after these checks.
+        // `health_votes.due` consumes the record of changed votes, so it runs only when a proposal
+        // is possible.
         let due = {
             let controller = &mut *self.controller;
             let index = &controller.index;
@@ -346,7 +349,7 @@ impl EvaluationPass<'_> {
                 return;
             };
 
-            // `None` stands for an upstream that is not in the specification.
+            // An upstream outside the specification gives `None`, and gets no new verdict.
             let committed_verdict = |upstream: &twinsite_model::UpstreamName| {
                 index.upstream_site(upstream)?;
                 Some(

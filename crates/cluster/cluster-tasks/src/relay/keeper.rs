@@ -246,8 +246,9 @@ impl Keeper {
             .count()
     }
 
-    /// Lists connections at all forwarders. Returns the version that they must confirm before the
-    /// sockets are bound.
+    /// Tells all forwarders to divert the packets of these connections to this keeper. Returns the
+    /// version of the list that the forwarders must confirm before the sockets use the relay.
+    /// `is_routed` says whether a provider routes the address.
     pub(super) fn list(
         &mut self,
         address: IpAddr,
@@ -426,7 +427,7 @@ impl Keeper {
 
     /// Takes a forwarder's message from the link `id`, and returns the packets for the sockets. The
     /// forwarder's claims decide where replies go. If its host drops packets, the connections
-    /// through it are aborted.
+    /// through it are aborted. `timeout` limits how long the serving forwarder may be silent.
     pub(super) fn receive(
         &mut self,
         id: u64,
@@ -441,7 +442,7 @@ impl Keeper {
             return Vec::new();
         };
 
-        // The link within this process has no such time, and never counts as silent.
+        // The link within this process has no `heard_at`, and never counts as silent.
         if let Some(heard_at) = &mut link.heard_at {
             *heard_at = now;
         }

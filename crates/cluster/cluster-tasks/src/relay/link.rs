@@ -229,6 +229,8 @@ impl Outbox {
             packets.push(packet);
         };
 
+        // Small packets may exceed the window by `SMALL_BYTES_MAX`, so they can pass a download
+        // that fills it.
         for _ in 0..MESSAGE_PACKETS_MAX {
             if !window.has_room(SMALL_BYTES_MAX) {
                 break;
@@ -252,7 +254,8 @@ impl Outbox {
             send(window, packet);
         }
 
-        // Unused credit is not saved, or a later download would flood the line.
+        // Unused credit is not saved, or a later download would flood the line. A debt remains if
+        // the last packet was larger than the credit.
         *large_credit = (*large_credit).min(0);
         window.end_message(now);
 

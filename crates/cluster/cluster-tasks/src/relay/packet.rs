@@ -23,7 +23,9 @@ pub struct TcpHeader {
 
 impl TcpHeader {
     /// Reads the IP and TCP headers, at the offsets of RFC 791, RFC 8200 and RFC 9293. Returns
-    /// `None` for other protocols, for fragments, and for IPv6 with extension headers.
+    /// `None` for other protocols, for fragments, and for IPv6 with extension headers. A packet too
+    /// short for the fixed headers also gives `None`. Checksums and the IP packet's stated length
+    /// are not checked.
     pub fn parse(packet: &[u8]) -> Option<Self> {
         let ip_version = packet.first()? >> 4;
         let (source, destination, segment): (IpAddr, IpAddr, _) = match ip_version {

@@ -59,7 +59,8 @@ impl EntranceJudge {
     }
 
     /// Records the state of a second entrance's link, and returns the command that opens or closes
-    /// the entrance, if one is due. `before` is the state at the last judgement.
+    /// the entrance, if one is due. `before` is the state at the last judgement. The end of a cut
+    /// opens no entrance that an operator has closed.
     fn judge_entrance(
         &mut self,
         view: &View<'_>,

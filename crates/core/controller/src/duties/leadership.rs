@@ -160,8 +160,8 @@ impl TransferPlanner {
         };
         let own_cost = leader_cost(view, own_node);
 
-        // A faulty leader yields to any able voter, and a healthy leader only to a voter at a
-        // better place.
+        // A faulty leader yields to any able voter. A healthy leader yields only to a voter of
+        // lower cost, such as one whose site owns fewer addresses.
         let mut successors = self.successors(view, me);
         successors.retain(|(node, _)| fault.is_some() || leader_cost(view, node) < own_cost);
         let best = successors
@@ -174,6 +174,8 @@ impl TransferPlanner {
         };
 
         self.tried_at = Some(view.now);
+        // `may_step_down` reads this record, to limit how often a lack of descriptors moves the
+        // leadership.
         if let Some((FaultKind::Descriptors, _)) = fault {
             self.tried_for_descriptors = Some((self.term, view.now));
         }

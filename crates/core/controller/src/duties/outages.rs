@@ -312,7 +312,8 @@ impl AddressMeter {
     }
 
     /// Returns the outage that the evidence shows: a past time without a quorum, or else a present
-    /// failure. The outage never overlaps the last recorded one.
+    /// failure. The outage never overlaps the last recorded one. The result has no end yet, even
+    /// for a past time.
     fn evident_outage(
         &self,
         view: &View<'_>,

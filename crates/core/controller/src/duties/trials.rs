@@ -54,6 +54,7 @@ impl TrialJudge {
                 self.failing = None;
             }
 
+            // A running move or an unconfirmed service prolongs the trial by a limited time.
             let is_over = view.wall() >= trial.until.plus(evidence_wait(view, is_moving));
             return is_over.then_some(Command::EndTrial {
                 trial: trial.revision,
@@ -72,6 +73,8 @@ impl TrialJudge {
             return None;
         }
 
+        // The cause is the change itself. `direct` gives its first effect, which says what has
+        // failed.
         Some(Command::EndTrial {
             trial: trial.revision,
             failure: Some(failure.cause.direct().title(view.state)),

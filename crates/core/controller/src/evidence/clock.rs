@@ -179,6 +179,7 @@ impl Controller {
         // to be wrong meanwhile, the correction keeps the time as it is.
         let time = self.clock.time(now, wall);
         let to = if is_own_clock_wrong { time } else { wall };
+        // `after` makes a retry safe: the command has no effect at another count of corrections.
         let command = Command::CorrectClock {
             after: state.clock_corrections,
             to,

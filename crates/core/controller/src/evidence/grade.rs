@@ -145,7 +145,9 @@ fn own_findings(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Ve
     found.into_iter().flatten().collect()
 }
 
-/// Judges a host's own facts about carrier, route, gateway and probe target.
+/// Judges a host's own facts about carrier, route, gateway and probe target. Returns `None` if
+/// nothing counts against the node. `LostRoute` means that the host had a route, and `NoRoute` that
+/// it has had none since the node started.
 fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Finding> {
     use PathFault::{GatewaySilent, LostRoute, NoCarrier, NoRoute, TargetSilent};
 

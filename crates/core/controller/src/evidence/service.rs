@@ -39,7 +39,8 @@ pub(crate) enum Failure {
 /// Judges an address. The address is down without a running holder, without a certificate, or with
 /// a fault that stops clients. The result `Served` needs positive evidence.
 pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
-    // The clients of a closed entrance take the first, which has its own judgement.
+    // The entrance is closed, or has only just opened. The clients of a closed entrance take the
+    // first, which has its own judgement.
     if view.refuses_probes(&ip.name) {
         return Service::Served(view.now);
     }

@@ -88,6 +88,8 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     alarms.extend(redis::alarms(view));
     alarms.extend(lesser_faults(view).chain(probe_warnings(view)));
 
+    // Counts the meeting servers that announce a wrong media address, and those that announce an
+    // invalid one.
     let misannounced = (journal::misannounced(view).len() + invalid_announcements(view)) as u32;
     for ip in &view.spec.floating_ips {
         add_address_conditions(view, ip, misannounced, &mut alarms);
@@ -132,6 +134,7 @@ fn add_address_conditions(
         obstacle,
     }));
 
+    // A foreign host is a machine outside the cluster that also answers for the address.
     let seen = view
         .spec
         .nodes
@@ -143,6 +146,7 @@ fn add_address_conditions(
         hardware,
     }));
 
+    // These nodes have credentials for the provider, but could not move the address.
     let unable = provider_calls::unable(view, &ip.name);
     alarms.extend(unable.map(|(node, _)| Alarm::ProviderUnable {
         ip: ip.name.clone(),
@@ -405,7 +409,8 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
         Obstacle::NoCandidate
     } else {
         // Nodes were given the address and did not serve it. A specification that was applied
-        // shortly before is the likely cause, so the alarm names its revision.
+        // shortly before is the likely cause, so the alarm names its revision. The 0 selects the
+        // latest change.
         let replaced = view.state.earlier_specs.back().map(|earlier| earlier.until);
         let is_suspect =
             replaced.is_some_and(|replaced| failed.last.since(replaced) < suspect_time(view, 0));
@@ -450,7 +455,8 @@ fn unverified(view: &View<'_>, ip: &FloatingIpSpec) -> Option<twinsite_model::Op
 }
 
 /// Returns the differences between the committed owner, the kernels' state, the external probes and
-/// the announcements.
+/// the announcements. The caller must skip a moving address, for which differences are normal.
+/// `misannounced` counts the meeting servers with a wrong media address in the whole cluster.
 fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift> {
     let Some(owner) = view.owner(&ip.name) else {
         return Vec::new();

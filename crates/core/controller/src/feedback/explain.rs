@@ -121,6 +121,7 @@ fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoM
         PlacementDecision::Move(_) if view.spec.policy.observe_only => {
             vec![NoMoveReason::ObserveOnly]
         }
+        // Nothing forbids the move, and only its proposal is still to come.
         PlacementDecision::Move(_) => vec![NoMoveReason::Proposing],
         PlacementDecision::Blocked(blocked) => {
             let BlockedMove {
@@ -151,6 +152,7 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
         return Vec::new();
     };
 
+    // A failover is pending until the provider is known to route the address to the owner.
     let pending =
         provider_calls::pending(view, ip).map(|why| NoMoveReason::FailoverPending { why });
     let mut reasons: Vec<_> = pending.into_iter().collect();
@@ -201,7 +203,8 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
 }
 
 /// Predicts whether the service would survive the loss of the owner's host now. Returns the standby
-/// that would take over with the expected outage, or all reasons why none would.
+/// that would take over with the expected outage, or all reasons why none would. The forecast is
+/// `Unknown` while a new leader awaits the first reports.
 pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Forecast {
     if view.awaits_first_reports(&view.spec.nodes).is_some() {
         return Forecast::Unknown;
@@ -249,6 +252,7 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
             continue;
         }
 
+        // An automatic failover overrides no safety rule, so the list is empty.
         let candidate = placement::candidate(view, ip, node, OperationKind::Failover, urgency, &[]);
         match candidate {
             Some(candidate) if candidate.passes() && can_move => {
@@ -333,7 +337,8 @@ fn lost_quorum(view: &View<'_>, me: NodeId, owner: Option<NodeId>) -> Option<Str
     })
 }
 
-/// Returns all nodes that may own the address, ranked.
+/// Returns all nodes that may own the address, best first. Ranks count from 0. The owner precedes
+/// the standbys that are equally able.
 fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation> {
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));
@@ -354,6 +359,7 @@ fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation>
         let own_rank = unfit.is_none().then_some(rank);
         rank += u32::from(unfit.is_none());
         let (grade, since) = grade::of(view, ip, node.id);
+        // The worst finding comes first.
         let grade_cause = grade::findings(view, ip, node.id)
             .into_iter()
             .next()

@@ -116,7 +116,8 @@ fn served_entrances(view: &View<'_>) -> Vec<FloatingIpName> {
 fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     let ips = &view.spec.floating_ips;
 
-    // A missing certificate has a headline of its own.
+    // A missing certificate has a headline of its own. If a change of the specification is blamed,
+    // `direct` gives the first effect of that change.
     let down = problems.iter().find(|it| {
         !matches!(it.cause.direct(), Cause::NoCertificate { .. }) && !it.unserved.is_empty()
     });
@@ -168,6 +169,7 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
         return Headline::NoFailover;
     }
 
+    // `Ready` promises a failover, which a cluster without floating IPs cannot do.
     match problems.len() {
         0 if ips.is_empty() => Headline::Healthy,
         0 => Headline::Ready,

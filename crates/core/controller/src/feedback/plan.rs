@@ -113,6 +113,7 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
             Some(load) if tries_to_keep => load.stranded_tunnels,
             _ => 0,
         },
+        // These nodes still carry connections from before an earlier move or a reload.
         keepers: loads
             .map(|(node, load)| (node, load.carried))
             .filter(|(_, count)| *count > 0)
@@ -245,6 +246,7 @@ fn steps(
     fence: &MovePlanStep,
     commit: Duration,
 ) -> Vec<MovePlanStep> {
+    // The limit also covers the calls to a provider's API, if the address needs any.
     let observe = journal::observe_limit(view, ip.provider.needs_calls());
     let step = |step, what: &str, at_most| MovePlanStep {
         step,

@@ -73,6 +73,7 @@ impl Keeper {
                 self.report_delivery(address, RelayEnd::Keeper, true);
                 self.report_delivery(address, RelayEnd::Owner, true);
             }
+            // No packets pass. `blamed_end` is `None` if the evidence points to neither host.
             Some(Verdict::Broken(blamed_end)) => {
                 // A host is blamed only while a connection is still open, because ended ones are
                 // silent anyway. A wrong blame would keep the next move from keeping its

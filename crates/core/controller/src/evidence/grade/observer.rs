@@ -43,7 +43,9 @@ pub(super) struct Observer<'a> {
 }
 
 impl<'a> Observer<'a> {
-    /// Returns a node as an observer of an address, if the node has fresh results from outside.
+    /// Returns a node as an observer of an address, if the node has fresh results from outside. An
+    /// observer without a carrier or without contact to the owner is returned too, with
+    /// `has_link_to_owner` unset.
     pub(super) fn of(view: &View<'a>, ip: &'a FloatingIpSpec, node: &'a NodeSpec) -> Option<Self> {
         let owner = view.owner(&ip.name);
         let NodeReport {

@@ -219,7 +219,8 @@ impl<'a> Outside<'a> {
     /// Judges one probe of the owner, as if the address had no other port.
     ///
     /// A failure weighs more if it is corroborated: by a second observer, or by the same probe
-    /// succeeding at another host.
+    /// succeeding at another host. Returns `None` without a credible failure, or while the owner
+    /// does not hold the address.
     fn judge_owner_probe(&self, probe: Probe) -> Option<Finding> {
         let (owner, _) = self.holder?;
         let failing = self.failing(probe);
