@@ -79,7 +79,9 @@ impl InMemoryCluster {
         self.leader.step(now, wall, &self.state, input)
     }
 
-    /// Executes effects, and the effects of their results, until none is left.
+    /// Executes effects, and the effects of their results, until none is left. Returns the
+    /// committed commands with their events, and all effects other than proposals and quorum
+    /// rounds, in order.
     pub fn execute(
         &mut self,
         now: BootTime,

@@ -310,6 +310,7 @@ impl LeaseClient {
                     self.give_up_gracefully(actions);
                 }
             }
+            // The address has no owner, or belongs to another node or incarnation.
             None => {
                 self.give_up_immediately(actions);
                 self.sent.clear();
@@ -483,6 +484,7 @@ impl LeaseClient {
                     incarnation: self.incarnation,
                     token,
                     seq: self.seq,
+                    // If this stays false, the leader learns that its grants do not arrive.
                     holding: matches!(self.phase, Phase::Holding { .. }),
                 }));
             }
@@ -496,6 +498,7 @@ impl LeaseClient {
                     by: ReleaseSource::Holder,
                 }));
             }
+            // In `Ending`, the release must wait until the stop is confirmed.
             Phase::Idle | Phase::Ending { .. } => {}
         }
     }

@@ -134,6 +134,8 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
     match first {
         Symptom::Paused => Cause::Paused,
         Symptom::Missing(nodes) => {
+            // `tolerated` is the number of further voters that may fail. The cause omits that
+            // number if no voter is missing.
             let (heard, missing) = alarms::voters(view, me);
             let tolerated = alarms::tolerated(heard.len(), heard.len() + missing.len());
             Cause::Missing {
@@ -226,6 +228,7 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
                     .node_fault()
                     .is_some_and(|(_, why)| NodeFaultSubject::of(why).is_certificate())
         }
+        // This cause covers the unhealthy upstreams of all sites, so the filter accepts every site.
         Cause::Upstreams(_) => follows_from_upstreams(view, symptom, |_| true),
         Cause::Alarm(Alarm::RedisMissing) => {
             // An upstream whose health page needs the session store fails with Redis. All upstreams
@@ -457,6 +460,8 @@ fn lead(view: &View<'_>, conditions: &[Alarm]) -> Option<Alarm> {
 }
 
 /// Returns the operator's action that would work now and help against a cause, if there is one.
+/// `unserved` is the problem's only address, if that address is down. A failover needs a standby
+/// without a fault, and working credentials if a provider must be called.
 fn repair(view: &View<'_>, cause: &Cause, unserved: Option<&FloatingIpName>) -> Option<Repair> {
     match cause {
         Cause::Paused => Some(Repair::Resume),

@@ -38,7 +38,8 @@ pub struct ProblemText {
 }
 
 impl Summary {
-    /// Words the headline: the effect on users.
+    /// Words the headline: the effect on users. An outage lists the unserved addresses, and names
+    /// another entrance if one is still served.
     pub fn headline_text(&self, state: &State) -> String {
         match &self.headline {
             Headline::NotServed(ip) => {
@@ -83,7 +84,9 @@ impl Summary {
         ))
     }
 
-    /// Words one of the problems.
+    /// Words a problem: its cause as the title, the effect on users, the further consequences and
+    /// the remedy. For a blamed change, the effect follows from the first fault that the change has
+    /// caused (`direct`).
     pub fn problem_text(&self, state: &State, problem: &Problem) -> ProblemText {
         let is_first = self.problems.first() == Some(problem);
         let is_down = !problem.unserved.is_empty();
@@ -243,6 +246,7 @@ fn remedy(state: &State, problem: &Problem) -> String {
                  after it."
             );
         }
+        // The blamed change is the newest here, because the arm above takes the older ones.
         Cause::Change { .. } if state.running_trial().is_some() && problem.is_critical => {
             "The trial undoes that in a moment; so does `twinsite spec rollback`."
         }

@@ -248,7 +248,9 @@ impl LeaseManager {
         }
     }
 
-    /// Grants or rejects a renewal, based on the quorum-confirmed state.
+    /// Grants or rejects a renewal, based on the quorum-confirmed state. Adds the answer and any
+    /// warning to `grant_outcome`. Records the end of a granted lease, for which a later move may
+    /// have to wait.
     fn answer(
         &mut self,
         now: BootTime,
@@ -295,7 +297,7 @@ impl LeaseManager {
     }
 
     /// Checks that the sender is the committed owner, and that its token is neither revoked nor
-    /// released.
+    /// released. Also rejects the renewal while a revocation is only proposed.
     fn check(&self, state: &State, renewal: &Renewal) -> Result<(), RenewalRefusal> {
         let owner = state.owner(&renewal.ip).ok_or(RenewalRefusal::NotOwner)?;
 

@@ -39,7 +39,7 @@ pub(crate) struct Difference {
 }
 
 /// Returns the owner's faults that can cause a move, each with the candidates that have a better
-/// grade.
+/// grade. A fault without such a candidate is returned too, with an empty `better`.
 pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
     let Some(owner) = view.owner(&ip.name).filter(|owner| !owner.revoked) else {
         return Vec::new();
@@ -225,6 +225,7 @@ impl Difference {
         let is_costly = evidence.is_from_observers()
             && (ip.provider.is_routed()
                 || Outside::of(view, ip).has_traffic_despite(&self.finding));
+        // A fixed line in a move's recorded evidence marks the move as an attempt.
         let last_attempt = recent
             .iter()
             .find(|made| is_costly && released_text::is_attempt(made.evidence));

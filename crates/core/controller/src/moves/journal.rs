@@ -92,6 +92,7 @@ impl Journal<'_> {
     }
 
     /// Confirms the new owner by the steps observe, announce and verify, and then closes the move.
+    /// If the new owner is gone, the move closes at once as unverified.
     fn after_assignment(&self) -> NextAction {
         if let Some(why) = self.new_owner_gone() {
             let finish = self
@@ -133,6 +134,7 @@ impl Journal<'_> {
     }
 
     /// Drain step of a planned move: the old owner finishes its running requests under its lease.
+    /// The fence begins when the owner has drained or is gone, or after `drain_timeout`.
     fn drain(&self, target: &Fitness) -> NextAction {
         let begin_fence = |result, detail: &str| {
             NextAction::propose([
@@ -143,6 +145,7 @@ impl Journal<'_> {
         let Some(from) = &self.operation.from else {
             return begin_fence(StepResult::Skipped, "there was no owner");
         };
+        // At `silent_at` the owner counts as gone, unless it renews its lease before.
         let silent_at = match owner_state::of(self.view, self.ip, from) {
             OwnerState::Gone(loss) => return begin_fence(StepResult::Skipped, &loss.evidence),
             OwnerState::Alive { silent_at } => silent_at,
@@ -311,7 +314,8 @@ impl Journal<'_> {
         NextAction::propose([self.finish(step, result, &detail), after])
     }
 
-    /// Whether the target can still take the address.
+    /// Whether the target can still take the address. Never returns `Unknown`: the caller turns
+    /// `Gone` into that while a new leader lacks reports.
     fn target_fit(&self) -> Fitness {
         let Some(node) = self.view.node(self.operation.target) else {
             return Fitness::Gone("the target is not in the specification any more".to_owned());
@@ -416,7 +420,8 @@ impl Journal<'_> {
     }
 
     /// Returns the best alternative target and whether it is ready. Prefers a node that passes all
-    /// rules. Falls back to any live node, because the address is already unserved.
+    /// rules. Falls back to any live node, because the address is already unserved. `old_site`
+    /// matters only for a move away from an unhealthy site.
     fn other_target(&self, old_site: OldSite) -> Option<OtherTarget> {
         let view = self.view;
         let old = self.operation.from.as_ref();

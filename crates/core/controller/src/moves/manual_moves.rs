@@ -74,7 +74,8 @@ fn idle_address<'a>(
 }
 
 /// Selects the target and checks whether the move is allowed. Fails if the request names an invalid
-/// target, or if first reports are missing.
+/// target, or if first reports are missing. A forbidden move gives `Ok` with a `refusal`, which the
+/// caller must check before it uses `target`.
 pub(crate) fn choose(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -159,6 +160,7 @@ pub(crate) fn choose(
 }
 
 /// Returns the nodes that match the requested target, best first. The owner is never included.
+/// `UnknownSite` also stands for an existing site that may not own this address.
 fn matching_nodes<'a>(
     view: &View<'a>,
     ip: &FloatingIpSpec,

@@ -143,9 +143,9 @@ enum TargetChoice {
 pub(crate) struct Preference<'a> {
     /// The site to stay at.
     pub(crate) near: Option<&'a SiteName>,
-    /// The node that comes before all others.
+    /// The node that comes first among equally able nodes, regardless of its site.
     pub(crate) first: Option<NodeId>,
-    /// The node that comes after all others.
+    /// The node that comes after the others, except those with a fault that weighs more in `Rank`.
     pub(crate) last: Option<NodeId>,
     /// A program version that crashes its nodes. Nodes with other versions come first.
     pub(crate) fatal_version: Option<&'a str>,
@@ -244,9 +244,11 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
         }
     };
 
+    // A process that has given up its token at once gets the next token only after a delay.
     if let Some(until) = retry_at(view, owner, &cause, target.node) {
         return wait(WaitReason::RetryDelay, until);
     }
+    // Nodes that have just started get time to probe their upstreams.
     if awaits_probes(view, ip, &target) {
         return wait(WaitReason::FirstProbes, view.ready_at());
     }
@@ -391,8 +393,8 @@ fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<C
     })
 }
 
-/// Returns a cause if the preferred site has been fully healthy for the configured time. This uses
-/// the wall clock, because safety does not depend on it.
+/// Returns the cause for a move back to the address's first site, once that site has been fully
+/// healthy for the configured time. This uses the wall clock, because safety does not depend on it.
 fn failback(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
     let Failback::After(stable) = ip.failback else {
         return None;
@@ -461,6 +463,7 @@ pub(crate) fn ranked<'a>(
             .map(|recorded| recorded.version.as_str())
     };
 
+    // The criteria count in the order in which `Rank` declares them, and lower is better.
     let rank = |node: &NodeSpec| {
         Some(Rank {
             site_position: sites.iter().position(|site| **site == node.site)?,
@@ -526,7 +529,8 @@ fn has_failed(view: &View<'_>, failures: &FailedOwners, node: &NodeSpec) -> bool
     DisabledRule::FailedOwnersForgotten.hook(has_failed, false)
 }
 
-/// Finds the best node that remedies the cause and passes all safety rules.
+/// Finds the best node that remedies the cause and passes all safety rules. Without one, returns
+/// the rule results of the best forbidden node, and the reasons against the unfit nodes.
 fn choose(
     view: &View<'_>,
     ip: &FloatingIpSpec,

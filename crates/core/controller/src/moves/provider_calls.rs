@@ -335,7 +335,8 @@ fn call_if_misrouted(
 }
 
 /// Chooses the node that asks the provider to route the address to its owner. First waits for the
-/// pause after call number `last`, which counts from `idle_since`.
+/// pause after call number `last`, which counts from `idle_since`. Returns an empty action if no
+/// node can be chosen.
 fn assign_call(
     view: &View<'_>,
     ip: &FloatingIpName,
@@ -343,7 +344,8 @@ fn assign_call(
     last: ProviderCallId,
     idle_since: Option<BootTime>,
 ) -> NextAction {
-    // A node that reports a problem is chosen only if there is no other.
+    // A caller needs credentials and a fresh report of the routing. A node that reports a problem
+    // is chosen only if there is no other.
     let mut callers: Vec<_> = routing_reports(view, ip).map(|(node, _)| node).collect();
     let is_any_able = callers.iter().any(|node| !is_unable(view, ip, *node));
     callers.retain(|node| !is_any_able || !is_unable(view, ip, *node));
@@ -359,8 +361,8 @@ fn assign_call(
         );
     }
 
-    // The calls rotate through the nodes by their number, starting with the owner, so that a
-    // failing node is not chosen every time.
+    // The call's number selects the node in rotation, so that a failing node is not chosen every
+    // time. The owner is first in that order, but a move may begin anywhere in it.
     callers.sort_by_key(|node| (*node != owner.node, *node));
     let Some(by) = callers.get(last.0 as usize % callers.len().max(1)).copied() else {
         return NextAction::default();

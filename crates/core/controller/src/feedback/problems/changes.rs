@@ -47,6 +47,7 @@ pub(super) fn blame(view: &View<'_>, groups: Vec<Group>) -> Vec<Group> {
 /// Finds the newest change that explains a cause and is still in force. Returns the number of
 /// changes after it.
 fn culprit(view: &View<'_>, (cause, symptoms): &Group) -> Option<usize> {
+    // This is the last applied specification, including any part that is still pending.
     let current = view.state.wanted_spec()?;
     let start = start(view, symptoms);
 
@@ -167,6 +168,8 @@ fn concerns(
         // A health page may need Redis. A removal counts if it may have taken the last healthy
         // upstream.
         Cause::Upstreams(names) => {
+            // `stands_for` matches an upstream's own name, and the names of a dynamic upstream's
+            // replicas.
             let is_changed = |name: &twinsite_model::UpstreamName| {
                 new.upstreams
                     .iter()
@@ -179,6 +182,7 @@ fn concerns(
         }
         Cause::NodeFault { .. } => match symptoms.iter().find_map(|it| it.evidence(view)) {
             Some(Evidence::Upstreams | Evidence::Site) => probes_changed(),
+            // The node has found a fault in the files that its routes serve.
             Some(Evidence::Files) => routes_changed(),
             Some(Evidence::Path(_)) => addresses_changed(),
             _ => addresses_changed() || certificates_changed() || old.proxy != new.proxy,

@@ -29,6 +29,8 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
     // which lag behind them. Before that, a new leader would take missing reports for failures.
     if view.settled() {
         conditions = alarms::conditions(view, me);
+        // `alarm` concerns the expiry of the cluster's own certificates, and `order_alarms` the
+        // failing orders of server certificates.
         conditions.extend(
             certificates::alarm(view)
                 .into_iter()
