@@ -35,6 +35,9 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const BATCH_DELAY: Duration = Duration::from_millis(10);
 
 /// Runs the guardian until it receives a termination signal.
+///
+/// `twinsite_guardian::run` watches each node process that connects. This function adds the
+/// connections to the cluster, over which the releases are sent.
 pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let loaded = config::load(config_file)?;
     let credentials = live_credentials::load(&loaded)?;
@@ -91,6 +94,8 @@ impl ReleaseObserver for ReleaseBroadcaster {
         service_manager::ready("guarding");
     }
 
+    /// Queues a release. The guardian calls this once the holder has exited and the address is
+    /// verified to be free.
     fn ended(&self, ended: EndedToken) {
         let release = Release {
             ip: ended.ip,

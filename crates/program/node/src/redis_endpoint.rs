@@ -34,6 +34,9 @@ use twinsite_redis_endpoint::{RedisEndpoint, RedisEndpointListener, RedisEndpoin
 const CLIENTS_PER_TURN: usize = 8;
 
 /// Runs the endpoint until it receives a termination signal.
+///
+/// One thread serves the TCP port and the optional Unix socket. The process reports readiness once
+/// it listens, even without a route: commands then wait for one.
 pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let loaded = config::load(config_file)?;
     let Some(RedisEndpointConfig { listen, socket, .. }) = loaded.node.redis.clone() else {
@@ -86,10 +89,14 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         })
 }
 
-/// Starts the endpoint and its routing tasks. The committed settings take priority over the host's
-/// `cluster.toml`.
+/// Starts the endpoint and its routing tasks, which need a local runtime. The caller adds the
+/// listeners. `stop` does not end the routing tasks; they end with the runtime.
+///
+/// The committed settings, which the node stores in its data directory, take priority over the
+/// host's `cluster.toml`.
 fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, NodeError> {
     let file = loaded.node.cluster_file.clone();
+    // The socket for the link to this host's node. Clients use another one.
     let socket = redis_protocol::socket(&loaded.node.data);
     let invalid = |problem: String| NodeError::Usage(format!("{}: {problem}", file.display()));
     let settings =
@@ -106,6 +113,8 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
         );
     }
 
+    // Permits expire by the boot clock. Without a primary, a command waits for up to `patience`,
+    // and cached replies are served up to the age `serve_stale`.
     let mut options = RedisEndpointOptions::new(TokioRuntime::boot_now);
     options.timeout = settings.patience;
     options.serve_stale = settings.serve_stale;

@@ -334,12 +334,16 @@ impl IncidentRecorder {
                     lease: *lease,
                 }
             }
+            // This needs no rate limit: the controller repeats the notice only if its cause
+            // changes.
             Notice::Blocked {
                 ip,
                 reason,
                 rules,
                 unfit,
             } => {
+                // `rules` are the checks of the best candidate. `unfit` has a line for each node
+                // that is no candidate.
                 let rules = rules
                     .iter()
                     .filter(|rule| !rule.holds())
@@ -369,7 +373,8 @@ impl IncidentRecorder {
                 );
                 return;
             }
-            // A decided move is recorded through its committed events. The others are no incidents.
+            // A decided move is recorded through its committed events. A move that `observe_only`
+            // suppressed (`WouldHave`) and a transfer of the leadership are no incidents.
             Notice::Decided(_) | Notice::WouldHave(_) | Notice::LeadershipMoves { .. } => return,
         };
         self.schedule_report(at, subject);

@@ -15,10 +15,12 @@ use twinsite_drill::report::{
 use twinsite_model::spec::SessionStoreKind;
 use twinsite_model::{FloatingIpName, Operation, Outcome, Profile, State, Step, WallTime};
 
-/// Builds a report from this node's observations. `zero` is the start of the incident by this
-/// node's clock.
+/// Builds a report from this node's timeline, whose `lines` must be oldest first. `zero` is the
+/// start of the incident by this node's clock.
 ///
-/// A real incident has the format of a drill's report, with one run.
+/// A real incident has the format of a drill's report, with one run. The longest silence of this
+/// node's probes serves as the HTTP gap. No limits are checked and no audit runs, so `audit` only
+/// carries the evidence.
 pub(super) fn build(
     subject: &IncidentSubject,
     lines: &[&TimelineLine],
@@ -116,6 +118,9 @@ struct IncidentText {
 }
 
 /// Describes a move. Every end other than a verified one fails the report.
+///
+/// The evidence lists the observations behind the decision, and then the details of the steps.
+/// `owner_after` is `None` if the target never got a token.
 fn moved(operation: &Operation, names: &NodeNames) -> IncidentText {
     let from = operation.from.as_ref();
     let to = names.name(operation.target);
@@ -206,7 +211,10 @@ fn longest_silence(
     pairs.max_by_key(|(from, to)| to.since(*from))
 }
 
-/// Returns the spans for drawing the timeline to scale.
+/// Returns the spans for drawing the timeline to scale, in milliseconds from the incident's start.
+///
+/// `answers` has each change of the responding node, with `None` for no response. Only `silence`,
+/// the longest time without a response, is listed as a gap.
 fn spans(
     subject: &IncidentSubject,
     answers: &[(WallTime, Option<&str>)],

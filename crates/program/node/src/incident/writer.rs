@@ -64,7 +64,11 @@ pub(crate) struct IncidentWriter {
 
 impl IncidentWriter {
     /// Gives state changes, probe results and notices to the recorder, and writes each report when
-    /// it is due. Runs until `stop` is cancelled.
+    /// it is due. `outside` has this node's probes of the floating IPs, and `notices` come from its
+    /// controller.
+    ///
+    /// A report is due shortly after its incident, so that the timeline shows what followed.
+    /// Pending reports are lost when `stop` is cancelled or `notices` closes, which ends the task.
     pub(crate) async fn run(
         mut self,
         mut outside: watch::Receiver<ExternalProbeResults>,

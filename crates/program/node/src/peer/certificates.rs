@@ -55,7 +55,8 @@ pub async fn on_store<T: Send + 'static>(
 }
 
 impl CertificateDeps {
-    /// Returns this node's status.
+    /// Returns this node's status. The node that orders a certificate reads `published` and
+    /// `serving` to learn whether the cluster can respond to a challenge yet.
     pub async fn status(&self) -> CertificateStatus {
         let keys = match &self.keys {
             Some(store) => on_store(store, |store| Ok(store.ids()))
@@ -80,6 +81,7 @@ impl CertificateDeps {
             Some((file.name.clone(), (file.hosts.clone(), expires)))
         });
 
+        // `attached` is set while this node responds at the address.
         let handles = self.floating_ips.lock();
         let attached = handles
             .iter()

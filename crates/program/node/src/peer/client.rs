@@ -110,6 +110,7 @@ struct Inner {
     removed: AtomicBool,
     /// The node's consensus, whose header goes with every call.
     raft: OnceLock<Raft>,
+    /// Translates a node's agreed address into the one that this host dials, such as across a NAT.
     dial: DialMap,
     addresses: ArcSwap<BTreeMap<NodeId, SocketAddr>>,
     connections: Mutex<BTreeMap<(NodeId, CallPriority), Connection>>,
@@ -416,7 +417,9 @@ impl PeerClient {
     }
 
     /// Returns the channel for a call, and its index in `Connection::channels`. Replaces a missing
-    /// or stale channel. The call counts as unanswered from now on.
+    /// or stale channel; the new one connects at its first use.
+    ///
+    /// The call counts as unanswered until `call` records a result under that index.
     fn channel(&self, to: NodeId, priority: CallPriority) -> Result<(Channel, usize), PeerError> {
         let address = self
             .0

@@ -16,6 +16,9 @@ const fn token() -> pb::Token {
 }
 
 /// Returns a valid report with many fields set, as the seed that the fuzzer mutates.
+///
+/// The values need only parse, and describe no real situation. `stranger` is a hardware address of
+/// six bytes, and a room's key has 16 bytes.
 fn report() -> Vec<u8> {
     let upstream = || "gra-meet-1".to_owned();
     let address = pb::ReportedAddress {
@@ -78,6 +81,9 @@ fn report() -> Vec<u8> {
 }
 
 /// Returns a seed for each kind of update of a connection list: changes, and a part of a snapshot.
+///
+/// The wire calls that list a *roll*. The first seed has an IPv4 client, and the second an IPv6
+/// client. Parsing verifies neither the position `from` nor the checksum `sum`.
 fn sync_messages() -> Vec<Vec<u8>> {
     use pb::call_roll_request::Piece;
 

@@ -36,6 +36,10 @@ pub(super) fn faults(message: impl IntoIterator<Item = (String, String)>) -> Nod
 
 /// Converts a node's findings about the paths to one floating IP: its own path to clients, and its
 /// probes of the address and of the nodes that could own it.
+///
+/// `quality` is the result of the large probes of the address, and `ports` that of each port's last
+/// small probe. `has_reached` tells whether any probe has succeeded since the node started.
+/// `last_traffic` is the time since a routed client last acknowledged data, for each port.
 pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
     let (own, why) = match &view.path {
         PathView::Unknown => ("", ""),
@@ -83,7 +87,8 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
     }
 }
 
-/// Adds the reported paths to a view. Unknown names become the default, and are no error.
+/// Adds the reported paths to a view, whose `last_clients` must be set already. An unknown name of
+/// a fault or quality becomes `Unknown`. An invalid port or too many probe results are an error.
 ///
 /// An older node sends no paths, and does not tell which clients came through a router. All its
 /// clients count as such.

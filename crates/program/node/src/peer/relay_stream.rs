@@ -19,7 +19,9 @@ pub(crate) const RELAY_PROTOCOL: &[u8] = b"twinsite-relay/1";
 /// Enough for the longest list and a full queue.
 const FRAME_BYTES_MAX: usize = 32 << 20;
 
-/// Returns a channel whose messages pass this stream. The stream closes with the channel.
+/// Returns a channel whose messages pass this stream, and spawns the task that copies them.
+///
+/// The stream closes with the channel. An I/O error or an invalid frame closes both.
 pub(crate) fn channel(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> RelayChannel {
     let (own, far_end) = RelayChannel::pair();
     let RelayChannel {
@@ -80,6 +82,10 @@ async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<RelayMe
 
 /// Encodes a message as a frame: its length in four bytes, and then its protobuf. `is_reset` is not
 /// sent, because only the receiving transport sets it.
+///
+/// `changes` update the keeper's list of connections to `version`. In `status`, the owner confirms
+/// the version whose packets its kernel diverts. `ice_checks` are clients' STUN binding requests.
+/// `delivers` tells whether packets pass each end, as far as the sender knows.
 fn encode(message: RelayMessage) -> Vec<u8> {
     let RelayMessage {
         changes,
@@ -130,7 +136,8 @@ fn encode(message: RelayMessage) -> Vec<u8> {
     bytes
 }
 
-/// Decodes a frame whose length prefix has been removed.
+/// Reverses `encode`, for a frame without its length prefix. One invalid address or port rejects
+/// the whole frame.
 fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
     let pb::RelayFrame {
         changes,
@@ -146,6 +153,8 @@ fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
 
     let changes = changes.into_iter().map(|m| {
         let flow = flow(&m.address, m.connection)?;
+        // `aborted` counts only with `removed`. The keeper has then given the connection up, and
+        // the owner must reset the client.
         let end = if m.aborted {
             FlowChange::Aborted
         } else {

@@ -36,6 +36,10 @@ use twinsite_model::{
 };
 
 /// Converts a node's periodic report to the leader.
+///
+/// `store` tells whether the node reaches the session store. `carried` counts the connections kept
+/// from before a move or reload. Both times of `quorum_gap` are ages, and `ended` is zero while the
+/// node still knows of no quorum.
 pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
     let (store, store_detail) = match report.store {
         StoreView::Embedded => (pb::StoreState::Embedded, String::new()),
@@ -125,6 +129,9 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
 
 /// Converts a node's observations of one floating IP. `outside` is the result of its probe of the
 /// address.
+///
+/// `held` is the token under which the node serves the address, and `drained` the token whose
+/// traffic has ended. `unable` gives the reason why the node could not serve the address now.
 fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddress {
     let paths = Some(paths_to_pb(&view));
     let (outside_node, outside_token, outside_silent, silent_port) = match view.outside {
@@ -145,6 +152,7 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
         outside_token,
         outside_silent,
         routing: view.routing.map(routing_to_pb),
+        // The last finished call. The receiver ignores the id if the end is `Unspecified`.
         errand: view.call.map_or(0, |(call, _)| call.0),
         errand_end: view
             .call
@@ -178,6 +186,10 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
 
 /// Converts a node's view of the managed Redis: its host's endpoint and server, and its access to
 /// each server. Only a primary has a number of `replicas`.
+///
+/// A token here identifies a primary. A replica is `linked` while connected to a primary, and
+/// `silence` bounds the time since their last contact. `progress` states that the server has all
+/// writes of one primary that are older than `behind`.
 fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
     // `Stopped` confirms that the endpoint no longer uses the primaries up to this token.
     let stopped = match view.endpoint {
@@ -282,6 +294,7 @@ fn redis(message: pb::ReportedRedis) -> RedisView {
         },
     });
 
+    // A probe without `failing_ns` has succeeded, and its `cause` is unused.
     let access = message.access.into_iter().map(|probe| {
         let cause = if probe.login_failed {
             RedisAccessFailure::Login
@@ -315,6 +328,7 @@ const fn call_outcome_to_pb(end: ProviderCallOutcome) -> pb::ReportedErrandEnd {
         ProviderCallOutcome::Refused => pb::ReportedErrandEnd::Refused,
         ProviderCallOutcome::Unanswered => pb::ReportedErrandEnd::Unanswered,
         ProviderCallOutcome::NotMade => pb::ReportedErrandEnd::NotMade,
+        // This outcome means that the node reported none in time, so the wire has no name for it.
         ProviderCallOutcome::WaitedOut => pb::ReportedErrandEnd::Unspecified,
     }
 }
@@ -330,6 +344,11 @@ const fn call_outcome(end: pb::ReportedErrandEnd) -> Option<ProviderCallOutcome>
 }
 
 /// Converts the response to a report. It carries the leader's findings that all nodes act on.
+///
+/// `views` has the newest reading of each address at its provider, and `routes` the target node of
+/// each settled routing. Owners should advertise the `unreached` addresses again. The next leader
+/// begins with `alarms`. `quorum_age` is the time since a quorum confirmed the leader, if that was
+/// recent.
 pub(super) fn report_ack_to_pb(ack: ReportAck) -> pb::ReportResponse {
     let ProviderDigest {
         routes,
@@ -373,7 +392,8 @@ pub(super) fn report_ack_to_pb(ack: ReportAck) -> pb::ReportResponse {
     message
 }
 
-/// Parses the response to this node's report.
+/// Parses the response to this node's report; `report_ack_to_pb` explains the fields. An invalid
+/// name of an address or an overlong list rejects the whole response.
 pub(super) fn report_ack(message: pb::ReportResponse) -> Result<ReportAck, MalformedMessage> {
     if message
         .routes
@@ -424,7 +444,8 @@ pub(super) fn report_ack(message: pb::ReportResponse) -> Result<ReportAck, Malfo
     })
 }
 
-/// Parses a node's report to the leader. An invalid name or an overlong list rejects all of it.
+/// Parses a node's report to the leader; the reverse of `report_to_pb`. One invalid value or
+/// overlong list rejects the whole report. The caller must check that `node` is the sender.
 pub(super) fn report(message: pb::ReportRequest) -> Result<NodeReport, MalformedMessage> {
     let lengths = [
         message.upstreams.len(),
@@ -438,6 +459,7 @@ pub(super) fn report(message: pb::ReportRequest) -> Result<NodeReport, Malformed
         return Err(MalformedMessage("a list is too long"));
     }
 
+    // A state that this version does not know reads as `Unspecified`.
     let store = match message.store() {
         pb::StoreState::Embedded => StoreView::Embedded,
         pb::StoreState::Reachable => StoreView::Reachable,
@@ -597,6 +619,7 @@ fn address(
         last_clients: clients(&message.last_clients)?,
         ..FloatingIpView::default()
     };
+    // `with_paths` fills the remaining fields: the path to clients, further probes and traffic.
     Ok((ip_name(message.ip)?, with_paths(view, message.paths)?))
 }
 

@@ -62,6 +62,8 @@ fn is_session_command(command: &Command) -> bool {
 }
 
 /// Whether a serving node may propose this command through the leader.
+///
+/// The `issuer` is the node that orders certificates. No node may act in another's name.
 fn may_forward(command: &Command, caller: NodeId) -> bool {
     match command {
         Command::Acme(
@@ -259,6 +261,8 @@ impl NodeService for NodePeerService {
 
     /// Commits a serving node's command about certificates or dynamic upstreams, because only the
     /// leader can propose. A refusal by the state is a part of the response, and no error.
+    ///
+    /// A failed proposal returns `unavailable`, even if the cause is that this node does not lead.
     async fn propose_command(
         &self,
         request: Request<pb::ProposeCommandRequest>,
@@ -272,7 +276,8 @@ impl NodeService for NodePeerService {
             ));
         }
 
-        // Only the command comes from the caller, so it cannot choose the time or the author.
+        // Only the command comes from the caller, so it cannot choose the time or the author. The
+        // controller supplies the time, because the wall clock may have stepped.
         let at = self
             .deps
             .request_handler

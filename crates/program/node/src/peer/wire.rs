@@ -310,6 +310,9 @@ pub(super) fn gossip(
 ///
 /// Changes are numbered, and a batch follows change `from`. A snapshot began at change `at`, and
 /// this part of it was read at change `until`.
+///
+/// The owner replicates the list so that the next owner can reset these connections after a crash.
+/// `token` names the ownership under which the connections were accepted.
 pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
     use pb::call_roll_request::Piece as Pb;
 
@@ -352,7 +355,8 @@ pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
     }
 }
 
-/// Reverses [`sync_message_to_pb`].
+/// Reverses [`sync_message_to_pb`]. Checks the form and the length, but not the checksum or the
+/// numbering: those depend on the receiver's copy of the list.
 pub(super) fn sync_message(message: pb::CallRollRequest) -> Result<SyncMessage, MalformedMessage> {
     use pb::call_roll_request::Piece as Pb;
 
@@ -474,6 +478,7 @@ pub(super) fn applied(
 
     let given = match command {
         Command::PinRoom { token, .. } | Command::TouchRooms { token, .. } => *token,
+        // `ExpireRooms`, the remaining session command, carries no token.
         _ => Token::default(),
     };
 
@@ -497,7 +502,8 @@ pub(super) fn applied(
             Ok(Effect::Placed(twinsite_model::Pin {
                 upstream,
                 token,
-                // The response does not carry this time.
+                // The response omits the time of last use. The session store reads that time only
+                // from the committed state.
                 touched: WallTime(0),
                 placed,
             }))
@@ -508,7 +514,8 @@ pub(super) fn applied(
             given,
         }),
         Pb::Full(_) => Err(Refusal::SessionsFull),
-        // Any other refusal arrives only as text, so `NoSpec` stands for all of them.
+        // Any other refusal arrives only as text. The session store treats them all alike, so
+        // `NoSpec` stands for them.
         Pb::Refused(_) => Err(Refusal::NoSpec),
     };
 

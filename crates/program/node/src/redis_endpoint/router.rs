@@ -97,8 +97,10 @@ impl Router {
         }
     }
 
-    /// Follows the Sentinels, if the settings name any. While none responds, the last server stays
-    /// in use.
+    /// Polls the Sentinels, and routes to the primary that most of the responding ones report for
+    /// the monitored `name`. While none reports a primary, the last server stays in use.
+    ///
+    /// Never returns, because later settings may name Sentinels even if the present ones do not.
     pub(super) async fn follow_sentinels(&self) {
         // The clients are kept, because their TLS settings are expensive.
         let mut client_addresses = Vec::new();
@@ -290,6 +292,7 @@ fn external(loaded: &HostConfig, url: &str) -> Result<RedisServer, RedisConfigEr
     Ok(server)
 }
 
+/// Returns a route without a server, on which commands wait.
 fn nowhere(why: &str) -> Route {
     Route::Nowhere {
         why: why.to_owned(),

@@ -28,7 +28,10 @@ use twinsite_node_config::config::HostConfig;
 use twinsite_proxy::{LeaseCheck, Proxy};
 use twinsite_rooms::Quorum;
 
-/// Returns the dependencies for an address that the owner adds itself.
+/// Returns the dependencies for the driver of an address that the owner adds to `interface` itself.
+///
+/// `provider` is the local code that acquires and releases the address, and no hosting provider.
+/// `data_plane` is the driver's handle on the connections that the proxy serves there.
 pub(crate) fn leased_deps(
     spec: &FloatingIpSpec,
     interface: Option<InterfaceName>,
@@ -77,8 +80,11 @@ pub(crate) fn leased_deps(
     }
 }
 
-/// Returns the dependencies for an address that a provider routes. The node serves all traffic that
-/// arrives.
+/// Returns the dependencies for an address that a hosting provider routes, and starts its
+/// listeners. The node serves arriving traffic as far as `admission` allows, whether or not it is
+/// the owner.
+///
+/// The address is added to `interface` if the host lacks it.
 pub(crate) fn routed_deps(
     spec: &FloatingIpSpec,
     interface: Option<InterfaceName>,
@@ -100,7 +106,8 @@ pub(crate) fn routed_deps(
     let view = shared.node.quorum.view();
     let closing = host.closing.clone();
 
-    // No lease guards a routed address, so the quorum and the address's policy decide.
+    // No lease guards a routed address, so the quorum and the address's policy decide. The
+    // listeners poll this closure. `NothingNew` serves only open connections, and `Closed` none.
     let admission = move || {
         // The node is stopping or reloading.
         if closing.is_cancelled() {

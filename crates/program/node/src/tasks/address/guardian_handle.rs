@@ -58,9 +58,11 @@ impl GuardianHandle {
         })))
     }
 
-    /// Reconnects after guardian restarts. Cancels `gone` and returns if the guardian stays away
-    /// too long: the node must then release its addresses, because no process would kill it if it
-    /// hung. `set_unfit` is called when the node becomes unfit, and when it is fit again.
+    /// Reconnects after guardian restarts. Both `timeouts` count from the loss of the connection.
+    ///
+    /// Calls `set_unfit(true)` after `fit`, and `set_unfit(false)` after every reconnection.
+    /// Cancels `gone` and returns after `alive`. The caller must then release the addresses and
+    /// exit, because no process would kill a hung node.
     pub(crate) async fn maintain(
         self,
         data: PathBuf,

@@ -69,6 +69,10 @@ impl NetworkReconciler {
 
     /// Keeps this host's rules, routes and record in line with the specification, until the node
     /// stops.
+    ///
+    /// The rules block an address that this node does not hold. The routes send an address's
+    /// replies through its gateway. The task ends early if `reconcile` panics, because the
+    /// reconciler is then lost.
     pub(crate) async fn run(mut self, shared: Arc<NodeShared>) {
         let mut last_inputs = None;
         loop {

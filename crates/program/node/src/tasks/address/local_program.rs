@@ -64,6 +64,7 @@ struct Streak {
 }
 
 impl Streak {
+    /// Records a result of the command `key`. A timeout (`Late`) makes a fault at once.
     fn record(&mut self, key: &str, result: Result<(), CommandError>) {
         let Err(error) = result else {
             *self = Self::default();
@@ -81,7 +82,10 @@ impl Streak {
     }
 }
 
-/// Runs both commands, and keeps the fault `Program` up to date. Never returns.
+/// Runs whichever of the two commands are configured. Never returns.
+///
+/// A command that keeps failing sets the fault `Program`, which the node reports to the leader. If
+/// both fail, the fault has the text of `check`.
 pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
     let checks = Mutex::<Streak>::default();
     let changes = Mutex::<Streak>::default();
@@ -206,6 +210,9 @@ async fn call(
 
 /// Calls the command, one call at a time, until it has succeeded for the present role at each
 /// address. It keeps following the roles until `wanted` returns `None`.
+///
+/// A role that is replaced before its call is never delivered. All addresses share `streak`, from
+/// which the caller reads the fault.
 async fn deliver(
     on_change: &CommandLine,
     wanted: impl Fn() -> Option<Roles>,

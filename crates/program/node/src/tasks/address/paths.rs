@@ -68,6 +68,9 @@ impl HostNetwork for KernelNetwork {
     }
 
     /// Reads this host's addresses and load, and tells the proxy which addresses are no clients.
+    ///
+    /// Without `has_remote_address`, nothing is read from the kernel and the result has no
+    /// addresses. `is_busy` means that the load may delay or drop probes.
     fn survey(&mut self, spec: &ClusterSpec, has_remote_address: bool) -> HostSurvey {
         let nodes_addresses = self.shared.node.peers.public_addresses();
         let mut networks = Vec::new();
