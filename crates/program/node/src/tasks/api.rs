@@ -144,6 +144,8 @@ impl NodeBackend {
     ///
     /// `mutation` has the caller's conditions, and the id by which the controller recognises a
     /// retry.
+    ///
+    /// Fails on a follower. After the error `OutcomeUnknown`, the action may still take effect.
     async fn submit_action(
         &self,
         caller: &str,
@@ -383,6 +385,8 @@ impl ApiBackend for NodeBackend {
 
     /// Explains who owns an address, why it does not move, and what a failover would do. Only the
     /// leader responds, unless the caller asks for this node's local view.
+    ///
+    /// A follower's local view rests on the committed state alone, without the nodes' reports.
     async fn explain(
         &self,
         ip: FloatingIpName,
@@ -429,6 +433,8 @@ impl ApiBackend for NodeBackend {
 
     /// Begins a move, and does not wait for its end. A dry run or `plan_only` returns its plan
     /// instead.
+    ///
+    /// The caller follows the move by the id in `operation`, which is `None` if no move began.
     async fn move_ip(
         &self,
         caller: &str,
@@ -553,7 +559,11 @@ impl ApiBackend for NodeBackend {
         self.import(caller, mutation, &chain, key).await
     }
 
-    /// Makes another voter the leader. Only the present leader can do that.
+    /// Makes another voter the leader. Only the present leader can do that, and naming itself
+    /// succeeds without a change.
+    ///
+    /// The target must have caught up with the log, and must respond to a large ping. A dry run
+    /// checks neither condition.
     async fn transfer_leadership(
         &self,
         caller: &str,
@@ -626,6 +636,9 @@ impl ApiBackend for NodeBackend {
 
     /// Moves a placed room from `from` to the healthy upstream `to`. Returns the upstream that has
     /// the room afterwards, or `from` in a dry run.
+    ///
+    /// The participants are disconnected, and reconnect to the new upstream. The session store
+    /// makes the change, so this node need not lead. A failure of that store becomes `Busy`.
     async fn move_room(
         &self,
         caller: &str,

@@ -64,7 +64,10 @@ const FAILURE_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Why a node stops: after a signal (`None`), for a reload (`Some`), or for a failure.
 type StopReason = Result<Option<ReloadOrder>, NodeError>;
 
-/// Runs all tasks until a signal or a reload arrives, the guardian is lost, or the consensus stops.
+/// Starts all tasks, waits for a reason to stop, and shuts the node down. The reasons are a signal
+/// (`ended`), a reload, a lost guardian, a stopped consensus and a failed task.
+///
+/// An error during the start returns at once, without that shutdown.
 pub(super) async fn run_until_stopped(
     config_file: &Path,
     loaded: HostConfig,
@@ -167,7 +170,10 @@ impl Assembly {
         }
     }
 
-    /// Starts the task that gives the committed state to this process's components.
+    /// Starts the task that gives the committed state to this process's components, and the writer
+    /// of incident reports, which is one of them.
+    ///
+    /// Returns the reconciler's handle. `stop` awaits it to know that the addresses are released.
     fn start_reconciler(&mut self) -> JoinHandle<()> {
         let Self {
             loaded,
@@ -191,6 +197,8 @@ impl Assembly {
         );
         tasks.optional("the writer of incident reports", writing);
 
+        // `rejoining` and `moved_calls` reconnect participants after a new announcement or a move.
+        // `hub` passes changes to the watchers of the public API.
         let components = NodeComponents {
             shared: Arc::clone(shared),
             config: loaded.node.clone(),
@@ -218,8 +226,8 @@ impl Assembly {
         ))
     }
 
-    /// Starts the probes, the reports and the announcements. Returns the monitor that reads their
-    /// findings.
+    /// Starts the probes, the reports and the announcements. Returns the monitor that derives the
+    /// node's readiness from their findings; the caller must run it.
     ///
     /// It also starts the tasks for Redis, whose permits are a part of the reports. `recovery` is
     /// set after `recover` or `restore`, for the first leader to record.
@@ -232,6 +240,7 @@ impl Assembly {
             ..
         } = self;
         let outside = &shared.outside;
+        // An obstacle is a reason why this host could not serve an address, such as a taken port.
         let (preflight, obstacles) = Preflight::new(Arc::clone(shared), loaded.node.clone());
         tasks.optional("the preflight checks", preflight.run());
 
@@ -307,6 +316,7 @@ impl Assembly {
             ..
         } = self;
         if loaded.me.kind.serves() {
+            // This task probes the managed Redis, and makes this host's server primary or replica.
             let control = LocalRedisDriver::new(loaded.node.clone(), shared.redis.clone());
             tasks.running.spawn(
                 shared
@@ -339,8 +349,12 @@ impl Assembly {
         Some(permits)
     }
 
-    /// Starts the tasks that keep this host's files and rules, and the cluster's secrets, up to
-    /// date.
+    /// Starts the tasks that maintain this host's files and rules, and the cluster's keys and
+    /// certificates. Also starts those that restart meeting instances and send notifications.
+    ///
+    /// The *exclusions* are the withdrawn certificates and removed nodes. Their copy serves this
+    /// host's processes that take no part in the consensus. A member has another *history* if it
+    /// belongs to a second founding of the cluster, or has lost its disk.
     fn start_upkeep(&mut self) {
         let Self {
             loaded,
@@ -358,6 +372,7 @@ impl Assembly {
             exclusions::keep_stored(config.data.clone(), node.raft.membership_check().clone());
         tasks.optional("the copy of the exclusions", storing);
         if loaded.me.kind.votes() {
+            // After a power cut, only this record shows how long the cluster was down.
             let storing = last_activity::keep_stored(config.data.clone(), node.quorum.clone());
             tasks.optional("the record of the last quorum", storing);
         }
@@ -395,6 +410,10 @@ impl Assembly {
     }
 
     /// Starts the tasks that need the proxy. A witness has none.
+    ///
+    /// The *passive* check probes an upstream as soon as a real request to it fails. *Kept*
+    /// connections stay in this process after their address has moved, and the *relay* carries
+    /// their packets.
     fn start_proxy_tasks(&mut self) {
         let Self {
             loaded,
@@ -412,6 +431,7 @@ impl Assembly {
             dynamic_upstreams::run(Arc::clone(shared)),
         );
 
+        // The next owner of an address must know the open connections, to reset them after a crash.
         let replicator = connections::replicator(shared, proxy.clone());
         tasks.vital(
             "the replication of connections",
@@ -489,6 +509,7 @@ impl Assembly {
             set_unfit,
             unguarded.clone(),
         );
+        // The urgent runtime has reserved threads, so ordinary work cannot delay a reconnection.
         self.tasks.running.spawn_on(
             node.supervisor
                 .transient("the connection to the guardian", keeping),
@@ -513,7 +534,8 @@ impl Assembly {
             service_manager::stopping();
         }
 
-        // The reconciler releases the addresses as it ends. `shut_down` chooses the moment.
+        // The reconciler releases the addresses as it ends. `shut_down` awaits this after handing
+        // the leadership over and, except after a failure, draining the connections.
         let release = async {
             self.releasing.cancel();
             // The caller may have awaited a finished task already, and a second poll would panic.

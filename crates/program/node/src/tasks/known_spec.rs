@@ -15,7 +15,10 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// Pause after a failed write.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-/// Follows the agreed specification. Never returns.
+/// Stores the agreed specification and the Redis endpoint's settings after each change, and retries
+/// a failed write. Never returns.
+///
+/// The copy has the dynamic upstreams as the operator wrote them, without their resolved addresses.
 pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWatch) {
     let config = Arc::new(config);
     let mut stored_revision = None;

@@ -64,6 +64,10 @@ impl ProviderCallRunners {
     }
 
     /// Starts and updates the runners to match the specification.
+    ///
+    /// An address gets a runner and a periodic check if its moves need a provider call, and this
+    /// host has the credentials. A later specification only replaces the API client that both tasks
+    /// share.
     pub(crate) fn follow(&mut self, spec: &ClusterSpec, node: &Context) {
         // A runner never ends. If its address needs no calls any more, it only loses its API.
         for (name, provider_api) in &self.apis {
@@ -121,6 +125,9 @@ fn spawn_tasks(ip: &FloatingIpName, provider_api: &Arc<SwappableRoutedApi>, node
 
 /// Checks credentials, permissions and destinations. An expired key would otherwise go unnoticed
 /// until a failover.
+///
+/// Never returns. A check is also due when the provider, its servers or the modification time of a
+/// secret file changes. An empty list of findings means that no problem is known.
 async fn check_periodically(
     ip: FloatingIpName,
     provider_api: Arc<SwappableRoutedApi>,

@@ -143,6 +143,7 @@ impl HostRelay {
             sockets,
         );
 
+        // The specification loaded at the start applies until `configure` replaces it.
         let spec = Arc::new(ArcSwap::from_pointee(loaded.spec.clone()));
         let dialer = PeerDialer {
             spec: Arc::clone(&spec),

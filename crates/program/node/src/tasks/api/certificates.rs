@@ -38,7 +38,11 @@ impl NodeBackend {
         (&exclusions).into()
     }
 
-    /// Switches this node to a new certificate. A dry run only checks it.
+    /// Replaces the certificate that identifies this node in the cluster. A dry run only checks
+    /// that this node could use the new one.
+    ///
+    /// The credentials are stored in the data directory, where this host's other processes find
+    /// them.
     pub(super) async fn switch_certificate(
         &self,
         caller: &str,

@@ -16,6 +16,9 @@ use twinsite_model::{NodeId, Refusal, State};
 
 /// Converts the controller's account of an address: its owner, its running move or the reasons for
 /// none (`quiet`), and the forecast of a failover.
+///
+/// The best candidate has `rank` zero. An ineligible one has no rank, and `unfit` gives the reason.
+/// `tolerated_failures` is the number of further voters that the quorum can lose.
 pub fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
     v1::Explanation {
         floating_ip: explained.ip.to_string(),
@@ -100,6 +103,9 @@ fn owner_explanation(owner: &OwnerExplanation, wire: v1::Owner) -> v1::OwnerExpl
 }
 
 /// Converts a reason why an address does not move into a code for scripts and a text for people.
+///
+/// Only `RulesForbid` carries results of the safety rules. A *lease* is the owner's time-limited
+/// right to the address.
 fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
     let (code, text, rules): (_, _, &[RuleResult]) = match reason {
         NoMoveReason::NotLeader => (
@@ -243,7 +249,12 @@ fn forecast(state: &State, forecast: &Forecast) -> v1::Forecast {
     }
 }
 
-/// Converts the plan of a move.
+/// Converts the predicted steps and effects of a move that has not begun. A name is empty without
+/// an owner or target, and `refusal` is empty if the move would begin.
+///
+/// The predicted outage is the median of `predicted_from_moves` past moves; with none, the
+/// configured timings give it. `failed_relays` names the nodes at which kept connections have
+/// failed before.
 pub fn plan(state: &State, plan: &Plan) -> v1::Plan {
     let name = |node: Option<NodeId>| node.map(|node| state.node_name(node)).unwrap_or_default();
 
@@ -335,9 +346,11 @@ const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
             ErrorReason::NoDrill
         }
         OperatorRefusal::Refused(Refusal::DrillRunning(_)) => ErrorReason::DrillRunning,
+        // `Unwell` means that the cluster has alarms.
         OperatorRefusal::Unwell(_) | OperatorRefusal::Refused(Refusal::DrillBlocked(_)) => {
             ErrorReason::DrillBlocked
         }
+        // A retry is safe: a new leader still awaits reports, or the command was not applied.
         OperatorRefusal::LeaderYoung | OperatorRefusal::NotDone => ErrorReason::Unavailable,
         OperatorRefusal::OutcomeUnknown => ErrorReason::OutcomeUnknown,
         OperatorRefusal::Refused(

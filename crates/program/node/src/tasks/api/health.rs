@@ -24,6 +24,10 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
 impl NodeBackend {
     /// Returns this node's view of the cluster's health.
+    ///
+    /// Any node responds, even without a quorum. Only the leader knows the nodes' reports and
+    /// `matched`, each member's last log index. `hears`, `links` and `diagnosis` describe this
+    /// node: the peers that it reaches, their round-trip times, and its own faults.
     pub(crate) async fn cluster_health(&self) -> v1::ClusterHealth {
         let contacts = self.contacts().await.unwrap_or_default();
         let alarms = self

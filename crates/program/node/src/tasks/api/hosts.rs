@@ -30,13 +30,17 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_secs(40);
 const ENTRIES_MAX: usize = 5_000;
 
 impl NodeBackend {
-    /// Returns the report of each host, or the reason why it has none. `wanted` is a specification
-    /// that is about to be applied.
+    /// Asks all hosts at once, and returns each one's report or the reason why it has none. The
+    /// list is empty until this node has a specification.
+    ///
+    /// `wanted` is the parsed specification of `request`, which is about to be applied. The other
+    /// hosts receive it with `request`.
     pub(super) async fn ask_hosts(
         &self,
         request: v1::CheckHostsRequest,
         wanted: Option<ClusterSpec>,
     ) -> Vec<v1::HostCheck> {
+        // The written form leaves dynamic upstreams unresolved, so it is comparable with `wanted`.
         let Some(spec) = self.shared.node.raft.state().spec_as_written().cloned() else {
             return Vec::new();
         };
@@ -179,10 +183,12 @@ impl NodeBackend {
     }
 }
 
-/// Builds this host's report from its files and interfaces. It blocks.
+/// Builds this host's report from its files and interfaces. It blocks. The callers add the node's
+/// name, the probes and the test deliveries.
 ///
-/// With `wanted`, a specification that is about to be applied, it adds the obstacles which that
-/// would bring.
+/// `setup_problems` lists settings that do not work here, and `faults` includes the present
+/// obstacles. `obstacles` has only those that `wanted`, a specification about to be applied, would
+/// add.
 fn inspect(
     shared: &NodeShared,
     config: &NodeConfig,
@@ -320,7 +326,11 @@ fn missing_vote(shared: &NodeShared, spec: &ClusterSpec) -> Option<String> {
     ))
 }
 
-/// Returns what would keep this host from serving each address that its node may own.
+/// Returns the first obstacle of each address that this node may own, by the address's name. It
+/// checks the interface, then ports on which another program listens, and then the certificates.
+///
+/// An address without an obstacle is omitted. If the host's listeners are unreadable, all ports
+/// count as free.
 fn obstacles(config: &NodeConfig, spec: &ClusterSpec, me: NodeId) -> BTreeMap<String, String> {
     let listeners = HostListeners::read().unwrap_or_default();
     let unusable = check_certificates(&spec.certificates)

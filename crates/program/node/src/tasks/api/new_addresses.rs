@@ -20,6 +20,9 @@ type Results = HashMap<String, String>;
 
 /// Probes the upstreams and the peer addresses that `wanted` changes. Returns the results for the
 /// upstreams, and for the nodes.
+///
+/// All probes run at once, without a retry. An upstream gets the health check of `wanted`, whereas
+/// a peer address need only accept a TCP connection.
 pub(super) async fn probe(
     shared: &NodeShared,
     dial: &DialMap,
@@ -31,7 +34,7 @@ pub(super) async fn probe(
         .iter()
         .map(|it| (&it.name, UpstreamTarget::of(it)))
         .collect();
-    // A witness sends no requests, so it need not reach the upstreams.
+    // A node without a proxy (a witness) sends no requests, so it need not reach the upstreams.
     let probed: &[_] = if shared.proxy.is_some() {
         &wanted.upstreams
     } else {

@@ -14,7 +14,12 @@ use twinsite_controller::{
 };
 use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName};
 
-/// Returns the servers of the managed Redis, as their local nodes see them.
+/// Returns the Redis servers of the specification, as their local nodes see them. A server that no
+/// report describes is omitted; `redis_problems` gives the reason.
+///
+/// `primary` is the role that a server claims, and `behind_bytes` refers to the first such server.
+/// `linked` means that a replica is connected, or that a primary has a replica close behind.
+/// `impairments` lists the server's faults with their remedies.
 pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::RedisServer> {
     let seen = reports
         .iter()
@@ -86,7 +91,10 @@ pub(super) fn redis_problems(state: &State, contacts: &Contacts) -> Vec<String> 
     problems.collect()
 }
 
-/// Replaces the evidence and the announcements of the committed state with the newest observations.
+/// Updates `upstreams`, which come from the committed state, with the leader's newest observations.
+///
+/// Replaces the evidence: the probe results, one line for each probing node. Clears an announcement
+/// that the reports show to be invalid or missing, but never sets a new one.
 pub(super) fn refresh_upstreams(
     upstreams: &mut [v1::UpstreamState],
     mut evidence: BTreeMap<UpstreamName, ProbeEvidence>,
@@ -154,6 +162,8 @@ fn media(state: &State, report: &NodeReport, media: &MediaView) -> v1::MediaProb
 /// Returns the observed facts about each address, which may differ from the committed state.
 ///
 /// They show which nodes hold it, which node responds to probes, and where its provider routes it.
+///
+/// Only the leader has `reports` and a `summary`. On a follower, each entry has only its name.
 pub(super) fn truths(
     state: &State,
     reports: &[NodeReport],

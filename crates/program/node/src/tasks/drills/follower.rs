@@ -47,8 +47,10 @@ pub(crate) fn follow(drills: Arc<DrillRunner>, drill: DrillId) -> DrillUpdates {
     receiver
 }
 
-/// Returns the drill's record once it has ended. Fails without a quorum, because the end would
-/// never arrive.
+/// Returns the drill's record, with its report, once the drill has ended.
+///
+/// Fails if the drill is neither running nor among the recent ones. Also fails without a quorum,
+/// because the end would never arrive.
 async fn wait_for_end(drills: &DrillRunner, drill: DrillId) -> Result<v1::Drill, ApiError> {
     let shared = &drills.shared;
     loop {
@@ -107,6 +109,7 @@ async fn send_progress(drills: &DrillRunner, drill: DrillId, sender: &Sender) {
 
         // Only the node that runs the drill has its progress, so any other relays from there.
         if node.is_some_and(|node| node.id == drills.shared.node.me) {
+            // The caller gets the present progress at once, unless that is of an earlier drill.
             let mut newest = drills.progress.subscribe();
             newest.mark_changed();
             while newest.changed().await.is_ok() {
@@ -121,6 +124,7 @@ async fn send_progress(drills: &DrillRunner, drill: DrillId, sender: &Sender) {
             node.and_then(|node| Client::new(drills.access.options(vec![node.api])).ok())
             && let Ok(mut relayed) = client.follow_drill(drill).await
         {
+            // The runner's final message is not passed on, because `wait_for_end` supplies the end.
             while let Ok(Some(v1::FollowDrillResponse {
                 message: Some(Message::Progress(progress)),
             })) = relayed.message().await

@@ -108,7 +108,11 @@ impl DrillRunner {
         }
     }
 
-    /// Sends the drill's preview, and runs the drill unless this is a dry run.
+    /// Registers the drill with the leader and starts it in the background. Returns the caller's
+    /// stream: the preview, the acceptance, the progress and the end.
+    ///
+    /// A dry run sends only the preview, in which a failing guard is no error. `access` tells
+    /// whether the caller's certificate is still accepted.
     pub(crate) async fn run(
         &self,
         caller: &str,
@@ -192,6 +196,9 @@ impl DrillRunner {
     }
 
     /// Parses the scenario, checks that it may run on a live cluster, and computes its preview.
+    ///
+    /// Changes nothing in the cluster. The preview records failing guards, and the caller must
+    /// enforce them.
     async fn prepare(&self, call: &DrillCall) -> Result<PreparedDrill, ApiError> {
         let invalid = |errors: Vec<ScenarioError>| {
             ApiError::new(
@@ -280,6 +287,10 @@ impl DrillRunner {
     }
 
     /// Converts the preview, which shows the caller the drill's steps, guards and expected outage.
+    ///
+    /// The outage is the sum over all moves. `rooms` and `tunnels` count the meetings and
+    /// long-lived connections that each move affects. `not_measured` names the scenario's limits
+    /// that a live drill does not check.
     fn preview_to_pb(&self, prepared: &PreparedDrill) -> v1::DrillPreview {
         let preview = &prepared.preview;
         let steps = preview.steps.iter().map(|step| v1::DrillStep {
@@ -385,7 +396,10 @@ async fn abort_without_access(access: CallerAccess, client: Client) {
     std::future::pending::<()>().await;
 }
 
-/// Runs the drill and reports its outcome.
+/// Runs a drill that the leader has registered, and reports the outcome to the leader.
+///
+/// `messages` goes to the caller that started the drill, and `followers` gives the progress to all
+/// others. The last message is an error if the outcome could not be recorded.
 async fn execute_drill(
     shared: Arc<NodeShared>,
     to_leader: DrillLeaderClient,
@@ -403,7 +417,8 @@ async fn execute_drill(
         ..
     } = prepared;
 
-    // These probes measure the outage that clients see during the drill.
+    // These probes measure the outage that clients see during the drill. They use the address's
+    // first port without TLS.
     let port = ip.probe_port().unwrap_or(80);
     let probes = HttpProbes::start(dial.resolve(SocketAddr::new(ip.address, port)));
     let drill_context = DrillContext {

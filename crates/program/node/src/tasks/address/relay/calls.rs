@@ -24,12 +24,15 @@ impl HostRelay {
         if !spec.media.forward {
             return Vec::new();
         }
+        // The plan assigns each instance its media ports. Validation ensures that a plan exists
+        // whenever a site announces a floating IP.
         let Ok(plan) = MediaPlan::of(&spec) else {
             return Vec::new();
         };
 
         // Browsers repeat their ICE connectivity checks, and the relay records them. A call follows
-        // a move only if its check nominates the path, which Firefox's does not.
+        // a move only if its check nominates the path, that is, selects it for media. Firefox's
+        // check does not.
         let mut checks = self.relay.ice_checks(boot_now());
         checks.retain(|check| moves(check.flow.address));
 
