@@ -97,8 +97,11 @@ fn raise_descriptor_limit(loaded: &HostConfig) {
     );
 }
 
-/// Runs a node from start-up to shutdown. After a reload, it returns the work that remains for the
-/// runtime `relay_runtime`.
+/// Runs a node from start-up to shutdown. SIGTERM or SIGINT cancels `ended`, which stops the node.
+///
+/// After a reload, it returns the work that remains: to start the successor, and to serve the open
+/// connections. The caller runs that work on `relay_runtime`, after it has shut down the other
+/// runtimes and so closed the listeners.
 async fn run_node(
     config_file: &Path,
     loaded: HostConfig,
@@ -142,6 +145,7 @@ async fn run_node(
         node = %loaded.me.name, cluster = %loaded.spec.cluster, %incarnation,
         version = env!("CARGO_PKG_VERSION"), "starting"
     );
+    // A node of a test cluster must not outlive its parent process.
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
 
     // The guardian kills this process if it hangs with an address. Like all that a leader needs, it
@@ -163,6 +167,7 @@ async fn run_node(
         credentials.peer_tls()?,
         loaded.node.dial.clone(),
     );
+    // Every later call tells the peer which Raft history and which disk this node has.
     peers.identify_with(&raft);
 
     let statuses = ProviderStatusMap::new(provider_clients.budgets.clone());
@@ -180,6 +185,7 @@ async fn run_node(
         &node.stop,
     );
 
+    // `sessions` tracks which upstream hosts each meeting room, and the proxy routes by that.
     let store = rooms::store(&loaded, &raft, &peers)?;
     let mut options = SessionsOptions::new(loaded.me.id);
     options.room_ttl = loaded.spec.sessions.room_ttl.0;
@@ -229,6 +235,7 @@ async fn run_node(
         node,
     });
 
+    // This starts the servers and the remaining tasks, and only then lets the node vote.
     let reload_order = Box::pin(run_until_stopped(
         config_file,
         loaded,

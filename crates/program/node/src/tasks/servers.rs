@@ -135,6 +135,10 @@ pub(super) fn start(
 
 /// Serves the consensus and the calls of other nodes. Leases depend on them, so the server runs on
 /// the urgent runtime.
+///
+/// `secured` passes only connections with a certificate of the cluster's CA. The interceptor
+/// rejects each call with a withdrawn certificate. The consensus also checks that the certificate
+/// names the sender.
 fn start_peer_server(
     tasks: &mut TaskSet,
     listener: TcpListener,
@@ -193,7 +197,8 @@ fn start_peer_server(
     Ok(())
 }
 
-/// Serves the public API, with gRPC's health and reflection services.
+/// Serves the public API over gRPC and HTTP/JSON, with gRPC's health and reflection services. `hub`
+/// publishes the changes of the state to the clients that watch it.
 fn start_api_server(
     tasks: &mut TaskSet,
     listener: TcpListener,
@@ -202,6 +207,7 @@ fn start_api_server(
     hub: WatchHub,
     callers: CallerAuthoriser,
 ) -> Result<(), NodeError> {
+    // With these settings, the backend calls the API of the cluster's nodes as a client.
     let access = ClusterAccess {
         cluster: loaded.spec.cluster.clone(),
         credentials: shared.credentials.clone(),
@@ -220,6 +226,8 @@ fn start_api_server(
         report_serving_status(Arc::clone(&backend), health),
     );
 
+    // The routes identify each caller by its certificate. The interceptor below only rejects gRPC
+    // calls whose certificate the cluster has excluded.
     let authoriser = callers.clone();
     let identify_caller = Arc::new(move |certificates: &[_]| authoriser.caller(certificates));
     let routes = twinsite_api::routes(

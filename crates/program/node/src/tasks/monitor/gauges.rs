@@ -29,6 +29,8 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
 }
 
 /// Adds this node's identity and role, and its view of the cluster as a whole.
+///
+/// Only the leader has a `headline`, so the other nodes omit that metric.
 fn write_node(
     page: &mut MetricsPage,
     shared: &NodeShared,
@@ -56,11 +58,13 @@ fn write_node(
     }
 
     page.gauge("twinsite_leads", u64::from(leads));
+    // A quorum is known while this node's last evidence of one is recent.
     let quorum = shared
         .node
         .quorum
         .is_known::<TokioRuntime>(&timing(&shared.node.raft));
     page.gauge("twinsite_quorum_known", u64::from(quorum));
+    // The store records which upstream hosts each meeting room. It is up if it accepts writes.
     let store = matches!(
         *shared.sessions.store_status().borrow(),
         StoreStatus::Up { .. }
@@ -123,6 +127,8 @@ fn write_floating_ips(page: &mut MetricsPage, shared: &NodeShared, state: &State
 }
 
 /// Adds the cluster's verdict on each upstream, and this node's own probe result.
+///
+/// An upstream has one series for each possible verdict. The series of the agreed verdict is 1.
 fn write_upstreams(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
     page.begin("twinsite_upstream_verdict", "gauge");
     for upstream in state.spec.iter().flat_map(|spec| &spec.upstreams) {
@@ -188,8 +194,10 @@ fn write_descriptors(page: &mut MetricsPage) {
     }
 }
 
-/// Adds the metrics of the meeting servers' Redis, if there is one.
+/// Adds the metrics of the meeting servers' Redis: the agreed primary, this host's server, and this
+/// host's endpoint. `docs/reference/metrics.md` defines each metric.
 fn write_redis(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
+    // No primary is usable during a switch to another server.
     if let Some(primary) = state.redis.usable()
         && let Some(node) = state.spec.as_ref().and_then(|spec| spec.node(primary.node))
     {
@@ -201,6 +209,7 @@ fn write_redis(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
         );
     }
 
+    // These values come from the server's last inspection. A scrape does not query Redis.
     if let Some(server) = shared.redis.local_server.latest::<TokioRuntime>() {
         let (leads, replicas) = match server.part {
             RedisRole::Primary { replicas } => (true, replicas),

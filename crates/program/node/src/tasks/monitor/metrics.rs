@@ -69,8 +69,11 @@ pub(crate) async fn serve(
     stop.run_until_cancelled(join(server, upkeep)).await;
 }
 
-/// Returns the page at a path. `/metrics` joins the recorder's metrics with those that are read
-/// now.
+/// Returns the page at a path.
+///
+/// `/metrics` joins the recorder's metrics with those that are read now, and adds the `HELP` lines.
+/// `/live` shows only that the process responds. `/ready` succeeds if the node takes part in the
+/// cluster and could serve.
 async fn respond(
     path: &str,
     handle: &PrometheusHandle,
@@ -79,6 +82,7 @@ async fn respond(
 ) -> Response<Full<Bytes>> {
     let (status, body) = match path {
         "/metrics" => {
+            // The headline says whether clients are served. It is `None` unless this node leads.
             let headline = headline::of_leader(shared).await;
             let mut page = MetricsPage::default();
             if let Some(proxy) = &shared.proxy {

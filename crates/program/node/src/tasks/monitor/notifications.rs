@@ -101,12 +101,15 @@ pub fn test_message(cluster: ClusterName, me: NodeName) -> Message {
 
 struct Notifier {
     shared: Arc<NodeShared>,
+    /// Delivers the messages. The dispatcher is *idle* while it knows no notification target.
     dispatcher: NotificationDispatcher,
 }
 
 impl Notifier {
-    /// Turns notices and committed events into messages. Alarms are only collected, and compared at
-    /// each tick.
+    /// Turns notices and committed events into messages, until the channel of notices closes.
+    ///
+    /// Alarms are only collected as they arrive. Each tick reports the changed alarms, and the loss
+    /// or the return of the quorum.
     async fn run(&self, mut notices: broadcast::Receiver<Notice>) {
         let raft = &self.shared.node.raft;
         let (_, mut changes) = raft.subscribe();
@@ -119,6 +122,7 @@ impl Notifier {
         let mut moves = BegunMoves::default();
         // The ended moves whose message waits for an alarm about their former owner.
         let mut held = HeldMoves::default();
+        // The end of the silence that follows a lost quorum.
         let mut quiet_until = BootTime::default();
         let mut quorum_alarm = QuorumAlarm::new(TokioRuntime::boot_now());
 
@@ -170,7 +174,6 @@ impl Notifier {
         held: &mut HeldMoves,
         quiet_until: &mut BootTime,
     ) {
-        // The dispatcher is idle if it knows no notification target.
         if self.dispatcher.is_idle() {
             return;
         }
@@ -189,6 +192,7 @@ impl Notifier {
         let state = raft.state();
         let timing = timing(raft);
         let now = TokioRuntime::boot_now();
+        // The summary groups the alarms by cause. A follower has neither a summary nor a term.
         let summary = headline::summary(controller_task, Arc::clone(&state)).await;
         let headline = summary
             .as_ref()
@@ -266,6 +270,7 @@ impl Notifier {
         tracker.confirm_deliveries(has_reached_all);
     }
 
+    /// Whether this node has recent evidence of a quorum, and also reaches enough voters for one.
     fn has_quorum(&self) -> bool {
         self.shared
             .node
@@ -357,6 +362,9 @@ impl Notifier {
     }
 
     /// Reports the end of a move, or a change of the specification that has failed its trial.
+    ///
+    /// A move is `Verified` if a probe from outside has reached the new owner. If the address had
+    /// an owner before, such a move goes into `held`, and `report_alarms` sends its message.
     async fn event(
         &self,
         event: &Event,
@@ -387,6 +395,7 @@ impl Notifier {
             Event::OperationEnded {
                 operation, outcome, ..
             } => {
+                // The event has only the move's id. The history of finished moves has the details.
                 let Some(ended) = state
                     .history
                     .iter()

@@ -46,7 +46,7 @@ pub(crate) enum PeerProbeResult {
 }
 
 /// Returns why this node cannot take part, or why no peer accepts it. `None` means that at least
-/// one peer accepts it and none rejects it.
+/// one peer accepts it and none rejects it, or that it has no peers.
 ///
 /// Reloads the certificate on each call, because it may have been the cause and may have been
 /// replaced since.
@@ -58,6 +58,7 @@ pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
 
     let cluster = &loaded.spec.cluster;
     let dial = &loaded.node.dial;
+    // Like the consensus connections, the probes reject a peer that the cluster has excluded.
     let tls = credentials
         .peer_tls()
         .ok()
@@ -69,6 +70,7 @@ pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
     };
 
     let state = shared.node.raft.state();
+    // Until the replicated state has a specification, this host's files name the peers.
     let spec = state.spec.as_deref().unwrap_or(&loaded.spec);
     let leader = shared.node.raft.status().borrow().leader;
     let mut others: Vec<_> = spec
@@ -103,8 +105,10 @@ pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
 
 /// The clients used to probe peers.
 struct PeerProber<'a> {
+    /// The client of the TLS step; `None` if the credentials are unusable, which skips that step.
     handshake: Option<TlsProbe>,
     transport: GrpcTransport,
+    /// Translates a peer's address in the specification into the one that this host connects to.
     dial: &'a DialMap,
 }
 
@@ -116,11 +120,13 @@ impl PeerProber<'_> {
         {
             return PeerProbeResult::NoConnection(mismatch);
         }
+        // Only a refusal counts here. The last step detects a peer that does not respond.
         if let Err(PeerError::Refused { why, .. }) = shared.node.peers.ping(node.id, TIMEOUT).await
         {
             return PeerProbeResult::Refused(why);
         }
 
+        // The greeting is empty. The peer checks the disk and the history that the header names.
         let greeting = ExchangeRequest {
             header: Some(shared.node.raft.header(node.id)),
             body: Some(Body::Greeting(Blank {})),
@@ -149,8 +155,11 @@ impl PeerProber<'_> {
     }
 }
 
-/// Returns the common or the most serious reason, as one line with the remedy.
-/// `certificate_problem` is the problem with this node's certificate.
+/// Returns the most informative reason why the peers do not accept the node named `me`, as one line
+/// with the remedy.
+///
+/// A refusal by any peer comes first. Otherwise the result is `None` if one peer accepts this node,
+/// or if there are no peers. `certificate_problem` is the problem with this node's certificate.
 fn reason(
     me: &str,
     answers: &[(&NodeSpec, PeerProbeResult)],
@@ -194,7 +203,7 @@ fn reason(
         _ => None,
     });
 
-    // A refusal is more informative than an unreachable node.
+    // A TLS error is more informative than an unreachable node, and `false` sorts first.
     let (node, mismatch) =
         mismatches.min_by_key(|(_, mismatch)| matches!(mismatch, TlsProbeError::Unreachable(_)))?;
     if !matches!(mismatch, TlsProbeError::Unreachable(_)) {

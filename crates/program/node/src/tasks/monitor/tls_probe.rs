@@ -91,7 +91,7 @@ pub struct TlsProbe {
 }
 
 impl TlsProbe {
-    /// Creates the connectors for a cluster.
+    /// Creates a probe that presents this node's certificate, and trusts only the cluster's CA.
     ///
     /// # Errors
     ///

@@ -34,11 +34,14 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const GUARDIAN_TIMEOUT: Duration = Duration::from_hours(24);
 
 pub(in crate::tasks) struct Predecessor {
+    /// The proxy, and the relay that carries its connections' packets; `None` without a proxy.
     host: Option<HostRelay>,
     /// The incarnation that the guardian watches, if this node has one.
     guarded: Option<Incarnation>,
     data: PathBuf,
+    /// The program that the reload is to start.
     program: PathBuf,
+    /// Whether this process stays to pass signals on to the node, for lack of a service manager.
     is_stand_in: bool,
 }
 
@@ -116,9 +119,10 @@ impl Predecessor {
         started
     }
 
-    /// Starts the new program, or else this one again.
+    /// Starts the new program, or else this process's own program again. If both fail, it retries
+    /// both while this process has connections, and then returns an error.
     ///
-    /// `caller` is the waiting `twinsite reload`, which gets the result of the first round.
+    /// `caller` is the waiting `twinsite reload`, which gets its response before any retry.
     async fn start_successor(&self, mut caller: Option<ControlStream>) -> Result<(), NodeError> {
         let start = async |program: &Path| {
             let started = successor::start(program, &self.data, self.is_stand_in).await;
@@ -237,7 +241,8 @@ impl Predecessor {
             .map(|(place, count)| (place.into(), count))
             .collect();
 
-        // Recent data on these tunnels shows the node that an upstream does not hang.
+        // A silence is the time since a tunnel last got data from an upstream. A short one shows
+        // the node that the upstream does not hang.
         let silences = Some(host.proxy.upstream_silences());
         let request = Request::Carrying {
             connections: self.connections(),
@@ -253,7 +258,9 @@ impl Predecessor {
                 lost,
                 closed,
             } => {
-                // `lost` names upstreams, `closed` floating IPs, and `close` the places of tunnels.
+                // The quiet streams of the `lost` upstreams end. So do all connections to the
+                // `closed` floating IPs, such as one that `switchover --close` has moved. `close`
+                // names the places whose tunnels end.
                 host.proxy.set_lost(&lost);
                 host.proxy
                     .close_kept(|ip, _| ip.is_some_and(|ip| closed.contains(ip)))

@@ -109,6 +109,7 @@ async fn respond(
             } => {
                 // Only a node with a proxy has a relay, and can adopt connections.
                 let Some(host) = &shared.relay else { return };
+                // The node counts these among the connections that a reboot would close.
                 host.predecessors.lock().insert(pid, connections);
 
                 review(&shared, host, &mut adopted, tunnels, silences)

@@ -18,8 +18,11 @@ const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// standard input.
 const DETACH_SCRIPT: &str = r#"exec 3<&0; "$@" <&3 3<&- >&2 & echo $!"#;
 
-/// Starts `program` with this process's arguments, and returns its PID once it is ready. After an
-/// error it has exited.
+/// Starts `program` with this process's arguments, and returns its PID once it listens on the
+/// control socket in the data directory `data`.
+///
+/// Fails if the successor cannot start, or exits first. A successor that exceeds `START_TIMEOUT` is
+/// killed, and the error follows its exit.
 pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io::Result<u32> {
     let mut shell = Command::new("/bin/sh");
     shell
@@ -57,6 +60,7 @@ pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io:
     {
         let is_late = began.elapsed() > START_TIMEOUT;
         let mut watched = [PollFd::new(&process, PollFlags::IN)];
+        // A pidfd becomes readable at the exit. With a zero timeout, `poll` does not block.
         let has_exited = poll(&mut watched, Some(&Timespec::default())) == Ok(1);
         if has_exited {
             let late = || {

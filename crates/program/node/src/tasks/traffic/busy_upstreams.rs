@@ -35,6 +35,9 @@ impl Doubts {
 
     /// Reads when the connections of the doubted upstreams last acknowledged a packet, and tells
     /// the probes. One reading at a time runs in the background.
+    ///
+    /// After a recent acknowledgement, a probe that cannot connect counts the upstream as late
+    /// instead of gone. That evidence expires, so the caller repeats this call after each `update`.
     pub(super) fn read_acknowledgements(&mut self, proxy: &Proxy, probes: &Arc<UpstreamProbes>) {
         // A doubt makes the upstream's open connections send keep-alives, which a living host
         // acknowledges. `doubt_upstream` returns a few of those connections.

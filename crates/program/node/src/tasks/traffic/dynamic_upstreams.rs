@@ -25,7 +25,8 @@ const MISSES_MAX: u32 = 3;
 /// The number of consecutive lookups that lacked each agreed address.
 type Misses = BTreeMap<IpAddr, u32>;
 
-/// Keeps the addresses current. Never returns.
+/// Looks up the dynamic upstreams that are assigned to this node at each interval, and commits
+/// changed addresses. The lookups run concurrently, one at most for each upstream. Never returns.
 pub(crate) async fn run(shared: Arc<NodeShared>) {
     let mut misses: BTreeMap<UpstreamName, Misses> = BTreeMap::new();
     let mut lookups = FuturesUnordered::new();
@@ -33,7 +34,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
     let mut ticks = interval(LOOKUP_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
-    // The name and the address of each upstream that this node resolves.
+    // The name and the `host:port` of each upstream that this node resolves.
     let mut mine = BTreeMap::new();
     loop {
         record_task_progress();
@@ -61,6 +62,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
 
 /// Returns the dynamic upstreams that this node resolves, each with its `host:port`.
 fn assigned(state: &State, shared: &NodeShared) -> BTreeMap<UpstreamName, String> {
+    // Older formats of the replicated state have no dynamic upstreams.
     if state.format < Format::WEB {
         return BTreeMap::new();
     }
@@ -79,6 +81,9 @@ fn assigned(state: &State, shared: &NodeShared) -> BTreeMap<UpstreamName, String
 }
 
 /// Commits the addresses of an upstream, if a lookup has changed them.
+///
+/// `found` is empty after a failed lookup, which changes nothing. The caller keeps `misses` from
+/// one lookup of this upstream to the next.
 async fn update(
     shared: &NodeShared,
     upstream: UpstreamName,
@@ -99,6 +104,7 @@ async fn update(
     if addresses != agreed {
         if count > DYNAMIC_ADDRESSES_MAX {
             let state = shared.node.raft.state();
+            // Only the specification as written has the host name in place of its addresses.
             let host = state
                 .spec_as_written()
                 .and_then(|spec| spec.upstream(&upstream))

@@ -109,6 +109,8 @@ impl MediaForwarder {
             return self.probes.configure(Vec::new());
         }
 
+        // The plan gives each instance its ports, of which one is for probes. If the ports do not
+        // suffice, the plan is empty and nothing is probed.
         let plan = MediaPlan::of(spec).unwrap_or_default();
         let mut targets = Vec::new();
 
@@ -189,7 +191,8 @@ impl MediaForwarder {
 }
 
 impl DesiredMediaRules {
-    /// Writes the rules to the kernel, and records why forwarding does not work. It blocks.
+    /// Makes the kernel's rules equal to `rules`, which also repairs changes by other programs.
+    /// Records why forwarding does not work. The call blocks.
     fn reconcile(&mut self) {
         if self.rules.is_empty() && !self.may_exist {
             return;
@@ -206,6 +209,7 @@ impl DesiredMediaRules {
                     metrics::counter!("twinsite_media_rules_written_total").increment(1);
                 }
 
+                // The rules reach other hosts only if the kernel's forwarding sysctl is on.
                 let setting = self
                     .rules
                     .iter()
@@ -379,6 +383,7 @@ impl RoomReconnector {
             return;
         }
 
+        // At this port, the instance tells when it last handed out its former address.
         let probe_address = state.spec.as_ref().and_then(|spec| {
             let port = MediaPlan::of(spec).ok()?.ports(upstream)?.probe();
             Some(SocketAddr::new(address_of(spec.upstream(upstream)?)?, port))

@@ -58,11 +58,14 @@ pub(crate) struct AlarmTracker {
     copy_term: Option<u64>,
 }
 
+/// The content of the last message about an alarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LastMessage {
     /// The alarm is new, or another leader may have sent the last message.
     Unknown,
+    /// The alarm is active.
     Raised,
+    /// The alarm comes and goes, so its repetitions are not reported.
     Flapping,
     Over {
         is_delivered: bool,
@@ -112,7 +115,10 @@ impl AlarmTracker {
     }
 
     /// Compares the active alarms, by subject, with the last messages. Returns the messages to
-    /// send, and records them as sent. A follower gets none.
+    /// send, each with its subject, and records them as sent. A follower gets none.
+    ///
+    /// `lease` is the duration of an owner's lease on a floating IP. An ended alarm stays open
+    /// until the caller reports the delivery of its end with `confirm_deliveries`.
     pub(super) fn compare(
         &mut self,
         active: &BTreeMap<String, Notification>,
@@ -280,6 +286,9 @@ impl AlarmRecord {
     }
 
     /// Returns the kind of message that is due for an active alarm, if any.
+    ///
+    /// The record describes the last message, and `alarm` the present. Call `observe` first, so
+    /// that the time of the last change is current.
     fn due_message(&self, alarm: &Notification, now: BootTime) -> Option<LastMessage> {
         let sent_with_same_title = || self.sent.iter().filter(|(_, title)| *title == alarm.title);
         let may_update = self
@@ -287,6 +296,7 @@ impl AlarmRecord {
             .back()
             .is_none_or(|(at, _)| now >= *at + UPDATE_INTERVAL);
         let is_steady = now >= self.changed + STEADY_AFTER;
+        // After two recent messages with this title, the next would be the third.
         let flaps = sent_with_same_title()
             .filter(|(at, _)| now < *at + FLAPPING_WINDOW)
             .count()

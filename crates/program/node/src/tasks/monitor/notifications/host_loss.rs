@@ -12,10 +12,12 @@ use twinsite_model::{BootTime, NodeId, Operation, Outcome, State};
 
 /// Longest time that the message about a move waits for the alarm about its former owner.
 const HOLD_MAX: Duration = Duration::from_secs(30);
-/// Time in which the outage of a move is recorded.
+/// Wait of a move for which no alarm is expected. Meanwhile the outage that the message names is
+/// recorded.
 const HOLD_MIN: Duration = Duration::from_millis(200);
 
-/// The verified moves whose former owners may be lost.
+/// The moves whose former owners may be lost. Each is verified: a probe from outside has reached
+/// the new owner.
 #[derive(Debug, Default)]
 pub(super) struct HeldMoves(Vec<HeldMove>);
 
@@ -29,7 +31,9 @@ struct HeldMove {
 /// The leader's view of the hosts.
 pub(super) struct Hosts<'a> {
     pub state: &'a State,
+    /// The controller's alarms, grouped into problems; `None` unless this node leads.
     pub summary: Option<&'a Summary>,
+    /// This node and the nodes that respond to it.
     pub heard: &'a BTreeSet<NodeId>,
     /// Whether people have got the message about missing hosts before.
     pub is_loss_reported: bool,
@@ -75,6 +79,7 @@ impl HeldMoves {
 
         let mut messages = Vec::new();
         for held in self.0.extract_if(.., is_due) {
+            // A planned move that has succeeded needs no message.
             let Some(message) =
                 notification_text::ended(hosts.state, &held.operation, Outcome::Verified)
             else {

@@ -21,7 +21,8 @@ pub struct Notification {
     pub title: String,
     /// The consequence, details and the remedy, on separate lines.
     pub text: String,
-    /// The subject of a message that covers this one for people.
+    /// The topic (`about`) of a message that covers this one for people. If set, only programs get
+    /// this message, such as a JSON webhook.
     pub part_of: Option<&'static str>,
 }
 
@@ -60,6 +61,8 @@ impl Notification {
 }
 
 /// Returns the notification for a notice, if it needs one.
+///
+/// A planned move, a nearly expired lease and a transfer of the leadership need none.
 pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notification> {
     match notice {
         // Only programs get the start of a move. For people, the message about its end covers it.
@@ -105,6 +108,8 @@ pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notificati
             rules,
             unfit,
         } => {
+            // `rules` has the results of the safety rules for the best candidate. `unfit` has one
+            // line for each node that is no candidate.
             let failed = rules
                 .iter()
                 .filter(|rule| !rule.satisfied && !rule.overridden);
@@ -183,7 +188,9 @@ pub(super) fn subject(alarm: &Alarm) -> String {
     format!("{} {object}", alarm.as_str())
 }
 
-/// Whether a move happened without an operator. An operator who stops the owner knows of the move.
+/// Whether a move was unplanned: a failover, a failback, or a move after a forced recovery. A
+/// manual failover counts too. A stop of the owner does not, because the operator knows of the
+/// move.
 fn is_automatic(kind: OperationKind, reason: Reason) -> bool {
     matches!(
         kind,
@@ -191,8 +198,8 @@ fn is_automatic(kind: OperationKind, reason: Reason) -> bool {
     ) && reason != Reason::OwnerStopped
 }
 
-/// Returns the notification for the end of a move. A planned move gets one only if its verification
-/// failed.
+/// Returns the notification for the end of a move. A planned move, which is any that `is_automatic`
+/// rejects, gets one only if its verification failed.
 pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<Notification> {
     let ip = &operation.ip;
     let name = |node| state.node_name(node);
@@ -209,6 +216,7 @@ pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<N
         .map(|outage| outage_to_pb(&outage))
     {
         Some(outage) if outage.length_ms(0) > 0 => {
+            // `at_least` marks a length that is only a lower bound.
             let length = outage_length(outage.length_ms(0), outage.at_least);
             format!(", after an outage of {length}")
         }

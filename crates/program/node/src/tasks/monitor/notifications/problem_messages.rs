@@ -10,10 +10,13 @@ use twinsite_notify::NotificationUrgency;
 /// The topic of the message about a lost quorum. No leader can raise that alarm.
 pub(super) const NO_QUORUM: &str = "no-quorum";
 
-/// Returns the message of each raised alarm by its subject.
+/// Returns the message of each raised alarm by its subject, a key that stays the same when the
+/// alarm's details change.
 ///
-/// `summary` groups the alarms into problems. People get one message for each problem, and the
-/// messages that are `part_of` it go only to programs.
+/// `summary` groups the alarms into problems. A problem's `conditions` are the alarms that it
+/// explains, and `unserved` the floating IPs that it keeps from being served. People get one
+/// message for each problem, and the messages that are `part_of` it go only to programs. Without a
+/// summary, people get a message for each alarm.
 pub fn of_alarms(
     state: &State,
     summary: Option<&Summary>,

@@ -56,6 +56,9 @@ pub(super) async fn share(shared: &NodeShared, key: &PrivateKey) -> Result<(), S
 
 /// Returns a key from this node's store, or fetches it into the store. Gives up when every other
 /// serving node lacks it, or after `wait`.
+///
+/// A `wait` of zero still asks each node once. A fetched key is returned even if storing it fails.
+/// A witness always gets `None`.
 pub(super) async fn find(shared: &NodeShared, id: &KeyId, wait: Duration) -> Option<PrivateKey> {
     let store = shared.keys.as_ref()?;
     let deadline = Instant::now() + wait;
@@ -94,6 +97,8 @@ pub(super) async fn find(shared: &NodeShared, id: &KeyId, wait: Duration) -> Opt
 
 /// Fetches the keys that the state names and this node lacks, and removes those that it no longer
 /// names.
+///
+/// Never returns on a serving node.
 pub(super) async fn replicate(shared: Arc<NodeShared>) {
     let Some(store) = &shared.keys else { return };
     let mut stored_keys = BTreeSet::new();
@@ -108,8 +113,8 @@ pub(super) async fn replicate(shared: Arc<NodeShared>) {
             }
         }
 
-        // Only a current state shows that a key is unused. Young keys stay, because a key arrives
-        // before its record.
+        // Only a current state shows that a key is unused, so `catch_up` waits until this node has
+        // applied all committed commands. Young keys stay, because a key arrives before its record.
         if Instant::now() >= next_sweep
             && timeout(CALL_TIMEOUT, proposer::catch_up(&shared))
                 .await

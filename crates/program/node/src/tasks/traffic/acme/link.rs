@@ -65,8 +65,10 @@ fn settled_owner(state: &State, ip: &FloatingIpSpec) -> Option<NodeId> {
 }
 
 impl NodeLink {
-    /// Waits until every floating IP has an owner that serves the challenges of this revision.
-    /// After the timeout, one such address is enough.
+    /// Waits until the owner of every open floating IP serves that address, and every responding
+    /// proxy has the challenges of this revision.
+    ///
+    /// After `OWNERS_TIMEOUT`, it fails only if there are open addresses and none of them is ready.
     async fn wait_for_owners(&self, revision: Revision) -> Result<(), String> {
         let deadline = Instant::now() + OWNERS_TIMEOUT;
         loop {
@@ -110,6 +112,9 @@ impl NodeLink {
     }
 
     /// Adds or removes the TXT records of DNS challenges, with this host's credentials.
+    ///
+    /// `Ovh` calls OVH's DNS API, and `Exec` runs the operator's program of `[provider.dns]`. Fails
+    /// if this host's `node.toml` lacks the provider's table, or if the provider fails.
     async fn call_dns_provider(
         &self,
         provider: DnsProviderKind,

@@ -47,6 +47,9 @@ impl DiskCheck {
     }
 
     /// Starts the thread that repeats `write`, and records the duration and the error of each call.
+    ///
+    /// `timeout` cancels no write: `problem` reports a write that takes so long, and names
+    /// `directory`. If the thread cannot start, the check never reports a problem.
     fn start_with(
         directory: &Path,
         interval: Duration,
@@ -69,6 +72,7 @@ impl DiskCheck {
                     took: start.elapsed(),
                     error,
                 };
+                // Nothing is ever sent. The pause ends early only when the handle is dropped.
                 if stopped.recv_timeout(interval) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }

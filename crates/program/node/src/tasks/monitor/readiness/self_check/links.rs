@@ -23,8 +23,11 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// stays bounded.
 const EDGES_PER_INTERVAL: usize = 4;
 
-/// Probes one voter in each round, and all of them after a timeout or without a quorum. Never
-/// returns.
+/// Keeps this node's `PeerLink` fault current. The fault leaves the node ready. Never returns.
+///
+/// A round probes one port of one voter. It probes all voters after a timeout, while the fault
+/// lasts, or without a quorum. `dial` translates their addresses into those that this host connects
+/// to.
 pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
     let mut round = 0_usize;
     let mut fault = None;
@@ -45,6 +48,7 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
             continue;
         };
 
+        // The turn counts only the rounds that this node runs. It is `None` without targets.
         let turn = (round / period(&spec, shared.node.me)).checked_rem(targets.len());
         let has_quorum = shared
             .node
