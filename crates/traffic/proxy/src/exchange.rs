@@ -89,7 +89,9 @@ pub(crate) struct Exchange {
     pub(crate) route: usize,
     pub(crate) request: UpstreamRequest,
     pub(crate) began: Instant,
+    /// The request's counters and its access log entry. They pass to the response's body.
     pub(crate) guards: ResponseGuards,
+    /// The last step of every response: counts it, edits its headers and compresses it.
     pub(crate) finish: ResponseFinalizer,
     /// Whether the current attempt has already counted as a failure of its upstream.
     pub(crate) has_failed: Cell<bool>,
@@ -105,7 +107,8 @@ struct UpstreamResponse {
 enum UpstreamResult {
     /// The response goes to the client.
     Answered(UpstreamResponse),
-    /// The tunnel reached an upstream that no longer hosts its room.
+    /// The upgrade reached an upstream that no longer hosts its room. The caller repeats the
+    /// request at the room's new upstream.
     RoomMoved(RoomKey),
 }
 
@@ -167,7 +170,8 @@ impl Exchange {
         guard.has_ended = true;
         drop(guard);
 
-        // Interim responses must be written before hyper gets the final one.
+        // Interim responses must be written before hyper gets the final one. The client's stream
+        // wakes this task once they are, so the poll needs no waker.
         poll_fn(|_| self.guards.timeouts.outbox.poll_flushed()).await;
 
         let is_page_view = answered.is_err() && is_page_view(&self.request);
@@ -241,7 +245,10 @@ impl Exchange {
         is_same_route.then_some(table)
     }
 
-    /// Tries upstreams in turn, until one responds or a retry is unsafe or exceeds the budget.
+    /// Tries up to `ATTEMPTS_MAX` upstreams in turn, until one responds or a retry is unsafe or
+    /// exceeds the budget. A response with an error status is not retried.
+    ///
+    /// `table` is the request's own, or the newer one from `table_for_retry`.
     async fn try_upstreams(
         &mut self,
         table: &RoutingTable,
@@ -490,6 +497,9 @@ impl Exchange {
 
     /// Tries one upstream. Uses a pooled connection if there is one, and retries on a new
     /// connection if the pooled one was closed.
+    ///
+    /// On a pooled HTTP/1.1 connection, the response timeout counts from `asked_at`. The caller
+    /// counts a returned error, and decides whether to try another upstream.
     async fn attempt(
         &mut self,
         route: &Route,
@@ -565,7 +575,8 @@ impl Exchange {
                         return Err(AttemptError::Unreached);
                     }
                 }
-                // The upstream may have closed the pooled connection at the same moment.
+                // The connection broke before the response. The upstream may have closed the pooled
+                // connection at the same moment.
                 UpstreamError::Lost(_) if reused && self.is_repeatable() => {}
                 UpstreamError::Body(problem) => return Err(AttemptError::Client(problem)),
                 UpstreamError::Late(_) => {
@@ -677,6 +688,8 @@ impl Exchange {
         // copying once hyper has sent the 101 response that is returned here.
         tunnel.inherit_slot(self.guards.upstream.as_mut());
         tokio::task::spawn_local(tunnel.run(client, connection));
+        // Of the hop-by-hop headers, the response keeps those of the upgrade. Its body has no
+        // connection, because the tunnel has taken it.
         headers::prepare_response(response.headers_mut(), true);
         Ok(UpstreamResult::Answered(UpstreamResponse {
             response,

@@ -90,6 +90,7 @@ impl Admission {
     /// A provisional permit serves no request until [`Self::confirm`] has made room for it.
     ///
     /// `core_connections` is the connection count of the core that will serve the client.
+    /// `stream` is the accepted socket. A client is one IPv4 address, or one IPv6 /64.
     pub(crate) fn acquire(
         self: &Arc<Self>,
         core_connections: &Arc<AtomicU32>,
@@ -98,7 +99,8 @@ impl Admission {
         limits: &ProxySpec,
         allows_overload_response: bool,
     ) -> Option<ConnectionPermit> {
-        // `stream` and `is_nearly_full` get no specification, so the limit is stored for them.
+        // The methods `stream` and `is_nearly_full` get no specification, so the limit is stored
+        // for them.
         let configured_max = limits.connections_max;
         self.max.store(
             configured_max.min(self.descriptors.connections_max()),
@@ -109,6 +111,7 @@ impl Admission {
         let max = configured_max.min(self.descriptors.connections_beside(self.streams.open()));
 
         // Clients must not use up the descriptors that are reserved for the rest of the node.
+        // The kernel assigns the lowest free number, so the socket's shows how many are in use.
         let leaves_reserve = self.descriptors.leaves_reserve(stream);
         let peer = peer.to_canonical();
 

@@ -80,10 +80,12 @@ async fn parse(io: &mut ClientIo) -> Result<Hello, HelloError> {
         }
 
         while !bytes.is_empty() {
+            // Reading from a slice fails only if the buffer of rustls is full.
             total += acceptor
                 .read_tls(&mut bytes)
                 .map_err(|_| HelloError::TooLarge)?;
             match acceptor.accept() {
+                // The `ClientHello` is still incomplete.
                 Ok(None) if total > BYTES_MAX => return Err(HelloError::TooLarge),
                 Ok(None) => {}
                 Ok(Some(accepted)) => {

@@ -61,7 +61,11 @@ pub(crate) async fn serve(
     drop(guard);
 }
 
-/// Runs the handshake, and then the protocol that it has chosen.
+/// Runs the handshake, and then the protocol that it has chosen: HTTP/1.1, HTTP/2 or a TCP route.
+///
+/// `role` says whether the port has TLS and TCP routes. The handshake covers a load balancer's
+/// PROXY header and TLS, and must end within `head_timeout`. `guard` holds the permit. It is
+/// shared, because after an upgrade the connection outlives this function as a tunnel.
 async fn serve_admitted(
     core: Rc<Core>,
     stream: TcpStream,
@@ -238,6 +242,8 @@ enum Event {
 /// `timeouts` follows the state of the connection: idle between requests, reading a head, or
 /// serving a request. It expires if the client stays idle, sends its head too slowly, or stops
 /// reading.
+///
+/// Only a change of `phases` has an effect, so the caller must mark the present phase as changed.
 async fn drive<C: Future>(
     connection: C,
     shut_down: impl Fn(Pin<&mut C>),
@@ -297,8 +303,8 @@ async fn drive<C: Future>(
                 finish_gracefully(connection.as_mut(), phases).await;
                 break;
             }
-            // There is no grace period: the node may send no more bytes, or needs the resources
-            // now.
+            // There is no grace period. A node that loses its lease may send no more bytes, and a
+            // revoked connection must free its resources now.
             Event::Phase(Phase::Closed(CloseMode::Involuntary)) | Event::Revoked => break,
             Event::Timer => {
                 // When the node is nearly full, close idle connections to make room for new

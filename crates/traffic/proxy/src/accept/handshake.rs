@@ -42,6 +42,7 @@ pub(crate) enum Protocol {
 
 /// A connection whose protocol can begin.
 pub(crate) struct NegotiatedConnection {
+    /// `Left` is the raw stream, and `Right` one whose TLS this node terminates.
     pub(crate) stream: ClientStream,
     /// The client's address. For a load balancer's own connections, the balancer's address.
     pub(crate) client: SocketAddr,
@@ -68,8 +69,8 @@ pub(crate) enum HandshakeError {
     NoRoute,
 }
 
-/// Reads the PROXY protocol header if the peer is a load balancer, then does what the port's role
-/// needs.
+/// Reads the PROXY protocol header if the peer is one of the `balancers`. Then chooses a TCP route
+/// or an HTTP version, and terminates TLS where that choice needs it.
 ///
 /// The caller enforces `deadline`. It is passed here only so that a late `ClientHello` gets its own
 /// log line.
@@ -117,6 +118,7 @@ pub(crate) async fn handshake(
             });
         }
         PortRole::Https => None,
+        // A host of the cluster probes a port by connecting and closing without data.
         PortRole::Tcp if core.admission.is_node(peer.ip()) && closes_at_once(&mut io).await => {
             return Err(HandshakeError::Probe);
         }
@@ -152,8 +154,7 @@ pub(crate) async fn handshake(
                 Protocol::Tcp(route.name.clone()),
             )
         }
-        // Any TLS passes through to the upstream. `Left` is the raw stream, and `Right` is a
-        // decrypted one.
+        // Any TLS passes through to the upstream.
         Some(route) => (ClientStream::Left(io), Protocol::Tcp(route.name.clone())),
     };
 
@@ -175,6 +176,8 @@ async fn closes_at_once(io: &mut ClientIo) -> bool {
 ///
 /// `outcomes` feeds the alarm about failing clients, which compares stalled handshakes with
 /// completed ones.
+///
+/// The handshake of an ACME challenge succeeds but returns an error, so that the connection closes.
 async fn accept_tls(
     io: ClientIo,
     client: SocketAddr,
@@ -194,8 +197,8 @@ async fn accept_tls(
     };
     let accepted = acceptor.accept(io).await;
 
-    // A client that has replied has not stalled. That includes a protocol error or an alert, which
-    // is a scanner's usual result.
+    // A client that has replied has not stalled. That includes a protocol error or an alert
+    // (`InvalidData`), which is a scanner's usual result.
     let has_replied = match &accepted {
         Ok(_) => true,
         Err(error) => error.kind() == io::ErrorKind::InvalidData,

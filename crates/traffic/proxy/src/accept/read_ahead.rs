@@ -39,9 +39,12 @@ pub(crate) fn read_and<R: AsyncRead + Unpin, T>(
     })
 }
 
-/// Reads once and appends to `received`. Returns the number of bytes, which is zero at end of
-/// stream. `expected` is the remaining length, if known. `limit` caps the size of the read, and is
-/// set only for a client that holds too much memory.
+/// Reads once and appends to `received`. Returns the number of new bytes, which is zero at end of
+/// stream.
+///
+/// `expected` is the body's remaining length, if known. It only chooses the buffer, so a read may
+/// exceed it. `limit` caps the size of the read, and must lie between 1 and `READ_BYTES`. It is set
+/// only for a client that holds too much memory.
 pub(crate) fn read_some<R: AsyncRead + Unpin>(
     cx: &mut Context<'_>,
     reader: &mut R,

@@ -17,6 +17,7 @@ enum Position {
     Query,
     Version,
     Header,
+    /// The rest of a body of known length, in bytes.
     Body(u64),
     ChunkSize,
     /// The rest of a chunk, with its CRLF.
@@ -32,13 +33,18 @@ pub(crate) struct TargetEncoder {
     position: Position,
     /// The start of a line that continues in the next read. hyper's size limits bound it.
     partial: Vec<u8>,
+    /// The current request's `Content-Length`; zero without that header.
     length: u64,
     is_chunked: bool,
+    /// Whether a request has asked for an upgrade other than `h2c`. Encoding ends after it.
     may_upgrade: bool,
 }
 
 impl TargetEncoder {
-    /// Consumes the next bytes from the client. Returns their replacement, if they need one.
+    /// Consumes the next bytes from the client. Returns a replacement for all of `bytes`, or `None`
+    /// if they pass unchanged.
+    ///
+    /// The caller must pass each byte of the connection once and in order, in pieces of any size.
     pub(crate) fn encode(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut encoded = Vec::new();
 
@@ -51,6 +57,7 @@ impl TargetEncoder {
             match self.position {
                 Position::Opaque => break,
                 Position::Method | Position::Path | Position::Query => {
+                    // These bytes end a part of the request line, or may need encoding.
                     let is_special =
                         |byte: &u8| matches!(byte, b' ' | b'?' | b'"' | b'#' | b'<' | b'>' | b'`');
                     let Some(offset) = rest.iter().position(is_special) else {

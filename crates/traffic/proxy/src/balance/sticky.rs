@@ -60,7 +60,11 @@ impl Affinity {
         self.is_socket_io && self.sid.is_none()
     }
 
-    /// The preferred upstream, if there is a usable one.
+    /// Returns the preferred upstream among those of the route; `None` if there is no usable one.
+    ///
+    /// The issuer of the sid comes first. If this node does not know the sid, it asks its peers.
+    /// The cookie comes next. In the mode `Cookie` it names the upstream that last responded, and
+    /// in the mode `Websocket` the client's room or the upstream of its session.
     pub(crate) async fn upstream<'t>(
         &self,
         core: &Core,

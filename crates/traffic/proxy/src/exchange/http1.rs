@@ -65,6 +65,7 @@ pub(crate) struct Http1Connection {
 /// The time limits for a response head. They count only while the request waits for the upstream.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HeadLimits {
+    /// The start of the wait. Progress of an upload restarts the wait.
     pub(crate) begun: Instant,
     /// The wait after which the caller is notified.
     pub(crate) overdue_after: Duration,
@@ -81,8 +82,11 @@ pub(crate) enum UpstreamError {
     /// An error in the client's body ended the request.
     #[error("{0}")]
     Body(crate::respond::direct_response::RequestError),
+    /// No response head arrived within this timeout.
     #[error("timed out after {0:?}")]
     Late(Duration),
+    /// The connection or stream broke before the response head. The upstream may have acted on the
+    /// request.
     #[error("{0}")]
     Lost(#[from] io::Error),
     #[error("{0}")]
@@ -120,6 +124,9 @@ impl Http1Connection {
     /// An upload may exceed the time limits as long as it makes progress. `on_interim` receives the
     /// interim (1xx) responses. `on_overdue` is called once `overdue_after` has passed, unless the
     /// timeout is no longer than that.
+    ///
+    /// `head_bytes_max` limits each response head. After an early response, a part of the request
+    /// may still be unsent.
     pub(crate) fn send_request<'a, F: Fn(&Context<'_>, Response<()>), G: Fn()>(
         &'a mut self,
         request: &RequestHead<'_>,

@@ -162,6 +162,9 @@ impl Pool {
     }
 
     /// Opens a connection, or shares the HTTP/2 connection that another request is opening.
+    ///
+    /// A shared connection counts as `reused`. Requests to a target that cannot speak HTTP/2
+    /// connect concurrently, because each needs a connection of its own.
     async fn connect(
         &self,
         target: &Arc<ConnectTarget>,
@@ -208,6 +211,9 @@ impl Pool {
     /// `client` has the addresses for that header, if the target wants one. `Purpose::Upgrade`
     /// forces HTTP/1.1. An HTTP/2 connection enters the pool at once, and an HTTP/1.1 connection
     /// only after its response.
+    ///
+    /// `head_bytes_max` limits the response heads of HTTP/2. With HTTP/1.1, each request sets that
+    /// limit itself.
     pub(crate) async fn fresh(
         &self,
         client: Option<ClientEndpoints>,

@@ -22,6 +22,9 @@ use tokio::time::Instant;
 impl Exchange {
     /// Sends the request over HTTP/1.1. The response's body keeps the connection, and returns it to
     /// the pool at its end.
+    ///
+    /// The time limits count from `asked_at`. The call takes the request's body, and only the error
+    /// `Unsent` gives it back for a retry.
     pub(super) async fn send_http1(
         &mut self,
         mut connection: Box<Http1Connection>,
@@ -146,6 +149,8 @@ impl Exchange {
         let mut error = match sent {
             Ok(response) => {
                 let (mut head, body) = response.into_parts();
+                // This removes the hop-by-hop and trace headers; `false` means no upgrade. `stream`
+                // counts the request on its connection for as long as the body lives.
                 headers::prepare_response(&mut head.headers, false);
                 return Ok(UpstreamResponse {
                     response: Response::from_parts(head, ()),
@@ -179,6 +184,8 @@ impl Exchange {
             return Err(ProtocolViolation::Http2.into());
         }
 
+        // `Lost` refers only to the stream or connection. The upstream may have acted on the
+        // request.
         Err(UpstreamError::Lost(io::Error::other(error)))
     }
 

@@ -87,6 +87,7 @@ pub struct TlsProbe {
     connector: TlsConnector,
     /// Offers no post-quantum key, so that its first message fits into a small packet.
     small_connector: TlsConnector,
+    /// The DNS name under which every node of the cluster is verified, whatever its address.
     name: ServerName<'static>,
 }
 

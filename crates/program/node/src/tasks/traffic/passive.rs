@@ -34,6 +34,7 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
     let mut rooms = sessions.subscribe();
     let mut failures = proxy.upstream_failures();
     let mut live = tokio::time::interval(LIVE_REPORT_INTERVAL);
+    // This node's own probe results. Each review compares them with those of the last review.
     let opinions = probes.opinions();
     let mut reviews = tokio::time::interval(REVIEW_INTERVAL);
     reviews.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -63,6 +64,7 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
                 close_tunnels_of_lost_upstreams(&proxy, &before, &reviewed);
             }
             event = rooms.next() => match event {
+                // The proxy closes the room's tunnels to other upstreams, so that all members meet.
                 Some(PinEvent::Changed { room, upstream }) => proxy.room_moved(room, &upstream),
                 Some(PinEvent::Removed { .. }) => {}
                 // Events were missed, so all tunnels are compared with their rooms.

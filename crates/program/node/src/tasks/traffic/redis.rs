@@ -279,7 +279,10 @@ fn observation(seen: &RedisServerInfo) -> RedisObservation {
     }
 }
 
-/// Sends route updates to this host's endpoint until cancelled.
+/// Listens for this host's endpoint on a Unix socket in the data directory `data`, until cancelled.
+///
+/// Each connection gets the route updates of `permits`, and stores the endpoint's counters in
+/// `status`. Fails only if the socket cannot be set up.
 pub(crate) async fn serve_endpoint(
     data: &Path,
     permits: PermitIssuer,
@@ -321,7 +324,11 @@ pub(crate) async fn serve_endpoint(
     }
 }
 
-/// Sends each route update to the endpoint, and receives its confirmations and counters.
+/// Sends the current route update to the endpoint, and the newest one after each change. Receives
+/// the endpoint's confirmations and counters.
+///
+/// Each message is one line of JSON. Returns when the endpoint closes the connection, or with an
+/// error after an invalid message. A message beyond `LINE_BYTES_MAX` is cut, and so is invalid.
 async fn serve_connection(
     stream: UnixStream,
     permits: PermitIssuer,
@@ -356,7 +363,8 @@ async fn serve_connection(
 
             let message: RedisEndpointMessage = serde_json::from_slice(&line)?;
 
-            // The endpoint has stopped using primaries up to this token for good.
+            // The endpoint has stopped using primaries up to this token for good. This node's
+            // report passes that on to the leader.
             if let Some(upto) = message.upto {
                 permits.confirm_stopped(upto.into());
             }

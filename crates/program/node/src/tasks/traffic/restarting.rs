@@ -105,7 +105,10 @@ impl InstanceRestarter {
         }
     }
 
-    /// Restarts instances as they become due, until cancelled.
+    /// Restarts this host's instances that were started with an outdated address. An instance
+    /// restarts once it has been next in line at its site for `RESTART_DELAY`.
+    ///
+    /// Returns only when cancelled, even on a host without instances.
     pub(crate) async fn run(self, stop: CancellationToken) {
         if self.instances.is_empty() {
             return stop.cancelled().await;
@@ -230,6 +233,8 @@ impl InstanceRestarter {
     /// outdated instances of this host.
     ///
     /// Every node makes this choice from shared data, so that they need no coordination.
+    /// The outdated instance with the fewest participants comes first. The result is `None` if no
+    /// instance is outdated, if another has just gone down, or with the policy `observe_only`.
     fn next(
         &self,
         state: &State,
@@ -272,6 +277,7 @@ impl InstanceRestarter {
                     .filter(|record| record.health == Verdict::Unhealthy);
                 let down_for =
                     down.map(|record| Duration::from_millis(now.0.saturating_sub(record.since.0)));
+                // Each node counts only its own connections to the instance.
                 let people = connections
                     .values()
                     .filter_map(|counts| counts.upstreams.get(name))

@@ -77,8 +77,11 @@ struct LogProposer {
 }
 
 impl Proposer for LogProposer {
-    /// Commits a command of the embedded session store. Every failure to commit counts as
-    /// `NoLeader`. A refusal by the state is a part of the result.
+    /// Makes one attempt to commit a command of the embedded session store. If the state refuses
+    /// the command, the `ApplyResult` says so.
+    ///
+    /// Every other failure counts as `NoLeader`, which the store reports as being unavailable for
+    /// this call. After a timeout, the command may still commit.
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<ApplyResult, PinProposalError>> {
         Box::pin(async move {
             let leader = self
@@ -88,6 +91,7 @@ impl Proposer for LogProposer {
                 .leader
                 .ok_or(PinProposalError::NoLeader)?;
 
+            // Only commands from the API have a request id. This one also requires no revision.
             let proposal = Proposal {
                 at: TokioRuntime::wall_now(),
                 by: node_as_author(&self.name),

@@ -33,6 +33,8 @@ const SMALL_BODY_BYTES: u64 = 16 * 1024;
     clippy::manual_async_fn,
     reason = "the future must not store its arguments twice"
 )]
+/// Serves one stream: gets the response of the request's route, and sends it. A failure resets the
+/// stream. The future must run inside `with_stall_timeout`.
 pub(super) fn respond(
     core: Rc<Core>,
     context: Rc<Context>,
@@ -57,6 +59,8 @@ pub(super) fn respond(
             let mut answer = pin!(answer(&core, &context, request));
             let answered = poll_fn(|cx| {
                 let polled = answer.as_mut().poll(cx);
+                // During that poll, `answer` may have queued interim (1xx) responses of the
+                // upstream.
                 for mut interim in state.take_interim() {
                     remove_connection_headers(interim.headers_mut());
 
@@ -73,6 +77,7 @@ pub(super) fn respond(
             });
 
             let response = answered.await;
+            // A redirect refuses an upload just as an error does.
             let is_refused = response
                 .as_ref()
                 .is_some_and(|response| response.status().as_u16() >= 300);
@@ -180,7 +185,10 @@ impl From<h2::Error> for StreamBroken {
     }
 }
 
-/// Sends the body as fast as the client's window allows.
+/// Sends the body as fast as the client's window allows, and ends the stream. After an error, the
+/// caller must reset the stream.
+///
+/// The body starts the stall timeout with each frame, which bounds the wait for the window.
 fn send_body(
     body: &mut ResponseBody,
     stream: &mut SendStream<Bytes>,
@@ -195,6 +203,7 @@ fn send_body(
             }
 
             while unsent.as_ref().is_some_and(|data| !data.is_empty()) && stream.capacity() == 0 {
+                // `None` means that the stream can send no more data.
                 ready!(stream.poll_capacity(cx)).ok_or(StreamBroken)??;
             }
 

@@ -82,6 +82,9 @@ impl Http2Server {
     }
 
     /// Completes the handshake, sends due pings, and starts a task for each new request.
+    ///
+    /// Ready only once the connection has ended. `poll_accept` also does the I/O of all open
+    /// streams, so their tasks depend on this poll.
     fn poll_streams(&mut self, cx: &mut task::Context<'_>) -> Poll<Result<(), h2::Error>> {
         let (connection, pings) = loop {
             match &mut self.state {
@@ -105,6 +108,7 @@ impl Http2Server {
                     drop(pings.poll_pong(cx));
                     drop(pings.send_ping(Ping::opaque()));
                 }
+                // Not reached: h2 returns the ping handle at the first call of `ping_pong`.
                 (KeepAliveAction::Ping, None) => {}
                 // The client has stayed silent after a ping.
                 (KeepAliveAction::Close, _) => connection.abrupt_shutdown(Reason::NO_ERROR),

@@ -51,6 +51,8 @@ impl LoadedCertificate {
 
     /// Loads a certificate from its PEM chain and its key file, and checks that they belong
     /// together. `chain_path` names the chain in errors.
+    ///
+    /// Neither the issuer nor the validity period is checked, so an expired certificate loads too.
     pub(super) fn with_chain(
         chain: &[u8],
         chain_path: &Path,
@@ -77,6 +79,7 @@ impl LoadedCertificate {
         let (hosts, [begins, expires]) =
             names_and_times(leaf).map_err(|problem| content_error(chain_path, problem))?;
 
+        // Unlike a chain, a key file may have PEM sections that the parser skips.
         let pem = twinsite_connector::read_lenient_pem(key_path).map_err(|source| {
             CertificateError::Read {
                 path: key_path.to_owned(),
@@ -312,11 +315,13 @@ pub(super) mod tests {
         ];
 
         let certificates = [Certificates::new(all.iter())];
+        // Each case has the requested name, and the index of its certificate in `all`.
         for (name, expected) in [
             (Some("meet.example.org"), 0),
             (Some("ALSO.example.org."), 0),
             (Some("a.example.net"), 1),
             (Some("example.net"), 1),
+            // A wildcard covers only one label, so this name gets the default.
             (Some("a.b.example.net"), 0),
             (Some("unknown.example.com"), 0),
             (None, 0),

@@ -15,6 +15,7 @@ pub(crate) struct CertificateSources {
     /// The certificates of automatic HTTPS, and then the files that they replace.
     pub(super) automatic: Vec<AutomaticSource>,
     /// With `[acme]`: the time from which the cluster has no valid certificate of its own.
+    /// A node without a valid certificate may then own an address, or no challenge could succeed.
     pub(super) available_until: Option<WallTime>,
 }
 
@@ -37,6 +38,7 @@ impl CertificateSources {
         let wanted = spec.acme_certificates();
         let mut records: Vec<_> = state.acme.certificates.iter().collect();
         records.sort_by_key(|(hosts, _)| !wanted.contains(hosts));
+        // A record yields its current certificate, and then the previous one.
         let issued = records.iter().flat_map(|(hosts, record)| {
             record
                 .issued()

@@ -198,6 +198,9 @@ impl CertificateLoader {
 
     /// Tries to load each automatic source that is not loaded yet, and returns whether one has
     /// succeeded. An issued chain comes with the state, but its key file may arrive later.
+    ///
+    /// A failed source keeps its error until the next attempt. Clients get a loaded certificate
+    /// only after the caller has called `publish`.
     fn load_automatic(&mut self) -> bool {
         let mut changed = false;
         for (source, result) in &mut self.automatic {
@@ -210,6 +213,7 @@ impl CertificateLoader {
                     LoadedCertificate::read(spec, &self.provider).map_err(|error| error.to_string())
                 }
                 AutomaticSource::Issued(hosts, issued) => {
+                    // The chain has no file, so errors show its host names in place of a path.
                     let name = hosts.to_string();
                     let key = self.key_directory.join(issued.key.file_name());
                     LoadedCertificate::with_chain(
@@ -304,10 +308,12 @@ impl CertificateLoader {
         }
     }
 
-    /// Activates the certificates: valid files first, then valid automatic ones, then all others.
+    /// Activates three sets of certificates: valid files, valid automatic ones, and all loaded
+    /// ones. A handshake uses the first set that has the requested name, so an expired certificate
+    /// is a last resort.
     ///
-    /// An expired certificate is thus a last resort. This function also stores each certificate's
-    /// state for [`CertificateWatcher::state`].
+    /// Also stores each certificate's state for [`CertificateWatcher::state`], which shows whether
+    /// this node can serve clients.
     fn publish(&mut self) {
         // `poll_files` compares with this, and publishes again when a certificate expires or
         // becomes valid.

@@ -12,7 +12,7 @@ const ENTRIES_MAX: usize = 8;
 /// One entry of the cookie.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Entry {
-    /// A room, wherever it is now: 32 hexadecimal digits.
+    /// A meeting room, on whichever upstream it is now: 32 hexadecimal digits.
     Room(RoomKey),
     /// An upstream: 16 hexadecimal digits.
     Upstream(u64),
@@ -72,8 +72,10 @@ impl AffinityCookie {
         self.entries.iter().copied()
     }
 
-    /// The `Set-Cookie` value that puts `new` in place of the route's entries. `None` if the client
-    /// already has it.
+    /// Returns the `Set-Cookie` value that puts `new` in place of the route's entries. `None` if
+    /// `new` is already the first of them.
+    ///
+    /// `is_of_route` tells whether an entry leads to an upstream of the request's route.
     pub(super) fn replacing(
         &self,
         new: Entry,

@@ -69,6 +69,9 @@ impl Framing {
     ///
     /// It removes the decoded bytes from `read`, and advances `self`. The loop passes over framing
     /// that yields no item, such as a chunk's size line.
+    ///
+    /// After `More`, the caller appends new bytes to `read`, or calls `cut_off` if the connection
+    /// has closed. Only that call ends a body in the state `Close`.
     pub(super) fn next(&mut self, read: &mut Bytes) -> Result<BodyItem, ProtocolViolation> {
         loop {
             match *self {

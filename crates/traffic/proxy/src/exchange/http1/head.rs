@@ -78,6 +78,7 @@ fn parse<'a>(
         .and_then(|code| StatusCode::from_u16(code).ok())
         .ok_or(ProtocolViolation::Head)?;
 
+    // httparse gives only the minor version.
     let version = if parsed.version == Some(1) {
         Version::HTTP_11
     } else {
@@ -89,6 +90,7 @@ fn parse<'a>(
     for line in &*parsed.headers {
         let name =
             HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| ProtocolViolation::Head)?;
+        // The value shares the read buffer, which saves a copy.
         let value = HeaderValue::from_maybe_shared(read.slice_ref(line.value))
             .map_err(|_| ProtocolViolation::Head)?;
 
@@ -176,6 +178,7 @@ impl FramingHeaders {
             "keep-alive" => self.idle_max = idle_max(value),
             // hyper sends only the trailers that this header announces.
             "trailer" => return true,
+            // Only this node may set the trace headers.
             "x-twinsite-node" | "x-twinsite-token" => {}
             name => return !is_hop_by_hop(name),
         }

@@ -35,7 +35,7 @@ pub(crate) struct RequestHead<'a> {
 
 /// Reasons for which sending a request fails.
 pub(super) enum SendError {
-    /// No byte was written to the connection.
+    /// The first write failed, so a retry is safe. `take_back` returns the body for it.
     Unsent,
     /// The client's body failed.
     Body(BodyError),
@@ -54,6 +54,8 @@ pub(super) struct RequestWriter {
     tail: &'static [u8],
     /// `None` once the whole body has been read.
     body: Option<RequestBody>,
+    /// The body's progress, by which timeouts leave out the wait for the client. It outlives
+    /// `body`.
     upload: Option<Upload>,
     is_chunked: bool,
     /// The body data that was copied into `prefix`. Kept until the first write, so that it can be
