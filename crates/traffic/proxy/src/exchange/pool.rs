@@ -161,10 +161,11 @@ impl Pool {
         Box::pin(self.connect(target, timeout, head_bytes_max)).await
     }
 
-    /// Opens a connection, or shares the HTTP/2 connection that another request is opening.
+    /// Opens a connection, or shares the HTTP/2 connection that another request is opening. A
+    /// shared connection counts as `reused`.
     ///
-    /// A shared connection counts as `reused`. Requests to a target that cannot speak HTTP/2
-    /// connect concurrently, because each needs a connection of its own.
+    /// Requests wait for each other only if the target is configured for h2c, and is not known to
+    /// lack HTTP/2. All other requests connect concurrently.
     async fn connect(
         &self,
         target: &Arc<ConnectTarget>,
@@ -226,6 +227,7 @@ impl Pool {
             .connector
             .connect_for(client, target, purpose, timeout)
             .await?;
+        // TCP keep-alives make the kernel end a connection to a host that has vanished.
         super::streams::enable_keep_alive(&stream, version);
 
         let sender = match version {
