@@ -235,6 +235,14 @@ impl Controller {
         };
 
         let plain = |command| propose(pending.clone(), command);
+        let exclude = |command| {
+            let pending = PendingProposal {
+                subject: Subject::Exclusion,
+                ..pending.clone()
+            };
+            propose(pending, command)
+        };
+
         let view = View {
             leader_term,
             index: &self.index,
@@ -304,7 +312,7 @@ impl Controller {
             },
             OperatorAction::RemoveNode(node) => {
                 quorum_guard::check_removal(&view, self.me, *node)?;
-                plain(Command::RetireNode { node: *node })
+                exclude(Command::RetireNode { node: *node })
             }
             OperatorAction::WithdrawCertificate {
                 serial,
@@ -312,7 +320,7 @@ impl Controller {
                 is_used_by_leader,
             } => {
                 quorum_guard::check_withdrawal(&view, self.me, serial, *is_used_by_leader)?;
-                plain(Command::WithdrawCertificate {
+                exclude(Command::WithdrawCertificate {
                     serial: serial.clone(),
                     reason: reason.clone(),
                 })

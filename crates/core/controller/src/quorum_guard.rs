@@ -1,9 +1,10 @@
 //! Refuses the removal of a voter, or the withdrawal of its certificate, unless the other voters
 //! are a quorum.
 //!
-//! Only a voter that is heard counts for that quorum. A refusal also needs the first reports of all
-//! other voters.
+//! Only a voter that is heard, and that no earlier request has excluded, counts for that quorum. A
+//! refusal also needs the first reports of all other voters.
 
+use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
 use crate::operator::OperatorRefusal;
 use twinsite_model::{CertificateSerial, NodeId};
@@ -14,6 +15,8 @@ pub(crate) fn check_removal(
     me: NodeId,
     node: NodeId,
 ) -> Result<(), OperatorRefusal> {
+    require_no_pending_exclusion(view)?;
+
     let mut voters = voters(view);
     if !voters.contains(&node) {
         return Ok(());
@@ -25,9 +28,8 @@ pub(crate) fn check_removal(
     }
 
     let needed = voters.len() / 2 + 1;
-    let (heard, silent): (Vec<_>, Vec<_>) = voters
-        .iter()
-        .partition(|voter| is_running(view, me, **voter));
+    let (heard, silent): (Vec<_>, Vec<_>) =
+        voters.iter().partition(|voter| can_vote(view, me, **voter));
     if heard.len() >= needed {
         return Ok(());
     }
@@ -50,21 +52,19 @@ pub(crate) fn check_withdrawal(
     serial: &CertificateSerial,
     is_used_by_leader: bool,
 ) -> Result<(), OperatorRefusal> {
+    require_no_pending_exclusion(view)?;
+
     let uses_certificate = |voter: NodeId| {
         if voter == me {
             return is_used_by_leader;
         }
-        let certificate = view
-            .contact(voter)
-            .heard()
-            .and_then(|report| report.certificate.as_ref());
-        certificate.is_some_and(|certificate| certificate.serial == *serial)
+        reported_serial(view, voter) == Some(serial)
     };
 
     let voters = voters(view);
     let remaining = voters
         .iter()
-        .filter(|voter| is_running(view, me, **voter) && !uses_certificate(**voter));
+        .filter(|voter| can_vote(view, me, **voter) && !uses_certificate(**voter));
     if remaining.count() > voters.len() / 2 {
         return Ok(());
     }
@@ -86,8 +86,30 @@ fn voters(view: &View<'_>) -> Vec<NodeId> {
     }
 }
 
-fn is_running(view: &View<'_>, me: NodeId, voter: NodeId) -> bool {
-    voter == me || view.contact(voter).is_heard()
+/// Whether a voter runs, and will keep its vote. The last report of an excluded voter stays fresh
+/// for a while.
+fn can_vote(view: &View<'_>, me: NodeId, voter: NodeId) -> bool {
+    let is_running = voter == me || view.contact(voter).is_heard();
+    let is_removed = view.state.retired_nodes.contains(&voter);
+    let is_withdrawn = reported_serial(view, voter)
+        .is_some_and(|serial| view.state.withdrawn_certificates.contains_key(serial));
+
+    is_running && !is_removed && !is_withdrawn
+}
+
+/// Returns the serial number of the certificate that a voter uses, if the voter is heard.
+fn reported_serial<'a>(view: &View<'a>, voter: NodeId) -> Option<&'a CertificateSerial> {
+    let report = view.contact(voter).heard()?;
+    Some(&report.certificate.as_ref()?.serial)
+}
+
+/// Admits one removal or withdrawal at a time, because two would each count on the other's voter.
+/// The client repeats a request after this refusal.
+fn require_no_pending_exclusion(view: &View<'_>) -> Result<(), OperatorRefusal> {
+    if view.leader_term.proposals.is_busy(&Subject::Exclusion) {
+        return Err(OperatorRefusal::NotDone);
+    }
+    Ok(())
 }
 
 fn require_first_reports(view: &View<'_>) -> Result<(), OperatorRefusal> {

@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, withdrawal};
 use std::time::Duration;
-use twinsite_controller::{OperatorAction, OperatorRefusal, OperatorRequest};
+use twinsite_controller::{CallId, Input, OperatorAction, OperatorRefusal, OperatorRequest};
 use twinsite_model::{BootTime, NodeId};
 
 const FOLLOWERS: [NodeId; 4] = [GRA_1, GRA_2, SBG_1, SBG_2];
@@ -14,19 +14,22 @@ fn cluster_without(silent: &[NodeId]) -> Cluster {
     cluster
 }
 
+fn request(action: OperatorAction) -> OperatorRequest {
+    OperatorRequest {
+        by: "anna".to_owned(),
+        request: None,
+        expected_revision: None,
+        preconditions: Vec::new(),
+        action,
+    }
+}
+
 /// Returns the verdict on a request in a cluster with these voters.
 fn check(
     cluster: &mut Cluster,
     voters: &[NodeId],
     action: OperatorAction,
 ) -> Result<(), OperatorRefusal> {
-    let request = OperatorRequest {
-        by: "anna".to_owned(),
-        request: None,
-        expected_revision: None,
-        preconditions: Vec::new(),
-        action,
-    };
     cluster
         .core
         .leader
@@ -36,7 +39,7 @@ fn check(
         BootTime(cluster.now),
         cluster.wall(),
         &cluster.core.state,
-        &request,
+        &request(action),
     )
 }
 
@@ -103,5 +106,47 @@ fn a_request_is_refused_exactly_if_it_would_end_the_quorum() {
                 assert_eq!(is_refused, 2 * votes <= voters.len(), "{case}");
             }
         }
+    }
+}
+
+const THREE_VOTERS: [NodeId; 3] = [GRA_2, SBG_2, WITNESS];
+
+/// Returns pairs of requests of which [`THREE_VOTERS`] can afford each, but not both.
+fn conflicting_requests() -> [(OperatorAction, OperatorAction); 3] {
+    [
+        (withdrawal(GRA_2), withdrawal(SBG_2)),
+        (withdrawal(GRA_2), OperatorAction::RemoveNode(SBG_2)),
+        (OperatorAction::RemoveNode(GRA_2), withdrawal(SBG_2)),
+    ]
+}
+
+#[test]
+fn an_excluded_voter_does_not_count_while_its_report_is_fresh() {
+    for (first, second) in conflicting_requests() {
+        let mut cluster = cluster_without(&[]);
+        assert_eq!(check(&mut cluster, &THREE_VOTERS, second.clone()), Ok(()));
+
+        cluster.request(first).unwrap();
+
+        assert!(matches!(
+            cluster.request(second),
+            Err(OperatorRefusal::WithdrawalEndsQuorum(_)
+                | OperatorRefusal::RemovalEndsQuorum { .. })
+        ));
+    }
+}
+
+#[test]
+fn an_exclusion_is_refused_until_the_previous_one_is_applied() {
+    for (first, second) in conflicting_requests() {
+        let mut cluster = cluster_without(&[]);
+        assert_eq!(check(&mut cluster, &THREE_VOTERS, second.clone()), Ok(()));
+
+        let _uncommitted = cluster.decide(Input::Operator {
+            call: CallId(u64::MAX),
+            request: Box::new(request(first)),
+        });
+
+        assert_eq!(cluster.request(second), Err(OperatorRefusal::NotDone));
     }
 }

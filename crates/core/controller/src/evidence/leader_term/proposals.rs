@@ -54,7 +54,9 @@ pub(crate) enum Subject {
     Rooms,
     /// A no-op whose outcome settles all earlier proposals.
     Barrier,
-    /// An operator request.
+    /// An operator's removal of a node, or withdrawal of a certificate.
+    Exclusion,
+    /// Any other operator request.
     Request(CallId),
 }
 
