@@ -349,7 +349,7 @@ impl Exchange {
     fn count_failed_attempt(&self, error: &AttemptError, upstream: &Upstream) {
         match error {
             AttemptError::Unreached | AttemptError::MaybeExecuted(_) => {
-                self.record_failure(upstream)
+                self.record_failure(upstream);
             }
             AttemptError::Shortage(LocalShortage::Ports) => {
                 self.finish.core.monitor.count_port_shortage();
