@@ -11,6 +11,12 @@
 //! otherwise. An *incarnation* is one run of a server. A *switch* revokes the primary, fences it,
 //! and appoints the next. The *owner* is the node that has the floating IP. `DisabledRule::hook`
 //! returns its first argument, unless the simulation seeds that bug.
+//!
+//! A server *responds* while its node's fresh report describes it, and `server` returns `None`
+//! otherwise. A node is *awaited* while its first report to a new leader may still arrive. A *good
+//! copy* lacks at most the last primary's most recent writes. `best` picks among the servers that
+//! respond, and prefers a good copy, then the most data. A primary is *impaired* if it cannot write
+//! to its disk, or if the owner's host does not reach it.
 
 mod copies;
 mod forecast;
@@ -278,6 +284,7 @@ fn switch_from_running(
     if let Contact::Awaited { until } = impairment::owner_contact(view) {
         return NextAction::wait(Some(until), "the owner to be heard");
     }
+    // `takeover` names a replica only for an impaired primary, and pauses between takeovers.
     if is_automatic && let Some((to, why)) = impairment::takeover(view, primary, seen) {
         return begin(primary, Some(to), why);
     }
@@ -351,7 +358,8 @@ fn successors<'v>(view: &'v View<'_>) -> impl Iterator<Item = NodeId> + 'v {
     })
 }
 
-/// Waits until every endpoint has confirmed its stop, or until all permits have expired.
+/// Proposes to record the revoked primary as fenced, which allows the next appointment. First waits
+/// until every endpoint has confirmed its stop, or until all permits have expired.
 fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     let may_use = |node: &&NodeSpec| match view
         .contact(node.id)
@@ -361,7 +369,8 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         // A stop covers the primaries up to its token, so an older stop proves nothing.
         Some(EndpointView::Stopped(token)) => token < primary.token,
         Some(EndpointView::InUse) => true,
-        // The endpoint of a serving host may get permits from other nodes.
+        // The node knows of no endpoint, or is not heard. On a host that serves clients, an
+        // endpoint may still run with permits from other nodes.
         Some(EndpointView::None) | None => node.kind.serves(),
     };
     let wait = view.timing.outlast(primary.permit);
@@ -415,6 +424,7 @@ fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch)
     let after = Some(last.token);
     if let Some(silent) = copies::silent_host_to_await(view) {
         // The silent server may have the only good copy, which only an operator may give up.
+        // `switch_command` records that decision in the switch's reason.
         let may_discard = RedisSwitchKind::of(&switch.why) == RedisSwitchKind::Discard;
         if may_discard
             && let Some(to) = switch.to

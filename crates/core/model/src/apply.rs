@@ -1,5 +1,5 @@
 //! The state machine. Applying is total and deterministic: the same commands in the same order give
-//! the same state on every node. An invalid command is rejected without side effects.
+//! the same state on every node. A rejected command changes nothing but the cluster's time.
 //!
 //! The *revision* is the log index of the last command that changed the state. The *specification*
 //! is the agreed configuration, and a *trial* is a change of it that the cluster undoes if the
@@ -74,7 +74,8 @@ enum Admission {
 type HandlerResult = Result<(Effect, Vec<Event>), Refusal>;
 
 impl State {
-    /// Applies one committed command. `index` is its log index, which must increase.
+    /// Applies one committed command. `index` is its log index, which must increase. Only a command
+    /// that changes the state gets a revision and events, and has its request id remembered.
     pub fn apply(&mut self, index: u64, proposal: &Proposal) -> ApplyResult {
         assert!(
             index > self.revision.0,
@@ -149,7 +150,8 @@ impl State {
     }
 
     /// Passes an admitted command to its handler. `revision` becomes the state's revision if the
-    /// command changes anything.
+    /// command changes anything. A handler must finish its checks before its first change, because
+    /// a rejection undoes nothing.
     fn execute(&mut self, revision: Revision, proposal: &Proposal) -> HandlerResult {
         let now = self.wall;
         let by = &proposal.by;

@@ -245,7 +245,8 @@ fn new_verdict() -> impl Strategy<Value = NewVerdict> {
     })
 }
 
-/// Any command that begins, advances or ends the move of a floating IP.
+/// Any command that begins, advances or ends the move of a floating IP. Only `detection`, the time
+/// from an outage's start to the decision, does not vary.
 fn journal_command() -> BoxedStrategy<Command> {
     prop_oneof![
         (
@@ -320,7 +321,8 @@ fn journal_command() -> BoxedStrategy<Command> {
     .boxed()
 }
 
-/// A command outside the journal of moves.
+/// A command outside the journal of moves. The commands about ACME, resolved addresses, outages,
+/// trials, entrances and longer leases are not generated.
 fn other_command() -> BoxedStrategy<Command> {
     prop_oneof![
         spec().prop_map(|spec| Command::ApplySpec { spec }),
@@ -614,7 +616,8 @@ fn earlier_spec() -> impl Strategy<Value = EarlierSpec> {
     })
 }
 
-/// Any state of a format that this program writes.
+/// A state in the newest format or, one time in four, in the first. The fields that are not named
+/// below keep their defaults. `numbers` supplies the numeric fields, some of which share a value.
 pub(crate) fn state() -> impl Strategy<Value = State> {
     let numbers = (any::<[u64; 7]>(), of(spec()));
     let verdict =
@@ -731,7 +734,8 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
     })
 }
 
-/// Removes the data that the state's format does not support.
+/// Removes the data that the state's format does not support. Covers only the fields that the
+/// strategy `state` fills.
 ///
 /// The decoder rejects a snapshot with such data, so the state would not survive a round trip.
 fn in_its_format(mut state: State) -> State {

@@ -235,8 +235,9 @@ fn not_paused(view: &View<'_>, kind: OperationKind, urgency: MoveUrgency) -> (bo
     }
 }
 
-/// After too many failovers, blocks the moves that can wait: those away from an owner that is
-/// alive, holds the address and is reachable.
+/// After too many failovers, blocks the automatic failovers and failbacks that can wait: those away
+/// from an owner that still serves some clients. With a limit of zero or an older format of the
+/// replicated state, the failover from a lost owner waits too.
 fn breaker_closed(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -268,7 +269,8 @@ fn breaker_closed(
     let can_wait = blocks_all || owner_still_serves;
     let can_wait = DisabledRule::LostOwnerWaitsForBreaker.hook(can_wait, true);
 
-    // One loss that moves several addresses counts only once.
+    // One loss that moves several addresses counts only once. If another address of this owner has
+    // already been counted, this address may follow.
     let owner = view.owner(&ip.name);
     let same_loss =
         owner.is_some_and(|owner| view.state.is_counted(owner, urgency.reason, view.wall()));

@@ -137,8 +137,9 @@ fn placeholder_target(view: &View<'_>, owner: &Owner) -> Option<(NodeId, Incarna
     living.min_by_key(|(node, _)| (*node != owner.node, *node))
 }
 
-/// Drives a running move to the point at which no node may serve the address. The move skips every
-/// step but the fence.
+/// Returns the next action that ends a running move, so that no node may serve the address. The
+/// move skips ahead to the fence, and is aborted after it. A move that has issued a token is closed
+/// instead, because the state machine rejects its abort.
 fn end(
     view: &View<'_>,
     ip: &FloatingIpName,
@@ -187,8 +188,9 @@ fn end(
     match operation.current() {
         Some(Step::Fence) => match journal::fenced(view, ip, operation) {
             FenceProgress::Complete(fence, detail) => {
-                // Propose only the fence, because a move aborted before its fence completes would
-                // restart endlessly. The journal of a changed address continues from here.
+                // Propose only the fence: an earlier abort would keep the owner, and restart the
+                // withdrawal. The fence puts the pending change in force. A changed address then
+                // continues as an ordinary move, and a removed one reaches the abort above.
                 NextAction::propose([Command::CompleteFence {
                     ip: ip.clone(),
                     operation: id,

@@ -3,9 +3,9 @@
 use super::{NodeReport, RedisAccess, RedisAccessFailure, RedisMemory, RedisView};
 use twinsite_model::{NodeId, State};
 
-/// Describes the faults of a node's Redis server, the worst first, each with its remedy. A text
-/// stays the same while its fault lasts. The result is empty for a server that does not respond to
-/// its own node.
+/// Describes the faults of a node's Redis server, the worst first, each with its remedy. Alarms and
+/// the API show the texts, in which "it" is the server. A text stays the same while its fault
+/// lasts. The result is empty for a server that does not respond to its own node.
 pub fn redis_impairments(state: &State, reports: &[&NodeReport], node: NodeId) -> Vec<String> {
     let own = reports.iter().find(|report| report.node == node);
     let (Some(spec), Some(server)) = (&state.spec, own.and_then(|report| report.redis.server))
@@ -46,7 +46,9 @@ const MEMORY_EXHAUSTED: &str = "it has reached `maxmemory` and rejects writes; r
 const MEMORY_LOW: &str = "it is close to `maxmemory`, where it evicts keys or rejects writes; \
      raise `maxmemory` on all servers";
 
-/// Describes why the meeting servers on a host cannot use a server.
+/// Describes why the meeting servers on a host cannot use a server. They connect through the host's
+/// *endpoint*, a process that forwards only to the primary. Its faults thus count only if
+/// `is_primary`.
 fn host_fault(host: &str, seen: &RedisView, node: NodeId, is_primary: bool) -> Option<String> {
     match seen.access.get(&node) {
         Some(RedisAccess::Failed { cause, .. }) => Some(access_fault(host, *cause)),

@@ -1,7 +1,8 @@
 //! Commands of automatic HTTPS.
 //!
 //! An *authority* issues certificates by the ACME protocol. A certificate is identified by its host
-//! names, and is *wanted* while the specification asks for exactly those names.
+//! names, and is *wanted* while the specification asks for exactly those names. An *order* is one
+//! attempt to obtain a certificate.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -16,7 +17,9 @@ const UNCHANGED: HandlerResult = Ok((Effect::Unchanged, Vec::new()));
 
 impl State {
     /// Applies a command about ACME accounts or certificates. Only the appointed issuer, the node
-    /// that talks to the authorities, may change accounts and orders.
+    /// that talks to the authorities, may change accounts and orders. `Renew` and `Import` need no
+    /// issuer: `Renew` marks certificates for a new order, and `Import` installs a certificate from
+    /// elsewhere.
     pub(super) fn apply_acme(
         &mut self,
         revision: Revision,
@@ -80,7 +83,8 @@ impl State {
                 self.check_issuer(*issuer)?;
                 check_wanted(hosts)?;
 
-                // An update that rests on an older record would undo a newer step.
+                // The issuer sends the whole record, with the revision at which it was read. An
+                // update that rests on an older record would undo a newer step.
                 let expected = record.revision;
                 let actual = self.managed_certificate(hosts).revision;
                 if expected != actual {

@@ -47,7 +47,9 @@ impl State {
         (Effect::Done, vec![Event::ClockCorrected { from, to }])
     }
 
-    /// Changes the deadlines, and the times from which a running interval is measured.
+    /// Applies `change` to the deadlines, and to the times from which a running interval is
+    /// measured. No time may also appear in `change_records`, because a correction backwards calls
+    /// both.
     fn change_timers(&mut self, change: &impl Fn(&mut WallTime)) {
         if let Some(pause) = &mut self.pause {
             change(&mut pause.until);
@@ -77,6 +79,7 @@ impl State {
         change_all(&mut self.drains, |drain| {
             drain.deadline.iter_mut().for_each(change);
         });
+        // A room's placement on an upstream expires some time after `touched`, its last use.
         change_all(&mut self.sessions.pins, |pin| change(&mut pin.touched));
         change_all(&mut self.floating_ips, |ip| {
             if let Some(operation) = &mut ip.operation {
@@ -103,7 +106,7 @@ impl State {
             change(&mut drill.since);
         }
 
-        // An outage that has ended keeps its length.
+        // An outage that has ended keeps its length. `change_timers` covers the other outages.
         change(&mut self.outages.since);
         for outage in Arc::make_mut(&mut self.outages.entries) {
             if let Some(ended) = &mut outage.ended {

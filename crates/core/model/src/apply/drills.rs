@@ -41,8 +41,11 @@ pub enum DrillBlock {
 }
 
 impl State {
-    /// Records the start of a drill, unless another one runs or [`Self::drill_block`] forbids it.
-    /// The node that runs it must not have restarted since the proposal.
+    /// Records the start of a drill, unless another one runs or [`Self::drill_block`] forbids it. A
+    /// runner that has restarted since the proposal is rejected as unknown.
+    ///
+    /// `command` must be `BeginDrill`, in which `by` is the requester and `until` the deadline.
+    /// `revision`, the command's log index, becomes the drill's id.
     pub(super) fn begin_drill(&mut self, revision: Revision, command: &Command) -> HandlerResult {
         let Command::BeginDrill {
             name,

@@ -12,7 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl State {
-    /// Appends a finished move, and drops old ones beyond the limit.
+    /// Appends a finished move of a floating IP, and drops old moves beyond `HISTORY_MAX`. From
+    /// `Format::SCALE` on, each address keeps its newest `HISTORY_PER_ADDRESS` moves, even if the
+    /// history then exceeds that limit.
     pub(super) fn remember_operation(&mut self, operation: Operation) {
         self.history.push_back(Arc::new(operation));
 

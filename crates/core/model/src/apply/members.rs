@@ -149,8 +149,9 @@ impl State {
         Ok((Effect::Done, vec![Event::FormatRaised(format)]))
     }
 
-    /// Records that a member has started a new process. Rejects a program that cannot read the
-    /// cluster's format.
+    /// Records that a member has started a new process. Only the recorded incarnation can be given
+    /// a floating IP, a provider call or a drill. Rejects a node that is no member, and a program
+    /// that cannot read the cluster's format.
     pub(super) fn record_incarnation(
         &mut self,
         node: NodeId,

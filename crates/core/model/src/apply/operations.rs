@@ -30,7 +30,9 @@ use crate::time::WallTime;
 const AUTOMATIC_FAILOVERS_MAX: usize = 64;
 
 impl State {
-    /// Applies a command that advances the journal of one floating IP.
+    /// Applies a command that begins, advances or ends the move of one floating IP. The caller must
+    /// pass no other command. Each command after the first names its move, and is rejected once
+    /// that move has ended.
     pub(super) fn drive_operation(
         &mut self,
         revision: Revision,
@@ -184,8 +186,12 @@ impl State {
         }
     }
 
-    /// Opens the journal of a move, and counts an automatic failover for the breaker. The breaker
-    /// limits the number of such failovers within a time window.
+    /// Opens the journal of a move at its drain or its fence, with the log index `revision` as its
+    /// id. Also counts an automatic failover for the breaker. The breaker limits the number of such
+    /// failovers within a time window.
+    ///
+    /// The journal only records `overrides`, the safety rules that an operator has waived, and
+    /// `detection`, the time from the outage's start to the decision.
     fn begin_operation(
         &mut self,
         revision: Revision,
@@ -372,7 +378,9 @@ impl State {
         })
     }
 
-    /// Makes the target the owner under a new token, provided that the old owner is fenced.
+    /// Makes the target the owner under a new token, provided that the old owner is fenced. That
+    /// completes the step `Move`, and starts `Observe`, which waits until the target is seen to
+    /// hold the address.
     fn assign(&mut self, ip: &FloatingIpName, id: OperationId) -> HandlerResult {
         let now = self.wall;
         let generation = self.generation;
@@ -399,7 +407,7 @@ impl State {
 
         // `moves` counts the changes of owner of all addresses. The session store rejects a writer
         // with an older count, because that writer has missed a move. The token uses the address's
-        // own count.
+        // own count, and the generation, which grows with each forced recovery.
         self.moves = Epoch(self.moves.0 + 1);
         let entry = self.floating_ip_mut(ip)?;
         entry.epoch = Epoch(entry.epoch.0 + 1);

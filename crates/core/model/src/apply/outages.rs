@@ -13,7 +13,8 @@ use std::sync::Arc;
 impl State {
     /// Adds outages, except those of addresses that the specification lacks. An outage that
     /// overlaps the last recorded one of its address only extends that record. So a repeated
-    /// command changes nothing.
+    /// command changes nothing. A lasting outage gets its end in the same way. After a change, the
+    /// oldest ended outages are dropped if they exceed the limits on age and number.
     pub(super) fn record_outages(&mut self, outages: &[Outage]) -> (Effect, Vec<Event>) {
         let mut events = Vec::new();
         for new in outages {

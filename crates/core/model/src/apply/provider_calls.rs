@@ -15,7 +15,8 @@ use crate::state::provider_call::{ProviderCall, ProviderCallOutcome};
 use crate::state::{FloatingIpState, State};
 
 impl State {
-    /// Applies a command about a provider call.
+    /// Records the order, the recall or the end of a provider call. The caller must pass no other
+    /// command. Any end frees the address for the next call, and only the event keeps the outcome.
     pub(super) fn drive_provider_call(&mut self, command: &Command) -> HandlerResult {
         match command {
             Command::SendProviderCall { ip, .. } => self.order_provider_call(ip, command),
@@ -66,8 +67,9 @@ impl State {
     }
 
     /// Records that node `by` must ask the provider to route an address to its owner `to`. That
-    /// node makes the call when it sees the record. An order for an earlier incarnation or owner is
-    /// rejected.
+    /// node makes the call when it sees the record. An order for an earlier incarnation of `by`, or
+    /// for an earlier owner, is rejected. An address that no provider routes is rejected as
+    /// unknown. `command` must be `SendProviderCall`.
     fn order_provider_call(&mut self, ip: &FloatingIpName, command: &Command) -> HandlerResult {
         let Command::SendProviderCall {
             by,

@@ -16,9 +16,10 @@ use crate::state::State;
 use crate::time::WallTime;
 
 impl State {
-    /// Applies a command about the primary Redis. A switch has three: `Begin` gives the primary up,
-    /// `Fence` records that it is out of use, and `Appoint` names the next under a new token. Each
-    /// command names the token that its proposer saw, so an outdated one is rejected.
+    /// Applies a command about the primary Redis. A switch of the primary takes three commands:
+    /// `Begin` gives the primary up, `Fence` records that it is out of use, and `Appoint` names the
+    /// next under a new token. `SetMode` applies only between switches. Each command names the
+    /// token that its proposer saw, so an outdated one is rejected.
     pub(super) fn drive_redis(
         &mut self,
         now: WallTime,
@@ -124,7 +125,8 @@ impl State {
     }
 
     /// Installs a primary, and moves the finished switch to the history. `loss` describes the
-    /// writes that the new primary may lack.
+    /// writes that the new primary may lack. The caller has checked the former token, and has given
+    /// `primary` the next one.
     fn appoint_redis(&mut self, primary: RedisPrimary, loss: Option<RedisLoss>) -> HandlerResult {
         let RedisPrimary {
             node,

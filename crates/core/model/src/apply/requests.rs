@@ -60,6 +60,9 @@ impl State {
     /// Checks the request id, the required format and the expected revisions. A request that was
     /// applied before is recognised first, because its own effect has outdated the revisions that
     /// it expects.
+    ///
+    /// `expected_revision` refers to the whole state, and each precondition to one object. The
+    /// caller executes the command only for `Admission::New`.
     pub(super) fn admit(&self, proposal: &Proposal) -> Result<Admission, Refusal> {
         if let Some(id) = &proposal.request
             && let Some(revision) = self.earlier_call(id)?
@@ -118,8 +121,9 @@ impl State {
     }
 
     /// Sets the revision of each object that the last command changed. `former` is the
-    /// specification before it. The preconditions of later requests are compared with these
-    /// revisions.
+    /// specification before that command, and `self.revision` must already be the command's
+    /// revision. An object has changed if its settings differ, or if one of `events` concerns it.
+    /// The preconditions of later requests are compared with these revisions.
     pub(super) fn record_object_revisions(
         &mut self,
         former: Option<&Arc<ClusterSpec>>,

@@ -34,7 +34,8 @@ impl State {
     }
 
     /// Places a room on an upstream, so that all its participants meet there. Returns the placement
-    /// in force, which may be an earlier writer's.
+    /// in force, which may be an earlier writer's. Only a written pin yields an event, by which
+    /// `State::apply` tells that the state has changed.
     pub(super) fn pin_room(
         &mut self,
         revision: Revision,

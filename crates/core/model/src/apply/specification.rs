@@ -188,7 +188,8 @@ impl State {
     ///
     /// An address that may be held keeps its old settings until its last token is fenced. A new
     /// address waits while it may be held under another name, because its own entry has no owner
-    /// and would be assigned immediately.
+    /// and would be assigned immediately. An *entry* is a floating IP as identified by its name,
+    /// whatever its IP address.
     fn addresses_in_force(&self, wanted: &ClusterSpec) -> Option<Vec<FloatingIpSpec>> {
         // Older formats postpone nothing, because `apply_spec` rejects the unsafe changes.
         if self.format < Format::AVAILABILITY {
@@ -274,7 +275,9 @@ impl State {
     }
 
     /// Replaces the specification in force, and drops the records of items that the new one lacks.
-    /// `as_written` is the operator's form, in which a dynamic upstream is still one host name.
+    /// `as_written` is the operator's form, in which a dynamic upstream is still one host name. The
+    /// caller records the revision of the change, and must have postponed the changes to held
+    /// addresses.
     pub(super) fn install_spec(&mut self, as_written: Arc<ClusterSpec>) {
         // Leases from earlier specifications may still run, and a new leader must wait them out. So
         // a shorter lease does not lower this bound. `lease_bound` includes the outgoing

@@ -57,8 +57,9 @@ impl State {
         Ok((Effect::Done, vec![event]))
     }
 
-    /// Records the agreed health of upstreams, with an event for each change. The event has the
-    /// effective verdicts, which also reflect a drain.
+    /// Records the agreed health of upstreams, with an event for each change. New evidence alone is
+    /// no change. The event has the *effective* verdicts, in which a healthy upstream with a drain
+    /// is `Draining`.
     pub(super) fn set_verdicts(&mut self, now: WallTime, verdicts: &[NewVerdict]) -> HandlerResult {
         let upstream_names = self.upstream_names()?;
         let mut events = Vec::new();
@@ -108,8 +109,11 @@ impl State {
         })
     }
 
-    /// Starts the drain of an upstream or changes its deadline; `None` ends the drain. The event is
-    /// a change of verdict, because the effective verdict reflects a drain.
+    /// Starts the drain of an upstream or changes its deadline; `None` ends the drain. A new
+    /// deadline also replaces the drain's start time and requester.
+    ///
+    /// The event is `VerdictChanged`, because a drain turns `Healthy` into `Draining`. Its two
+    /// verdicts are equal if the upstream is not healthy, or if only the deadline changes.
     pub(super) fn set_drain(
         &mut self,
         upstream: &UpstreamName,
@@ -151,7 +155,8 @@ impl State {
     }
 
     /// Records the media address that each meeting instance announces to its clients, as node `by`
-    /// has seen it. Unchanged entries and removed upstreams are skipped.
+    /// has seen it. Unchanged entries and removed upstreams are skipped. The last report wins, even
+    /// with an older token.
     pub(super) fn record_announced(
         &mut self,
         now: WallTime,
