@@ -384,7 +384,9 @@ impl Command {
         }
     }
 
-    /// The format that every member must read before this command may be proposed.
+    /// Returns the oldest format that can hold this command. The state machine rejects the command
+    /// while the cluster uses an older format, except for the first specification and
+    /// `RaiseFormat`.
     ///
     /// That is the format which introduced the command, or the newest value in it. The arms for
     /// `BeginOperation` therefore run from the newest format to the oldest.
@@ -412,6 +414,7 @@ impl Command {
             | Self::ForgetLongerLeases { .. }
             | Self::EndTrial { .. } => Format::EXCLUSIONS,
             Self::BeginOperation { detection, .. } if !detection.is_zero() => Format::RECORDS,
+            // Format 9 is `AVAILABILITY`. It added the reasons `Reconfigured` and `Unreachable`.
             Self::BeginOperation { reason, .. } if reason.is_of_format_9() => Format::AVAILABILITY,
             Self::WithdrawCertificate { .. } => Format::AVAILABILITY,
             Self::BeginOperation { overrides, .. }

@@ -94,12 +94,13 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
     decode_proposal_as(bytes, Format::NEWEST)
 }
 
-/// Decodes a log entry as a program would that supports formats up to `newest`.
+/// Decodes a log entry as a program would that supports formats up to `newest`. Tests pass an older
+/// format to stand in for an older program.
 pub fn decode_proposal_as(bytes: &[u8], newest: Format) -> Result<Proposal, DecodeError> {
     let (format, message): (_, wire::LogProposal) = without_header(Kind::Proposal, bytes, newest)?;
 
-    // The digest tells apart two calls with the same request id, so it is never written without
-    // one.
+    // A request id lets the cluster recognise the retry of an API call. The call's digest tells
+    // apart two calls with the same id, so it is never written without one.
     if message.request_id.is_none() && !message.request_digest.is_empty() {
         return Err(DecodeError::invalid(
             "request_digest",
@@ -173,7 +174,8 @@ fn with_header(kind: Kind, format: Format, message: &impl Message) -> Vec<u8> {
 }
 
 /// Checks the size and the header, and returns the format with the decoded message. `newest` is the
-/// newest format that the reader supports.
+/// newest format that the reader supports. A later format or an unknown field yields `Newer`. Bytes
+/// without the header of `kind` yield `NotThis`.
 fn without_header<M: Message + Default>(
     kind: Kind,
     bytes: &[u8],

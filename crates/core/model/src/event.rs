@@ -296,7 +296,8 @@ impl Event {
     }
 }
 
-/// Describes an event of the managed Redis; `None` for other events. `name` returns a node's name.
+/// Describes an event of the managed Redis in one line for operators; `None` for other events.
+/// `name` returns a node's name. The Redis *beside* a node is the server on that node's host.
 pub fn describe_redis(event: &Event, name: impl Fn(NodeId) -> String) -> Option<String> {
     Some(match event {
         Event::RedisGivenUp { to: Some(to), why } => {
@@ -314,6 +315,7 @@ pub fn describe_redis(event: &Event, name: impl Fn(NodeId) -> String) -> Option<
             mode,
             loss,
         } => {
+            // A loss names the writes that may be missing, as in "the last 140 ms".
             let loss = loss.map_or_else(String::new, |loss| format!("; it may lack {loss}"));
             format!(
                 "the Redis beside {} is primary ({token}, {}){loss}",

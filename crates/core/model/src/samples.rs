@@ -186,7 +186,8 @@ trusted_proxies = ["10.9.0.0/24", "2001:db8::/32"]
     toml::from_str(&format!("{SPEC}\n{more}")).unwrap()
 }
 
-/// The sample specification with TLS to clients and upstreams.
+/// The sample specification with TLS to clients and upstreams, the PROXY protocol, and the settings
+/// for weights, retries, ejection and slow start.
 ///
 /// It is named after [`Format::EDGE`], the version of the stored data that introduced these
 /// settings.
@@ -309,7 +310,11 @@ pub(crate) fn upstream(name: &str) -> UpstreamName {
     UpstreamName::new(name).unwrap()
 }
 
-/// One proposal for every command, with the name of its golden file.
+/// Returns sample log entries, each with the name of its golden file. A command appears again for
+/// values that need a later version of the stored form. The entries are independent, and do not
+/// form a valid log.
+///
+/// The files keep older names: a *life* is an incarnation, and an *errand* is a provider call.
 pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
     let ip = || "public".parse().unwrap();
     let operation = OperationId(40);

@@ -217,6 +217,7 @@ impl ClusterSpec {
         } else if self.routes.iter().any(RouteSpec::is_of_format_5)
             || !self.proxy.trusted_proxies.is_empty()
         {
+            // Format 5 added trusted proxies, and routes' conditions, responses and header changes.
             Format::ROUTES
         } else if !self.drills.is_default() {
             // Format 3 added drills on the live cluster.
@@ -240,7 +241,8 @@ impl ClusterSpec {
                 .any(|upstream| upstream.is_tcp() || upstream.health.protocol.is_some())
     }
 
-    /// Whether it uses a setting of [`Format::GATEWAY`].
+    /// Whether it uses a setting of [`Format::GATEWAY`]. That includes an upstream that shares
+    /// another's address, which `address_holders` omits.
     fn is_of_format_15(&self) -> bool {
         self.routes
             .iter()

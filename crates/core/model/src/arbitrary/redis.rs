@@ -62,8 +62,8 @@ pub(super) fn command() -> BoxedStrategy<RedisCommand> {
     .boxed()
 }
 
-/// Any state of the managed Redis: a primary, a running switch and past moves, each independent of
-/// the others.
+/// Any state of the managed Redis: a primary, a running switch to another primary, and the finished
+/// switches in `moves`. The parts are independent, so they may contradict each other.
 pub(super) fn state() -> impl Strategy<Value = RedisState> {
     let primary = (
         node(),

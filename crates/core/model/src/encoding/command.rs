@@ -25,7 +25,9 @@ use crate::time::WallTime;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// Converts a command to its protobuf message for the log.
+/// Converts a command to its protobuf message for the log. Specifications, nodes and ACME commands
+/// are embedded as JSON. An enum's `write` gives its protobuf number, and `write_choices` does so
+/// for a list.
 pub(super) fn write(command: &Command) -> Wire {
     match command {
         Command::ApplySpec { spec } => Wire::ApplySpec(wire::ApplySpec {
@@ -283,6 +285,10 @@ pub(super) fn write(command: &Command) -> Wire {
 
 /// Converts a protobuf message from the log to its command, and rejects missing or invalid fields.
 /// It is the inverse of [`write()`].
+///
+/// A string argument names the field for the error. `read_required` rejects an enum value that is
+/// unspecified or unknown. A specification is parsed but not validated, because a later, stricter
+/// program must still read it.
 pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
     Ok(match command {
         Wire::ApplySpec(c) => Command::ApplySpec {

@@ -47,7 +47,8 @@ fn every_command_is_written_and_read_as_in_the_golden_files() {
     }
 }
 
-/// Returns each sample state with the name of its golden file.
+/// Returns each sample state with the name of its golden file. The file is `golden/vN/NAME.bin`,
+/// where N is the state's own format. *Errand* is the older name for a provider call.
 fn states() -> Vec<(&'static str, State)> {
     vec![
         ("state", samples::rich_state()),

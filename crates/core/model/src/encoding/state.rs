@@ -37,6 +37,9 @@ use std::sync::Arc;
 
 /// Converts the state to its protobuf snapshot. The specification is stored as written, and
 /// [`read`] expands its dynamic upstreams again.
+///
+/// One message serves all formats. The fields of later formats are empty in an older state, and
+/// protobuf omits them. `upstream_index` is a cache, and is not stored.
 pub(super) fn write(state: &State) -> wire::Snapshot {
     wire::Snapshot {
         revision: state.revision.0,
@@ -119,7 +122,8 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
 /// Rejects a snapshot with data that its own format cannot hold.
 ///
 /// Each check names the format that introduced the data. The state gains such data only once the
-/// cluster uses that format, so an older snapshot with it is invalid.
+/// cluster uses that format, so an older snapshot with it is invalid. The contents of the embedded
+/// specifications and moves are not checked.
 fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), DecodeError> {
     if format < Format::PROVIDER_CALLS
         && state
@@ -323,8 +327,8 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         upstream_index: UpstreamIndex::default(),
     };
 
-    // The specification comes last, because its dynamic upstreams expand to the addresses in
-    // `resolved`.
+    // `set_spec` fills `spec` and `written_spec`. The specification comes last, because its dynamic
+    // upstreams expand to the addresses in `resolved`.
     if let Some(written) = written {
         decoded.set_spec(written);
     }

@@ -58,7 +58,8 @@ pub(crate) fn issued_certificate(number: u8) -> IssuedCertificate {
     }
 }
 
-/// A certificate's record with every field set, so that the golden files cover them all.
+/// A certificate's record with every field set, so that the golden files cover them all. The values
+/// are arbitrary, and need not be consistent with each other.
 fn record() -> Arc<ManagedCertificate> {
     let at = WallTime(1_800_300_000_000);
     let challenge = ChallengeResponse {
@@ -114,6 +115,7 @@ fn addresses() -> BTreeSet<IpAddr> {
 pub(super) fn acme_commands() -> Vec<(&'static str, Command)> {
     let issuer = NodeId(1);
     let upstream = spec().upstreams[0].name.clone();
+    // An imported certificate has no authority.
     let certificate = Arc::new(IssuedCertificate {
         authority: None,
         ..issued_certificate(5)

@@ -49,7 +49,9 @@ fn owner(node: u64, epoch: u64) -> Owner {
     }
 }
 
-/// An operator's switchover from node 1 to node 3. Only an ended one has a fence and a token.
+/// An operator's switchover from node 1 to node 3. A *switchover* is a planned move of a floating
+/// IP. With `ended`, the old owner has released the address and the target has its token, whatever
+/// the outcome. The steps always stop at an unfinished drain.
 fn operation(id: u64, ended: Option<Outcome>) -> Operation {
     let at = |ms: u64| WallTime(1_800_000_000_000 + ms);
     Operation {
@@ -179,7 +181,8 @@ pub(crate) fn rich_state() -> State {
     }
 }
 
-/// A state during a Redis switch between sites, in the first format with a managed Redis.
+/// A state in the first format with a managed Redis, while its primary switches from node 1 to node
+/// 3. The old primary is fenced, that is, out of use, and the next is not yet appointed.
 pub(crate) fn state_with_redis() -> State {
     let at = |ms: u64| WallTime(1_800_000_000_000 + ms);
     let primary = RedisPrimary {
@@ -322,7 +325,9 @@ pub(crate) fn state_with_places() -> State {
     state
 }
 
-/// A state with a running and a finished drill, in the first format that has them.
+/// A state with a running and a finished drill, in the first format that has them. A *drill* is a
+/// rehearsal on the live cluster. The running one has been asked to stop, and the specification has
+/// a time window that blocks drills.
 pub(crate) fn state_with_drill() -> State {
     let mut state = State {
         format: Format::DRILLS,

@@ -85,7 +85,10 @@ fn by_name(list: &[Value]) -> BTreeMap<Option<&str>, &Value> {
 }
 
 /// Compares two lists by the names of their items. Reports changed, removed and added items, and
-/// then a different order of the items that both lists have.
+/// then a different order of the items that both lists have. The order is shown as a list of names,
+/// not as JSON.
+///
+/// `key` is the path of the list. The caller has checked that every item has a name.
 fn compare_named(key: &str, before: &[Value], after: &[Value], found: &mut Vec<Change>) {
     let old_items = by_name(before);
     let new_items = by_name(after);

@@ -75,7 +75,8 @@ fn hashed_prefix(upstream: &UpstreamName) -> &str {
 
 impl ClusterSpec {
     /// Returns this specification with each dynamic upstream replaced by its replicas, also in the
-    /// routes; `None` if no address is known.
+    /// routes; `None` if no address is known. The caller then uses this specification as it is.
+    /// `resolved` must have entries only for dynamic upstreams.
     ///
     /// An upstream without addresses stays. Otherwise a route's list could become empty, which
     /// means all upstreams.

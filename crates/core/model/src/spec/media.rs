@@ -118,8 +118,12 @@ pub struct MediaRoute {
 }
 
 impl MediaPlan {
-    /// Allocates the ports. An instance appended to the list does not change earlier allocations,
-    /// as long as the range is large enough.
+    /// Gives each instance its explicit range or the next free block, in the order of the
+    /// specification. Fails at the first instance without a block. Overlaps between explicit ranges
+    /// are left to the validation.
+    ///
+    /// An appended instance changes earlier allocations only if the blocks must shrink, or if its
+    /// explicit range overlaps one of them.
     pub fn of(spec: &ClusterSpec) -> Result<Self, PortAllocationError> {
         let media = &spec.media;
         let explicit_ranges: Vec<_> = spec

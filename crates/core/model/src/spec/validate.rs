@@ -95,7 +95,9 @@ pub fn warnings(spec: &ClusterSpec) -> Vec<Finding> {
     findings.0
 }
 
-/// Checks that no two listeners or targets share an address and port.
+/// Checks that no two of the nodes' listeners, floating IPs, upstreams and Redis servers share an
+/// address and port. Each address is paired with the path of its key in `cluster.toml`, so that a
+/// finding names both uses.
 fn addresses_used_twice(spec: &ClusterSpec, findings: &mut Findings) {
     let mut all: Vec<(SocketAddr, String)> = Vec::new();
     for (index, node) in spec.nodes.iter().enumerate() {

@@ -38,6 +38,7 @@ fn add_keys(
     names: &mut BTreeSet<String>,
 ) {
     let list = |name: &str| schema[name].as_array().into_iter().flatten();
+    // A reference is `#` followed by a JSON pointer into `root`.
     if let Some(target) = schema["$ref"]
         .as_str()
         .filter(|target| !within.contains(target))
@@ -51,6 +52,7 @@ fn add_keys(
         );
     }
 
+    // Subschemas and the items of an array add no segment to the key.
     for part in ["oneOf", "anyOf", "allOf"]
         .into_iter()
         .flat_map(list)

@@ -193,7 +193,9 @@ impl RouteSpec {
         self.room_query.is_some() || self.room_path.is_some()
     }
 
-    /// Creates a route that sends all requests to all upstreams.
+    /// Creates a route that matches every request, and balances over all upstreams. The values
+    /// repeat the serde defaults above, so the route equals one that has only `name` in
+    /// `cluster.toml`.
     pub fn new(name: RouteName) -> Self {
         Self {
             name,

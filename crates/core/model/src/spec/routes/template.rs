@@ -165,8 +165,9 @@ impl Template {
             .any(|part| matches!(part, Part::Text(text) if text.contains(['\r', '\n'])))
     }
 
-    /// Splits a text into literal parts and `{variables}`. Rejects control characters other than
-    /// the allowed ones, because they could end a header.
+    /// Splits a text into literal parts and `{variables}`. Rejects an overlong text, an unmatched
+    /// brace and an unknown variable. Also rejects control characters other than the allowed ones,
+    /// because a template may become the value of an HTTP header.
     fn parse(written: &str, allowed_controls: &[char]) -> Result<Self, TemplateError> {
         if written.len() > BYTES_MAX {
             return Err(TemplateError::TooLong);
@@ -214,7 +215,8 @@ impl FromStr for Variable {
     type Err = TemplateError;
 
     /// Parses the text between a variable's braces. The name of a header or a query parameter must
-    /// be an HTTP token.
+    /// be an HTTP token. The route's validation checks later that `re.N` and `upstream` have a
+    /// value.
     fn from_str(name: &str) -> Result<Self, TemplateError> {
         let unknown = || TemplateError::Unknown(name.chars().take(64).collect());
         let is_token = |name: &&str| !name.is_empty() && name.bytes().all(is_token_byte);

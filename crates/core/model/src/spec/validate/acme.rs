@@ -26,6 +26,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
+    // `authorities` returns the one that `[acme]` itself describes, and then any fallback.
     for (authority, table) in acme.authorities().iter().zip(["acme", "acme.fallback"]) {
         let url = &authority.directory;
         let is_url = url
@@ -90,8 +91,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     check_certificates(spec, acme, findings);
 }
 
-/// Checks the host names of the listed certificates, and the number of all certificates, including
-/// those that the routes imply.
+/// Checks the host names of the listed certificates, and the number of certificates to order. Only
+/// if none is listed, each public host of the routes gets a certificate of its own.
 fn check_certificates(spec: &ClusterSpec, acme: &AcmeSpec, findings: &mut Findings) {
     for (index, certificate) in acme.certificates.iter().enumerate() {
         let key = format!("acme.certificate[{}].hosts", index + 1);
@@ -150,7 +151,8 @@ pub fn is_email_address(text: &str) -> bool {
 }
 
 /// Warns of certificates that no port uses, hosts that get none, and challenges that an authority
-/// cannot reach.
+/// cannot reach. A host is *public* if a public authority can certify it, unlike an IP address or a
+/// name in a private domain.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     let Some(acme) = &spec.acme else { return };
     let certificates = spec.acme_certificates();
@@ -184,6 +186,8 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         }
     }
 
+    // One reachable challenge suffices for a certificate. `challenges_for` gives the configured or
+    // the default kinds, and only `dns-01` for a wildcard.
     let has_port = |port| spec.floating_ips.iter().any(|ip| ip.ports.contains(&port));
     let is_reachable = |kind: &ChallengeKind| match kind {
         ChallengeKind::Http => has_port(80),

@@ -9,7 +9,8 @@ const USERS_MAX: usize = 1_000;
 const COSTS: RangeInclusive<u8> = 4..=16;
 
 /// Checks that the realm and the user names fit into HTTP Basic authentication, and that each
-/// password is a bcrypt hash.
+/// password is a bcrypt hash. `key` is the path of the route's `basic_auth` in `cluster.toml`. Each
+/// error goes to `findings` with its key and remedy.
 pub(super) fn check(key: &str, auth: &BasicAuthSpec, findings: &mut Findings) {
     // The realm is sent between quotes in `WWW-Authenticate`.
     let is_plain = |byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');

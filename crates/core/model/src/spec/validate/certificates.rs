@@ -8,7 +8,8 @@ use crate::spec::ClusterSpec;
 const CERTIFICATES_MAX: usize = 1_000;
 
 /// Checks the names and paths of the certificate files, and that TLS ports have a source of
-/// certificates.
+/// certificates: files, or automatic orders by `[acme]`. The files are on the nodes' hosts, and are
+/// not opened here. Each error goes to `findings` with its key in `cluster.toml` and its remedy.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("certificate", spec.certificates.len(), 0..=CERTIFICATES_MAX);
     let certificates = || spec.certificates.iter().enumerate();

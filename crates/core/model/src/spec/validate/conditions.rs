@@ -23,7 +23,9 @@ pub(super) fn check(key: &str, wanted: &MatchSpec, findings: &mut Findings) {
     }
 }
 
-/// Checks one table and those within it. Returns the number of their conditions.
+/// Checks one table and those within it. `depth` is 0 for the outermost table. Returns the number
+/// of their methods, headers, query parameters, paths and nested tables; other conditions do not
+/// count.
 fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findings) -> usize {
     for method in wanted
         .methods
@@ -71,12 +73,14 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
         findings.number(format!("{key}.ports"), (*port).into(), 1..=65_535);
     }
     check_hosts(&format!("{key}.hosts"), &wanted.hosts, findings);
+    // These rewrites change only what this table's conditions see, and not the request.
     check_rewrites(
         &format!("{key}.after_rewrite"),
         &wanted.after_rewrite,
         findings,
     );
 
+    // This condition asks whether a file exists, so it needs at least one path to try.
     if let Some(file) = &wanted.file {
         check_root(&format!("{key}.file.root"), &file.root, findings);
         check_try_files(

@@ -26,8 +26,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 type Problem = (&'static str, String, &'static str);
 
 /// Returns the first error in how the floating IP at `index` joins another, as field, problem and
-/// remedy. With `joins`, an address is a second entrance: a further way to the service of the named
-/// first entrance.
+/// remedy. A second entrance that was written without ports has already inherited those of the
+/// first.
 fn join_problem(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec) -> Option<Problem> {
     // Any address but a fixed one may stand alone.
     let Some(name) = &ip.joins else {
@@ -102,7 +102,8 @@ fn node_problem(spec: &ClusterSpec, ip: &FloatingIpSpec) -> Option<Problem> {
     }
 }
 
-/// Warns of the layouts that give no protection, or that stall browsers.
+/// Warns of each second entrance that prefers the site of its first, or that shares its IP version
+/// with another entrance of the service. A *silent* entrance does not answer a client at all.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let key = |field| key("floating_ip", index, &ip.name, field);

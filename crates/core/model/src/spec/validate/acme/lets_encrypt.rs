@@ -15,6 +15,10 @@ const DOMAIN_CERTIFICATES_MAX: usize = 50;
 const SECOND_LEVELS: [&str; 9] = ["ac", "co", "com", "edu", "gov", "ne", "net", "or", "org"];
 
 /// Warns of orders that Let's Encrypt would reject, if it is one of the authorities.
+///
+/// `certificates` has all that the cluster orders. `acme.certificates` has only those that the
+/// operator lists, and no others can have several names. A *profile* is a kind of certificate that
+/// the authority offers.
 pub(super) fn warn(acme: &AcmeSpec, certificates: &BTreeSet<HostNames>, findings: &mut Findings) {
     let mut authorities = acme.authorities();
     authorities.retain(|authority| authority.directory.contains(".api.letsencrypt.org/"));
@@ -54,7 +58,7 @@ pub(super) fn warn(acme: &AcmeSpec, certificates: &BTreeSet<HostNames>, findings
         }
     }
 
-    // The staging service has higher limits.
+    // `LETS_ENCRYPT` is the production service. The staging service has higher limits.
     if authorities
         .iter()
         .any(|authority| authority.directory == LETS_ENCRYPT)
