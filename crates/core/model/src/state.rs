@@ -297,7 +297,8 @@ pub struct EmbeddedSessions {
 
 impl Default for State {
     /// Returns the state before the first log entry. It has the oldest format, which every program
-    /// reads.
+    /// reads. Generations count from 1. The time stays 0 until a proposal brings the leader's
+    /// clock.
     fn default() -> Self {
         Self {
             revision: Revision(0),

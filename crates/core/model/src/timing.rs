@@ -69,7 +69,8 @@ impl fmt::Display for Profile {
 const DRIFT_PPM_DEFAULT: u32 = 1_000;
 
 impl Timing {
-    /// The timings of a profile.
+    /// Returns the timings of a profile, without the specification's overrides. Each set satisfies
+    /// `inequalities`. A `detection_unit_min` of zero lets the lease alone set the detection unit.
     pub const fn of(profile: Profile) -> Self {
         let ms = Duration::from_millis;
         match profile {
@@ -192,8 +193,8 @@ impl Timing {
         of(self) == of(other)
     }
 
-    /// Every inequality that must hold, with the numbers filled in. Printed by
-    /// `twinsite check --timing`.
+    /// Returns every required inequality with its numbers, whether or not it holds. The validation
+    /// rejects a specification that breaks one, and `twinsite check --timing` prints them all.
     pub fn inequalities(&self) -> Vec<Inequality> {
         let mut all = Vec::new();
         let mut require_less =

@@ -93,8 +93,9 @@ impl OutageLog {
 }
 
 impl State {
-    /// Returns the outage in which a move took place, with the length zero if there was none.
-    /// Returns `None` while that is not known, and for a first placement.
+    /// Returns the outage in which a move took place, with the length zero if there was none. Of
+    /// several, the newest counts. Returns `None` while that is not known, and for a first
+    /// placement outside any recorded outage.
     pub fn outage_of(&self, operation: &Operation) -> Option<Outage> {
         let began = operation.steps.first()?.started;
         let ended = operation.ended.map(|(at, _)| at);
@@ -108,7 +109,8 @@ impl State {
 
         // Older formats of the state record no outages, and the record is complete only from
         // `since` on. The length then comes from the journal: `gap` adds the time to detect the
-        // failure and the time to hand the address over.
+        // failure and the time to hand the address over. `gap` is `None` for a first placement, and
+        // until the hand-over has ended.
         if self.format < Format::EXCLUSIONS || began < self.outages.since {
             let ip = self
                 .spec

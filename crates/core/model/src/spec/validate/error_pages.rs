@@ -8,7 +8,9 @@ use super::rewrites;
 use super::syntax::EDITS_MAX;
 use crate::spec::ErrorPageSpec;
 
-/// Checks that each page replaces only errors, and forms a valid response with a body.
+/// Checks that each page replaces only errors, and forms a valid response with a body. `key` is the
+/// path of the route's `error_pages` in `cluster.toml`. Pages and headers share the limit on a
+/// route's header changes, `EDITS_MAX`.
 pub(super) fn check(key: &str, pages: &[ErrorPageSpec], findings: &mut Findings) {
     findings.count(key, pages.len(), 0..=EDITS_MAX);
     for (page, number) in pages.iter().zip(1..) {
@@ -36,6 +38,7 @@ pub(super) fn check(key: &str, pages: &[ErrorPageSpec], findings: &mut Findings)
         }
 
         if let Some(file) = &page.file {
+            // This only requires an absolute path, and does not open the file.
             rewrites::check_root(&key("file"), file.as_ref(), findings);
             if !page.body.is_empty() {
                 findings.add(

@@ -91,8 +91,8 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
     check_prefix(ip, &key("prefix"), findings);
     check_probe_target(spec, ip, &key("probe_target"), findings);
 
-    // Only the lease keeps two nodes from answering for such an address, so an owner without a
-    // quorum must stop.
+    // Only the lease keeps two nodes from answering for an address that is not routed. Its owner
+    // must therefore stop while it cannot confirm a quorum, which is also the default.
     if !ip.provider.is_routed() && ip.on_quorum_unknown() != OnQuorumUnknown::Stop {
         findings.add(
             key("on_quorum_unknown"),
@@ -142,13 +142,15 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
     }
 
     check_sites(spec, ip, &key("sites"), findings);
+    // The address returns to its preferred site once that has been healthy for `stable`.
     if let Failback::After(stable) = ip.failback {
         findings.duration(key("failback"), stable, SECOND..=30 * DAY);
     }
 }
 
-/// Checks that `block` contains this floating IP and no other. A provider moves a block as a whole,
-/// so all its addresses have one owner.
+/// Checks that `block`, a network prefix, has a provider that can move it, and contains this
+/// floating IP and no other. A provider moves a block as a whole, so all its addresses have one
+/// owner.
 fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(block) = ip.block else { return };
     if !ip.provider.needs_calls() {
@@ -184,7 +186,8 @@ fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
     }
 }
 
-/// Checks that `gateway` can be the router for the replies from this floating IP.
+/// Checks that `gateway` can be the router for the replies from this floating IP. The key is for
+/// hosts whose default route does not lead to the clients. Reports only the first problem.
 fn check_gateway(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(gateway) = ip.gateway else { return };
     let remedy = "write the address of the router in the floating IP's network";
@@ -269,8 +272,8 @@ fn check_prefix(ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     }
 }
 
-/// Checks that `sites` names each serving site at most once, and that some node may own the
-/// address.
+/// Checks that `sites` names only serving sites, each at most once, and that some node may own the
+/// address. An empty list stands for all serving sites.
 fn check_sites(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let mut seen = BTreeSet::new();
     for name in &ip.sites {
@@ -326,8 +329,9 @@ fn on_one_machine(nodes: &[&NodeSpec]) -> bool {
     hosts.len() <= 1
 }
 
-/// Warns of valid settings that weaken the fencing, probing or failover of an address, or that its
-/// media ignores.
+/// Warns of an address that may get two owners, that no node can probe from outside, or that cannot
+/// fail over. Also warns of a gateway that forwarded *media*, the meetings' audio and video, would
+/// bypass.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let candidates: Vec<_> = spec.candidates(ip).collect();

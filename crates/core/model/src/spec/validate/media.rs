@@ -50,6 +50,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         findings.add("media.ports", error.to_string(), remedy);
     }
 
+    // The plan gives each instance its `media_ports` or a part of `media.ports`. A failure that
+    // matters was reported above, and the empty plan then collides with no port.
     let plan = MediaPlan::of(spec).unwrap_or_default();
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let taken = |port: &&u16| plan.iter().any(|(_, ports)| ports.all().contains(**port));
@@ -116,7 +118,8 @@ fn check_given(spec: &ClusterSpec, findings: &mut Findings) {
 }
 
 /// Checks that the kernel can forward media from each floating IP to each instance. That needs
-/// numeric addresses of one IP version.
+/// floating IPs on a real network, and numeric addresses of one IP version. The caller has checked
+/// that `media.forward` is set.
 fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
     if let Some(ip) = spec
         .floating_ips

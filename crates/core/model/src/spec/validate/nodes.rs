@@ -3,6 +3,9 @@
 //! A node of kind `proxy` votes, serves traffic and may own a floating IP. A `witness` only votes,
 //! and an `edge` node only serves at its own addresses. Each check adds *findings*: the path of a
 //! key in `cluster.toml`, its problem, and the remedy.
+//!
+//! A node's `peer` address is for the other nodes, `api` is for the public API, and `http` and
+//! `https` are for clients. `provider_server` is the hosting provider's name for its machine.
 
 use super::findings::{Findings, NODES, key, unique, unusable};
 use crate::spec::{ClusterSpec, NodeKind, NodeSpec};
@@ -51,7 +54,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             own.map(SocketAddr::ip).any(|own| prefix.contains(own))
         };
 
-        // A prefix that covers all addresses gets a warning instead.
+        // A prefix that covers all addresses gets a warning from `policies::warn` instead.
         if !prefix.is_everything()
             && let Some(node) = spec.nodes.iter().find(of_node)
         {

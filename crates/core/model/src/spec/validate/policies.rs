@@ -147,8 +147,8 @@ fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings
 
     let most = upstreams_per_site.values().max().copied().unwrap_or(0);
 
-    // A site needs this many healthy upstreams to take over. A cluster without HTTP upstreams is
-    // exempt.
+    // A site needs `healthy_upstreams_min` healthy upstreams to take over a floating IP. Only HTTP
+    // upstreams count for a site's health, and a cluster without any is exempt.
     if most > 0 && u64::from(policy.healthy_upstreams_min) > most {
         findings.add(
             "policy.healthy_upstreams_min",
@@ -183,7 +183,8 @@ fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings
     );
 }
 
-/// Checks that the limits and timeouts of `[proxy]` are within their ranges.
+/// Checks that the limits and timeouts of `[proxy]`, and the lengths of its lists of network
+/// prefixes, are within their ranges.
 fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
     findings.number(
         "proxy.head_bytes_max",
@@ -228,7 +229,8 @@ fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
 }
 
 /// Warns of valid settings that disable a protection: automatic failover, its limit, or the check
-/// of client addresses.
+/// of client addresses. A peer in `trusted_proxies` may state the client's address in
+/// `X-Forwarded-For`, and a peer in `proxy_protocol_from` in a PROXY header.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     if spec.policy.observe_only {
         findings.add(

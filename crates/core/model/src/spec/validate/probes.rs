@@ -30,8 +30,9 @@ pub fn probe_path(target: &str) -> Result<(), &'static str> {
     }
 }
 
-/// Checks the settings of the table with the key `table`. `kind` is the effective kind of the
-/// probe.
+/// Checks the probe settings at the key `table`: `[health]`, or an upstream's `health`, which
+/// overrides it. `probe` has only the settings written there. `kind` is the kind that applies, and
+/// may be inherited.
 pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findings: &mut Findings) {
     let key = |field: &str| format!("{table}.{field}");
     if let Some(Err(problem)) = probe.path.as_deref().map(probe_path) {

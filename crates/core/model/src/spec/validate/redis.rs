@@ -12,8 +12,8 @@ const SERVERS_MAX: usize = 5;
 /// Maximum number of Sentinels.
 const SENTINELS_MAX: usize = 9;
 
-/// Checks `[redis]`. It may have one source: an external URL, Sentinel, or servers that the cluster
-/// manages on its nodes' hosts.
+/// Checks `[redis]`. The section may name at most one source: an external server by URL, external
+/// servers that Redis Sentinel supervises, or servers that the cluster manages on its nodes' hosts.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     let redis = &spec.redis;
     if let Some(url) = &redis.url {
@@ -57,6 +57,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         }
     }
 
+    // `serve_stale` is the time for which cached sessions are served while Redis is unavailable.
     if let Some(serve_stale) = redis.serve_stale {
         findings.duration("redis.serve_stale", serve_stale, MINUTE..=24 * 60 * MINUTE);
     }

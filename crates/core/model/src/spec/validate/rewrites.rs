@@ -12,7 +12,8 @@ const STEPS_MAX: usize = 16;
 /// Maximum number of patterns in `hide`.
 const HIDDEN_MAX: usize = 100;
 
-/// Checks that each rewrite describes exactly one change, with valid arguments.
+/// Checks that each rewrite describes exactly one change, with valid arguments. A rewrite has no
+/// `action` if its keys name no change or several, lack an argument, or include a stray one.
 pub(super) fn check_rewrites(key: &str, rewrites: &[RewriteSpec], findings: &mut Findings) {
     findings.count(key, rewrites.len(), 0..=STEPS_MAX);
     for (index, rewrite) in rewrites.iter().enumerate() {
@@ -50,6 +51,7 @@ pub(super) fn check_rewrites(key: &str, rewrites: &[RewriteSpec], findings: &mut
             Some(_) => {}
         }
 
+        // `limit` is the maximum number of replacements by `find` or `regex`.
         if let Some(limit) = rewrite.limit {
             findings.number(format!("{key}.limit"), limit.into(), 1..=65_535);
         }
@@ -108,8 +110,9 @@ pub(super) fn check_try_files(key: &str, paths: &[Template], min: usize, finding
     }
 }
 
-/// Checks a route's settings for static files. Index files and hidden paths must not lead out of
-/// their directory.
+/// Checks a route's settings for static files. `try_files` may be empty, because the request's own
+/// path is then served. `index` names the files that answer for a directory, and `hide` those that
+/// get a 404. Neither may lead out of its directory.
 pub(super) fn check_files(key: &str, files: &FilesSpec, findings: &mut Findings) {
     check_root(&format!("{key}.root"), &files.root, findings);
     check_try_files(&format!("{key}.try_files"), &files.try_files, 0, findings);

@@ -34,8 +34,9 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
 }
 
-/// Reports the errors of one `[[route]]`: its conditions, its destination, its header changes and
-/// its timeouts.
+/// Reports the errors of one `[[route]]`: conditions, destination, passwords, error pages, header
+/// changes, compression, rooms and timeouts. The checks below get `key`, which turns a field's name
+/// into its path in `cluster.toml`.
 fn check_route(
     index: usize,
     route: &RouteSpec,
@@ -209,7 +210,9 @@ fn check_path_handling(key: &impl Fn(&str) -> String, route: &RouteSpec, finding
     }
 }
 
-/// Checks that the route gives a value to each of its variables.
+/// Checks that the route gives a value to each of its variables. Only `{upstream}` and `{re.N}`
+/// depend on the route. A misplaced `{upstream}` is reported at `name`, because the templates do
+/// not know their keys.
 fn check_variables(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &mut Findings) {
     if route
         .templates_outside_headers()
@@ -252,12 +255,13 @@ fn check_variables(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &
     }
 }
 
-/// Checks the keys for the exchange with an upstream.
+/// Checks the protocols to which clients may upgrade, the text that `ip_hash` hashes in place of
+/// the client's address, and the criteria for ejection.
 fn check_forwarding(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &mut Findings) {
     findings.count(&key("upgrades"), route.upgrades.len(), 0..=EDITS_MAX);
     for protocol in &route.upgrades {
         // A protocol is `name` or `name/version` (RFC 9110 section 7.8). The "1" only lets a
-        // missing version pass the check.
+        // missing version pass the check. `*` is a valid token, and so needs no case of its own.
         let (name, version) = protocol.split_once('/').unwrap_or((protocol, "1"));
         if !is_token(name) || !is_token(version) {
             let problem = format!(
@@ -296,7 +300,8 @@ fn check_forwarding(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: 
     }
 }
 
-/// Checks that a route with a redirect or a fixed response has only one of them, and no upstreams.
+/// Checks the status and the text of a redirect or a fixed response. A route may have only one of
+/// the two, and then no upstreams.
 fn check_direct_response(
     key: &impl Fn(&str) -> String,
     route: &RouteSpec,
@@ -394,8 +399,8 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             findings,
         );
 
-        // A sticky route finds a room's upstream by a cookie, which the room's route sets only if
-        // it is sticky too.
+        // A route with `sticky = "websocket"` follows a client to its room's upstream by a cookie.
+        // The room's route sets that cookie only with the same setting.
         let follows = |other: &&RouteSpec| {
             other.sticky == Some(Sticky::Websocket) && other.upstreams == route.upstreams
         };
@@ -431,7 +436,8 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     }
 }
 
-/// Warns about keys that have no effect without another setting.
+/// Warns of keys that have no effect: a port in `match.ports` without a listener, and criteria for
+/// ejection while `health.eject_after` is 0, which disables ejection.
 fn warn_of_idle_keys(
     spec: &ClusterSpec,
     key: &impl Fn(&str) -> String,

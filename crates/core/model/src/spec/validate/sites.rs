@@ -10,8 +10,9 @@ use super::is_host_name;
 use crate::spec::{AnnounceMode, ClusterSpec};
 use std::net::IpAddr;
 
-/// Checks the sites' names, and the address that each site's meeting instances announce to clients
-/// for audio and video.
+/// Checks the number and names of the sites, that one serves traffic, and the address that each
+/// announces. A plain web service has `media.enabled = false`, and may neither announce nor forward
+/// media.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("site", spec.sites.len(), SITES);
     let sites = || spec.sites.iter().enumerate();
@@ -91,6 +92,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             None => {}
         }
 
+        // This is a host name for `announced_ip`, which the instances announce in its place.
         if let Some(name) = &site.announced_name {
             let place = key("site", index, &site.name, "announced_name");
             if site.announced_ip.is_none() {

@@ -21,6 +21,7 @@ type Problem = (&'static str, String, &'static str);
 /// Checks each `[[tcp_route]]`, and that no HTTP route uses a TCP upstream.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("tcp_route", spec.tcp_routes.len(), 0..=TCP_ROUTES_MAX);
+    // The count has reported any routes beyond the limit, and they get no further checks.
     let routes = || spec.tcp_routes.iter().enumerate().take(TCP_ROUTES_MAX);
     let names =
         routes().map(|(index, route)| (&route.name, key("tcp_route", index, &route.name, "name")));
@@ -84,7 +85,9 @@ fn listeners(spec: &ClusterSpec, port: u16) -> BTreeSet<bool> {
         .collect()
 }
 
-/// Returns why a route does not suit the listeners at its port, as field, problem and remedy.
+/// Returns why a route does not suit the listeners at its port, as field, problem and remedy. A
+/// route opens no port itself, but uses those of the floating IPs and the nodes. Its key `tls` says
+/// whether TLS ends at the node or at the upstream.
 fn port_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
     let port = route.port;
     let uses_tls = listeners(spec, port);
@@ -141,9 +144,11 @@ fn port_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
 }
 
 /// Returns the first of these errors: a name that an HTTP route has, an invalid ALPN name, or an
-/// earlier route that takes all connections.
+/// earlier route that takes all its connections. `index` is the position of `route` among the TCP
+/// routes.
 fn condition_problem(spec: &ClusterSpec, index: usize, route: &TcpRouteSpec) -> Option<Problem> {
-    // An empty list matches every name.
+    // An empty list matches every name. Names are compared as text, so a route that only a wildcard
+    // hides is not reported.
     let includes = |wide: &[String], narrow: &[String]| {
         wide.is_empty() || (!narrow.is_empty() && narrow.iter().all(|name| wide.contains(name)))
     };
@@ -238,6 +243,8 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
 
+        // A browser's connection goes to this route if both its server name and its ALPN protocol
+        // match.
         let is_web_host =
             |name: &String| name == "*" || spec.routes.iter().any(|web| web.hosts.contains(name));
         let takes_web_host =

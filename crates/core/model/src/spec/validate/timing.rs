@@ -6,8 +6,9 @@
 use super::findings::{Findings, MINUTE, MS};
 use crate::spec::{ClusterSpec, HumanDuration};
 
-/// Checks the range of each value in `[timing]`, and then the inequalities between the effective
-/// timings.
+/// Checks the range of each value in `[timing]`, and then the inequalities between the profile's
+/// timings with those overrides. Each inequality requires `low < high`, and carries its own text
+/// and reason.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     let earlier_findings = findings.0.len();
     let overrides = &spec.timing;

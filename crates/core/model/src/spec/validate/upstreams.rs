@@ -49,7 +49,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         findings,
     );
 
-    // Numeric addresses are checked elsewhere, against all other socket addresses.
+    // Only host names and Unix sockets are compared here. `addresses_used_twice` compares numeric
+    // addresses, also with those of the nodes, floating IPs and Redis servers.
     let with_host_name = address_holders(&spec.upstreams)
         .filter(|(_, upstream)| upstream.address.parse::<std::net::SocketAddr>().is_err());
     unique(
@@ -116,6 +117,8 @@ fn check_upstream(
     if upstream.dynamic {
         check_dynamic(spec, upstream, key("dynamic"), findings);
     }
+    // The upstream's own probe settings must suit the kind of probe that results from merging them
+    // with `[health]`.
     super::probes::check(
         &key("health"),
         spec.health.probe_with(&upstream.probe_overrides()).kind,
@@ -233,6 +236,7 @@ fn check_dynamic(
 /// Warns of a probe interval that cannot be met, addresses that differ only in case, and missing or
 /// unverified TLS.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
+    // `interval_for` lengthens the configured interval if the probes would exceed their rate limit.
     let interval = HumanDuration(spec.health.interval_for(spec.upstreams.len()));
     if interval != spec.health.interval {
         findings.add(

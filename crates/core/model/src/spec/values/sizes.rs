@@ -39,7 +39,9 @@ fn count_regexes(value: &Value) -> usize {
     }
 }
 
-/// Returns the first list or text that is too long. `key` is the path of `value`.
+/// Returns an error for the first list or text within `value` that is too long. `value` is a part
+/// of the specification as JSON. `key` is its path, such as `route[1].hosts`, and is empty for the
+/// whole.
 pub(crate) fn oversized(key: &str, value: &Value) -> Option<Finding> {
     let finding = |problem, remedy| {
         Some(Finding {
