@@ -61,21 +61,28 @@ struct Inner {
     cores: Cores,
     own: Arc<Group>,
     floating: Mutex<FloatingGroups>,
+    /// Limits the connections, by the specification and by the process's file descriptors.
     admission: Arc<Admission>,
     failures: broadcast::Sender<UpstreamName>,
+    /// The request results of all cores, for the alarm about failing clients.
     outcomes: Arc<OutcomeMonitor>,
+    /// This node's tunnels, by room.
     live: Arc<LiveRooms>,
+    /// The upstream of each Socket.IO session that this node knows.
     sids: Arc<SidTable>,
     passwords: Arc<PasswordChecker>,
     tls: Arc<Tls>,
     stats: TableStats,
     connections: Arc<ConnectionTracker>,
     clients: LastClients,
-    /// Handles to all cores' listeners at the node's own addresses, kept until shutdown.
+    /// Duplicates of all cores' listeners at the node's own addresses. Shutdown uses them to make
+    /// all listeners refuse new connections together.
     address_listeners: Mutex<Vec<TcpListener>>,
+    /// Cancelled to close those listeners. Accepted connections continue.
     accept_stop: CancellationToken,
     /// The listeners at the node's own addresses that are still open.
     open: TaskTracker,
+    /// Cancelled to end the worker threads.
     stop: CancellationToken,
 }
 

@@ -103,6 +103,7 @@ pub(crate) struct RequestBody {
     /// Number of bytes that the size limit `max` still allows.
     left: u64,
     max: u64,
+    /// Limits the client's silence, which lasts from the first `poll_expired` until `reset`.
     idle_timeout: IdleTimeout,
     /// `None` for a gRPC stream, which has no minimum rate.
     rate: Option<MinimumRate>,
@@ -190,7 +191,7 @@ impl RequestBody {
         Ok(())
     }
 
-    /// Records an error of the body, and returns it.
+    /// Returns the error, and records it so that `Upload::fault` can blame the client's body.
     fn fail(&self, error: BodyError) -> BodyError {
         self.set_state(UploadState::Fault);
         self.upload.0.fault.get_or_init(|| (&error).into());

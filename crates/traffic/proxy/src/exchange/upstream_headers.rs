@@ -26,6 +26,7 @@ pub(crate) enum UpstreamHeaders {
 /// The values for the forwarding headers. A client's own forwarding headers are ignored. A trusted
 /// proxy may supply the scheme, host and port that the client used.
 pub(crate) struct ForwardedInfo {
+    /// The client's scheme, the local port, and whether a trusted proxy sent the request.
     pub(crate) origin: Origin,
     /// The client's address as a header value.
     pub(crate) address: HeaderValue,
@@ -151,6 +152,7 @@ impl ForwardedInfo {
                 }
                 HeaderSource::ForwardedHost => forwarded_host = Some(value),
                 HeaderSource::ForwardedPort => forwarded_port = Some(value),
+                // `Host` was emitted above. The others are dropped, or get this node's values.
                 HeaderSource::Host | HeaderSource::Ours => {}
             }
         }

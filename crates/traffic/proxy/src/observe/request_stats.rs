@@ -173,7 +173,11 @@ impl StatsRegistry {
             .collect()
     }
 
-    /// Renders the Prometheus text format, version 0.0.4. `kind` is `route` or `upstream`.
+    /// Appends the response counts, the duration histogram and, for routes, the body sizes to a
+    /// page in the Prometheus text format.
+    ///
+    /// `kind` is `route` or `upstream`. It is part of each metric's name, and is the key of the
+    /// label that names the route or upstream.
     pub(crate) fn render(&self, kind: &str, page: &mut MetricsPage) {
         let all = self.all().clone();
         let name = format!("twinsite_{kind}_answers_total");

@@ -53,6 +53,8 @@ impl Proxy {
 
     /// Serves a non-blocking connection to a floating IP for as long as the lease is held. Its
     /// listener needs [`crate::configure_listener`].
+    ///
+    /// The call only passes the connection to the least busy core. `server` is the local address.
     pub fn accept_floating(
         &self,
         stream: TcpStream,
@@ -66,6 +68,7 @@ impl Proxy {
         };
 
         let ends = Endpoints { client, server };
+        // The role says whether the port serves HTTP, HTTPS or TCP routes.
         let role = table.port_role(table.scheme_at(lease.ip(), server.port()), server.port());
 
         // Even a client that is rejected below shows that this port is reachable.
@@ -73,7 +76,8 @@ impl Proxy {
             .clients
             .record_connection(lease.ip(), server.port(), client.ip());
 
-        // The overload response is plain HTTP, so other ports close without one.
+        // At the connection limit, a rejected client may get a permit only for an overload
+        // response. That response is plain HTTP. Without any permit, the connection closes here.
         let is_plain_http = role == PortRole::Http;
         let Some(permit) = self.inner.admission.acquire(
             &core.taken,
@@ -107,11 +111,11 @@ impl Proxy {
         });
     }
 
-    /// Adds a new connection to a group of its address, through which it is drained and closed. A
-    /// new token gets new groups.
+    /// Adds a new connection to a group of its address. A new token gets new groups. The connection
+    /// counts in the returned group until the guard is dropped.
     ///
-    /// It counts the connection under the lock that a handover takes too. Otherwise the connection
-    /// could join a group just as that group stops checking the lease.
+    /// The count rises under the lock that a handover takes too. Otherwise the connection could
+    /// join a group just as that group stops checking the lease.
     fn join_group(
         &self,
         lease: &Arc<dyn LeaseCheck>,
@@ -138,7 +142,8 @@ impl Proxy {
             }
 
             // These groups are closed, or belong to another token. Once replaced, they cannot be
-            // reached for a close, so their connections must end now.
+            // reached for a close, so their connections must end now. `Involuntary` lets them send
+            // no more bytes.
             groups.set_phase(Phase::Closed(CloseMode::Involuntary));
         }
 

@@ -55,8 +55,8 @@ impl Proxy {
             .unwrap_or_default()
     }
 
-    /// Lets the connections of a floating IP outlive its lease, if all their sockets are bound.
-    /// Returns false if the connections cannot be kept.
+    /// Lets the connections of a floating IP outlive its lease. Returns false if a socket is not
+    /// bound, or the group is closed. The handover then binds the `unbound_sockets`, and retries.
     ///
     /// A bound socket sends through the relay to the address's owner, whose lease covers its
     /// packets.
@@ -85,7 +85,7 @@ impl Proxy {
 
         // `Phase::Kept` would close idle connections, so `close_kept_idle` sets it only later. A
         // close cannot reach its client until the next owner relays it, and a request sent
-        // meanwhile would fail.
+        // meanwhile would fail. `Draining(None)` lets requests finish, and leaves tunnels open.
         group.set_phase(Phase::Draining(None));
 
         // Connections from earlier moves of this address also count their time from this move.

@@ -3,6 +3,8 @@
 //! The *verdict* is an upstream's health as the nodes agree on it. An unhealthy upstream is *lost*
 //! once this node finds it gone or hung. A lost upstream is *given up* if each of its routes has an
 //! alternative. Its tunnels watch that flag, and close.
+//!
+//! An upstream's `load` holds this node's state for the upstream, and outlives tables.
 
 use super::Proxy;
 use crate::balance::loss::Reachability;
@@ -42,6 +44,7 @@ impl Proxy {
             is_rebuilt,
             affects_tls,
         } = former.updated(state, &self.inner.stats);
+        // The TLS acceptor takes the table's certificates, ACME challenges and ticket secrets.
         if affects_tls {
             self.inner.tls.follow(&table);
         }
@@ -73,6 +76,7 @@ impl Proxy {
             // The queued indices belong to the former table.
             reviews.changed.clear();
         }
+        // The next `review_upstreams` checks whether the unhealthy ones among these are lost.
         reviews.changed.extend(affected);
     }
 

@@ -43,7 +43,9 @@ pub(crate) struct BlockingTask {
     pub(crate) work: BlockingWork,
     pub(crate) table: Arc<RoutingTable>,
     pub(crate) began: Instant,
+    /// Count the request as running. They pass to the response's body, and last as long as that.
     pub(crate) guards: ResponseGuards,
+    /// Counts the response, edits its headers and compresses it.
     pub(crate) finish: ResponseFinalizer,
 }
 
@@ -61,7 +63,8 @@ impl BlockingTask {
         }
     }
 
-    /// Does the blocking work, and returns the request's next step.
+    /// Does the blocking work, and returns the request's next step. A completed lookup or password
+    /// check starts another round. All other cases give the finished response.
     async fn advance(self: Box<Self>) -> Dispatch {
         let Self {
             work,
@@ -87,6 +90,7 @@ impl BlockingTask {
             BlockingWork::Password(pending) => {
                 let (request, mut memo, client, login) = *pending;
                 if let Some(is_right) = finish.core.passwords.check(client, login).await {
+                    // The checker remembers a right password, and the next round finds it there.
                     memo.has_wrong_password = !is_right;
 
                     // Routing starts again, and must not see the `path_regex` groups of this round.

@@ -103,8 +103,8 @@ impl ResponseGuards {
         }
     }
 
-    /// Returns the limit of the next read. A client that is slowed down must first take the earlier
-    /// data.
+    /// Returns the maximum bytes of the next read; `None` unless the client holds so much memory
+    /// that it is slowed down. With HTTP/1, such a client must first take the earlier data.
     #[inline]
     fn poll_read_limit(&self, cx: &Context<'_>) -> Poll<Option<usize>> {
         let timeouts = &self.timeouts;
@@ -186,7 +186,9 @@ struct Encoding {
 }
 
 enum Source {
+    /// A body that the proxy has built in memory.
     Own(Full<Bytes>),
+    /// A streamed body, from an upstream or a file.
     Upstream {
         from: UpstreamBody,
         idle_timeout: IdleTimeout,
@@ -477,6 +479,7 @@ impl ResponseBody {
             };
 
             let out = match polled {
+                // `flush` returns `None` if no output is left. The source has registered the waker.
                 Poll::Pending => match encoder.flush()? {
                     Some(out) => out,
                     None => return Poll::Pending,
@@ -485,6 +488,7 @@ impl ResponseBody {
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
                     Ok(data) => match encoder.write(&data)? {
                         Some(out) => out,
+                        // The encoder holds its output back until a chunk is full.
                         None => continue,
                     },
                     // Trailers end the body, but the encoder's remaining output must be sent before

@@ -44,6 +44,9 @@ impl EncodingPreference {
 
     /// Adjusts the head for a compressed response and returns the encoder; `None` if the body stays
     /// uncompressed.
+    ///
+    /// `length` is the uncompressed size, if known. The caller must pass the body through the
+    /// encoder. After an error, the head still suits the uncompressed body.
     pub(crate) fn apply(
         self,
         head: &mut Parts,

@@ -34,10 +34,12 @@ pub(crate) fn built_in(problem: &RequestError) -> Response<Bytes> {
     response
 }
 
-/// Replaces an error with the route's page for it. Without a usable page the error stays.
+/// Replaces an error with the route's first page for its status. Without a usable page the error
+/// stays.
 ///
-/// The page is a file or a text, and may override the status and add headers. `guards` go into the
-/// body, so that the request counts as running until the page is sent.
+/// The page is a file or a text, and may override the status and add headers. `{status}` and
+/// `{reason}` are replaced in the text or the file's path, but not in the file's content. `guards`
+/// go into the body, so that the request counts as running until the page is sent.
 pub(crate) async fn respond(
     core: &Core,
     route: &Route,
@@ -60,6 +62,7 @@ pub(crate) async fn respond(
     };
 
     let body = if let Some(path) = page.file.as_deref().map(fill) {
+        // `open_page` denies the node's own files, and those that not all users may read.
         let opening = tokio::time::timeout(
             OPEN_TIMEOUT,
             open_page(path.clone().into(), Arc::clone(&core.options)),

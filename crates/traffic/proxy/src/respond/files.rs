@@ -136,6 +136,8 @@ impl FileServer {
             }
         })?;
 
+        // `find` resolves links, and gives `NotFound` for a path that leaves the root. A file that
+        // is not public gives `PermissionDenied`.
         let find_public = |path: &str| find(&root, path)?.unless_private(private);
         let find_visible = |path: &str| {
             if self.hides(path) {
@@ -223,7 +225,8 @@ const fn names_of(encoding: FileEncoding) -> (&'static str, &'static str) {
 }
 
 impl FileRequest {
-    /// Returns the response. [`error_status`] gives the status for an error.
+    /// Selects and opens the file, and returns the response. The body is `None` if there is nothing
+    /// to send, as for `HEAD` or a redirect. [`error_status`] gives the status for an error.
     pub(crate) async fn answer(self) -> io::Result<Response<Option<FileBody>>> {
         // The blocking thread must own the request, and returns it as `this`.
         let select = move || {
@@ -335,8 +338,11 @@ impl FileRequest {
         .ok()
     }
 
-    /// Opens the file. `tower-http` ignores `If-Range`, so an outdated range is requested again as
-    /// a whole (RFC 9110 section 13.1.5).
+    /// Lets `tower-http` answer the request with the whole file, one range, or a status such as
+    /// 304. A request for several ranges gets the whole file.
+    ///
+    /// `tower-http` ignores `If-Range`. So after an outdated range, the whole file is requested
+    /// instead (RFC 9110 section 13.1.5).
     async fn open_range(&self, file: &Entry) -> io::Result<Response<ServeFileSystemResponseBody>> {
         let mut service = ServeFile::new(&file.path)
             .with_buf_chunk_size(self.read_bytes)

@@ -35,9 +35,11 @@ pub(crate) struct ResponseFinalizer {
     pub(crate) version: Version,
     /// Whether the client requested the trace headers.
     pub(crate) is_traced: bool,
+    /// Whether the exchange has added the affinity cookie, which ties a client to an upstream.
     pub(crate) sets_affinity: bool,
     /// The index of the route, and the evaluated values for its response header edits.
     pub(crate) edits: Option<(usize, Values)>,
+    /// Set by the router if the route compresses its responses.
     pub(crate) encoding_preference: Option<EncodingPreference>,
     /// `None` if the outcome of the request does not count.
     pub(crate) outcome_key: Option<OutcomeKey>,
@@ -79,6 +81,8 @@ impl ResponseFinalizer {
     }
 
     /// Counts a response, applies the route's edits and compression, and adds this node's headers.
+    ///
+    /// `table` must be the table that routed the request, because `edits` has an index into it.
     pub(crate) fn finish(
         self,
         table: &RoutingTable,
@@ -106,8 +110,9 @@ impl ResponseFinalizer {
                 edits.apply(values, response.headers_mut());
             }
 
-            // A shared cache would give the affinity cookie to all its clients. The edits come
-            // first, because they may make the response public.
+            // A shared cache would give the affinity cookie to all its clients, so a public
+            // response loses that cookie. The edits come first, because they may make the response
+            // public.
             if self.sets_affinity {
                 crate::balance::sticky::withhold_if_public(response.headers_mut());
             }

@@ -79,6 +79,9 @@ impl MatchInput<'_> {
 
     /// Whether each header condition holds for some line. Searches count towards the request's
     /// budget, and fail beyond it.
+    ///
+    /// An absent header meets no condition. The patterns of `headers` ignore case, whereas
+    /// `header_regex` sees each line as it was sent.
     fn has_headers(&self, wanted: &MatchSpec) -> bool {
         // Only a pattern like `*text*` searches the whole line. Others compare its start or end,
         // and need no budget.
@@ -98,7 +101,8 @@ impl MatchInput<'_> {
             let folded = self.folded_header(name);
             let mut surcharge = 0;
             for (line, folded) in self.header_lines(name).zip(folded.iter()) {
-                // A cheap scan of the lower-case line comes first, and can save the costly search.
+                // A line without the expression's fixed parts cannot match. The cheap scan for them
+                // comes first, and can save the costly search.
                 let may_match = self.memo.may_scan(folded.len()) && regex.may_match(folded);
                 if !may_match {
                     continue;

@@ -77,10 +77,10 @@ impl Edits {
         Values(values.chain(replacements).collect())
     }
 
-    /// Applies the edits, using the values evaluated from the request.
+    /// Applies the edits. `values` must come from `Self::values` of the same edits.
     ///
-    /// `set` overwrites a header, `add` appends a line, `default` fills in a missing header, and
-    /// `replace` edits the text of the resulting lines.
+    /// `remove` comes first. Then `set` overwrites a header, `add` appends a line, `default` fills
+    /// in a missing header, and `replace` edits the text of the resulting lines.
     pub(crate) fn apply(&self, values: Values, headers: &mut HeaderMap) {
         for name in &self.remove {
             headers.remove(name);

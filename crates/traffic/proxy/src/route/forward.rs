@@ -115,6 +115,9 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -
 
 /// Runs one round of routing, and returns the request's next step. `memo` has the results of the
 /// blocking work that earlier rounds asked for.
+///
+/// `began` is the time of the request's arrival. `finish` counts, edits and compresses the
+/// response: here if the response is ready, and otherwise in a later step.
 #[inline]
 pub(crate) fn dispatch(
     request: Request<ClientBody>,
@@ -165,6 +168,7 @@ pub(crate) fn dispatch(
 
     let response = match routed {
         Ok(RoutingResult::Upstream(route, request)) => {
+            // The exchange sets this once an attempt has counted as a failure of its upstream.
             let has_failed = Cell::new(false);
             return Dispatch::Upstream(Box::new(Exchange {
                 table,
@@ -279,7 +283,8 @@ impl Router<'_> {
         mut request: Request<ClientBody>,
         memo: RequestMemo,
     ) -> Result<RoutingResult, RequestError> {
-        // A failed check is reported further down, because its log entry needs the origin.
+        // This checks the head's size, host, method, transfer coding and target. A failure is
+        // reported further down, because its log entry needs the origin.
         let checked_host = request_checks::check(&mut request, self.table.limits.head_bytes_max);
         let peer_ip = self.context.client.ip();
         let trusted = &self.table.limits.trusted_proxies;
@@ -428,6 +433,7 @@ impl Router<'_> {
             return Err(RequestError::DotSegment);
         }
 
+        // A failed rewrite also gives `None`, but sets `has_invalid_target`.
         let rewritten = match route_index.map(|index| &self.table.routes[index].rewrites) {
             Some(rewrites) if !rewrites.is_empty() => rewrite::apply(rewrites, input),
             _ => None,
@@ -470,7 +476,8 @@ impl Router<'_> {
         }
     }
 
-    /// Converts a routed request into the form that each attempt sends.
+    /// Converts a routed request into a form that suits any upstream of the route. The exchange
+    /// chooses the upstream later, and may retry at another one.
     #[inline]
     fn upstream_request(
         &mut self,
@@ -492,7 +499,8 @@ impl Router<'_> {
         let address = self.client_address(origin);
         let cluster = &self.core.options.cluster;
 
-        // A room or an affinity ties the request to one upstream.
+        // A room or an affinity ties the request to one upstream. The affinity comes from a cookie
+        // or a Socket.IO session id.
         let room = route.rooms.room(cluster, uri);
         let affinity = route
             .sticky
@@ -525,6 +533,7 @@ impl Router<'_> {
             .cloned();
         let target = target.unwrap_or_else(|| PathAndQuery::from_static("/"));
         let headers = UpstreamHeaders::new(head.headers, forwarded, edits);
+        // `body` also becomes `None` while it is being sent, so this needs a field of its own.
         let has_body = body.is_some();
         UpstreamRequest {
             method: head.method,
@@ -579,6 +588,9 @@ impl Router<'_> {
 
     /// Prepares the counters, the access log entry, the header edits and the compression of the
     /// route at this index.
+    ///
+    /// After a password check, the next round replaces these values. The request still counts once,
+    /// when its guards are dropped.
     fn prepare_response(&mut self, route_index: usize, input: &MatchInput<'_>, version: Version) {
         let route = &self.table.routes[route_index];
         let MatchInput {

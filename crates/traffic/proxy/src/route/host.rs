@@ -48,9 +48,11 @@ impl Host {
         Some(Self::new(Some(Authority::try_from(plain).ok()?), false))
     }
 
-    /// Takes the host from an absolute target, or else from the single `Host` header (RFC 9112
-    /// section 3.2). An HTTP/2 request without `:authority`, as proxies send it, has only that
-    /// header. Returns `None` if the host is missing, invalid or ambiguous.
+    /// Takes the host from `:authority` or an absolute target, or else from the single `Host`
+    /// header (RFC 9112 section 3.2). Proxies may send an HTTP/2 request with only that header.
+    ///
+    /// Returns `None` if the host is invalid or ambiguous, or a required header is missing. The
+    /// router then rejects the request.
     fn as_sent<B>(request: &Request<B>) -> Option<Self> {
         let mut headers = request.headers().get_all(header::HOST).iter();
         let host_header = headers.next();

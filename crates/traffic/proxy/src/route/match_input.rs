@@ -206,6 +206,9 @@ impl MatchInput<'_> {
     }
 
     /// Appends the value of a template's variable to `text`. A missing value appends nothing.
+    ///
+    /// Nothing is escaped here. Paths, queries and regex groups keep their percent-encoding,
+    /// whereas a parameter is decoded. A repeated header or parameter gives its first value.
     fn write(&self, variable: &Variable, text: &mut String) {
         match variable {
             Variable::Host => *text += self.host.name(),
@@ -280,7 +283,10 @@ pub(crate) mod tests {
     use http::Request;
     use twinsite_model::spec::MatchSpec;
 
-    /// Parses a request from its wire form and passes its properties to `look`.
+    /// Parses a request head without its final empty line, and passes its properties to `look`.
+    ///
+    /// The request comes through a trusted proxy, so that the client and the connection's peer have
+    /// different addresses.
     pub(crate) fn with_input(text: &str, look: impl FnOnce(&MatchInput<'_>)) {
         let mut lines = text.lines();
         let mut first = lines.next().unwrap().split(' ');

@@ -47,6 +47,8 @@ pub(crate) fn other_targets(input: &MatchInput<'_>, rewrites: &[RewriteSpec]) ->
         );
     }
 
+    // Each of these paths has its own readings of `\` and `;`. `clean_path` merges slashes and
+    // resolves dot segments, and `normalize_path` also decodes the path.
     for path in hostless {
         let path = clean_path(&path).into_owned();
         paths.extend(spellings(&path, &normalize_path(&path)));
@@ -72,7 +74,8 @@ pub(crate) fn with_path(target: &Uri, mut path: String) -> Option<Uri> {
     PathAndQuery::try_from(path).ok().map(Uri::from)
 }
 
-/// The other names of a decoded path: each stem with each ending.
+/// The possible names of a decoded path: each stem with each ending. They may include the path
+/// itself, and names of no existing file.
 pub(crate) struct Aliases<'a> {
     pub(crate) stems: Vec<&'a str>,
     pub(crate) endings: Vec<Cow<'a, str>>,
@@ -90,6 +93,7 @@ impl<'a> Aliases<'a> {
 
         let mut endings = vec![Cow::Borrowed(""), Cow::Borrowed("/")];
         if let Some(files) = files {
+            // `original` is the path without a final `.br`, `.zst` or `.gz`, if it has one.
             let original = without_encoding(bare);
             stems.extend(original);
             let file = original.unwrap_or(bare);

@@ -82,7 +82,11 @@ pub(crate) fn apply(rewrites: &[RewriteSpec], input: &MatchInput<'_>) -> Option<
     rewritten
 }
 
-/// Applies one rewrite. Returns `None` if it is too costly, or its result is no valid target.
+/// Applies one rewrite to `input.uri`. Returns `None` if the rewrite does not have exactly one
+/// action, is too costly, or gives no valid target.
+///
+/// Replacements work on the percent-encoded text. Fixed text is replaced in the path and the query,
+/// up to `limit` times in each. A regular expression changes only the path.
 fn step(rewrite: &RewriteSpec, input: &MatchInput<'_>) -> Option<Uri> {
     let path = input.uri.path();
     let mut query = input.uri.query().map(str::to_owned);
@@ -149,8 +153,10 @@ pub(crate) fn first_file(
 }
 
 impl Target {
-    /// Renders a template. Without a path it keeps the request's path, and without `?` the
-    /// request's query.
+    /// Renders a template. One that begins with `?` keeps the request's path, and one without `?`
+    /// keeps the request's query. A final `?`, as in `/a?`, drops that query.
+    ///
+    /// The result is unchecked, and may have dot segments. `into_uri` rejects those.
     fn render(template: &Template, input: &MatchInput<'_>) -> Self {
         let mut path = String::new();
 

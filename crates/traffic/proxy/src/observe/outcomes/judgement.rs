@@ -231,6 +231,7 @@ fn is_failing(scope: OutcomeScope, clients: &Clients, served: &BTreeSet<IpAddr>)
         .iter()
         .filter(|(_, history)| fails(history.window, FAULT_SHARE))
         .collect();
+    // The worst client has failed in the most seconds, and comes last.
     failing.sort_by_key(|(_, history)| history.failed_seconds.count_ones());
     let Some((worst_client, _)) = failing.last().copied() else {
         return false;
@@ -248,6 +249,7 @@ fn is_failing(scope: OutcomeScope, clients: &Clients, served: &BTreeSet<IpAddr>)
             .count();
     }
 
+    // At least one in `FAULT_SHARE` clients must fail.
     if failing.len() * FAULT_SHARE < failing.len() + served_count {
         return false;
     }

@@ -75,6 +75,8 @@ impl OutcomeMonitor {
 }
 
 /// Returns the symptom and the remedy of a fault; `None` if its route or upstream is unknown.
+///
+/// `routes` has the table's HTTP routes by id. An upstream that has left its route is unknown too.
 fn describe(
     fault: FailingScope,
     table: &RoutingTable,
@@ -121,6 +123,8 @@ fn describe(
         Outcome::Served | Outcome::Unanswered => "get no response from",
     };
 
+    // `Late` means that `response_timeout` or `eject_latency` has passed. `Unanswered` means that
+    // the client left without a response head, or has long been waiting for one.
     let is_slow = matches!(fault.cause, Outcome::Late | Outcome::Unanswered);
     let timeout_advice = if is_slow {
         "; if the route is meant to be slow, raise its response_timeout"

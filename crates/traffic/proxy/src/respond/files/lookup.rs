@@ -55,10 +55,11 @@ pub(crate) fn real_paths(paths: &[PathBuf]) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Finds a decoded path below a root that has no symbolic link. It blocks.
+/// Finds a decoded path below a root, and blocks meanwhile. The caller must have resolved the
+/// symbolic links in `real_root`.
 ///
 /// A link that leads out of the root counts as absent. So does a device or a pipe, which could
-/// block indefinitely. A file that not all users may reach from the root and read is denied.
+/// block indefinitely. A file is denied unless all users may reach it from the root and read it.
 /// Otherwise a route could publish the node's keys and credentials.
 pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
     let path = real_root
@@ -93,10 +94,11 @@ pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
     })
 }
 
-/// Returns whether a path below a root is a directory; `None` if it is absent or cannot be tested.
-/// It blocks.
+/// Returns whether a path below a root is a directory; `None` if the path is absent, leads out of
+/// the root, or cannot be tested. The call blocks.
 ///
-/// A route's condition publishes no content, so the permissions of the file do not matter.
+/// Routing asks this for `try_files` in a condition or a rewrite. That test publishes no content,
+/// so the permissions of the file do not matter.
 fn is_directory(root: &Path, path: &str) -> Option<bool> {
     use io::ErrorKind::{InvalidFilename, InvalidInput, NotADirectory, NotFound};
     static LOG: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::new);

@@ -116,7 +116,11 @@ impl PasswordChecker {
     /// Credentials that were rejected before fail at once. Otherwise the request joins the waiting
     /// check of the same credentials, or queues one. `client` determines the priority of a new
     /// check.
+    ///
+    /// Call `is_accepted` first, because accepted credentials would wait in the queue here too.
     pub(crate) async fn check(self: &Arc<Self>, client: ClientKey, login: Login) -> Option<bool> {
+        // `Login::key` covers the stored hash and the password. This key adds the user, so that the
+        // time of a check does not show whether a user exists.
         let key = login.attempt_key();
         let result = {
             let mut queue = self.queue.lock();
