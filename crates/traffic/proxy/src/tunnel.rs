@@ -233,6 +233,9 @@ impl Tunnel {
     }
 
     /// Copies bytes until both sides close, or an event ends the tunnel.
+    ///
+    /// After an event, the caller must end the connections, for example with a close frame or a
+    /// reset.
     async fn carry(&mut self, copy: &mut Relay) -> EndReason {
         // The time at which a drain closes this tunnel, if there is one. `apply_phase` sets or
         // clears it, and returns a reason if the group has closed.
@@ -269,6 +272,8 @@ impl Tunnel {
                         why = close_requested(self.live.as_ref()) => {
                             Event::Ended(EndReason::Left(why))
                         }
+                        // A full node revokes a connection's permit to make room for another
+                        // client.
                         () = self.guard.permit.share.revoked() => Event::Ended(EndReason::Evicted),
                         () = self.memory.exceeded() => Event::Ended(EndReason::Evicted),
                         () = sleep_until(wake_at) => Event::Timer,

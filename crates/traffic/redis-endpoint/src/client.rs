@@ -4,6 +4,8 @@
 //! The [`Dispatcher`] answers or forwards each command, and the [`Outbox`] returns the replies in
 //! the order of the commands. A command that may switch the server connection is *held* until all
 //! earlier ones are answered, so that it cannot overtake them.
+//!
+//! A command is *repeatable* if it is idempotent, and so may be resent after a disconnect.
 
 use crate::commands::{CommandClass, classify};
 use crate::dispatch::Dispatcher;
@@ -65,6 +67,7 @@ struct Client {
     /// A command that waits for all earlier replies. No other is read meanwhile.
     held: Option<(Bytes, CommandClass)>,
     input: BytesMut,
+    /// Finds the end of the next command, and keeps its position between reads.
     scanner: Scanner,
     /// The input belongs to an oversized command, which is discarded and answered with an error.
     is_discarding: bool,
@@ -76,6 +79,7 @@ impl Client {
     /// Writes replies and reads commands. Ready when the connection must close.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
+            // This fails only if the client is disconnected. A full socket wakes the task later.
             if self.outbox.poll_write(cx).is_err() {
                 return Poll::Ready(());
             }
@@ -247,9 +251,10 @@ impl Client {
         }
     }
 
-    /// Parses an inline command, as written by users and simple health checks.
+    /// Takes an inline command from the input, as written by users and simple health checks.
     ///
-    /// Returns it encoded as an array; `None` if its line is incomplete.
+    /// Returns the command encoded as an array; `None` if its line is incomplete. An empty line
+    /// gives an empty array, which gets no reply. After an error, no more commands are read.
     fn next_line(&mut self) -> Result<Option<Bytes>, RespError> {
         let Some(end) = self.input.iter().position(|byte| *byte == b'\n') else {
             // Fails if the line is too long.

@@ -18,12 +18,13 @@ pub(crate) enum CommandClass {
     Once,
     /// May wait at the server for this long, so it needs a connection of its own.
     Blocking { time: Duration, once: bool },
-    /// Has the text of a script in the argument at this position.
+    /// Has the text of a script in the argument at this position, where the command's name is 0.
+    /// The endpoint keeps the text for the next server, because Redis does not replicate scripts.
     DefinesScript { at: usize, once: bool },
     /// Calls a script by its digest: forwarded at most once.
     CallsScript,
-    /// Publishes a message: forwarded at most once, and never answered with an error of the
-    /// endpoint.
+    /// Publishes a message: forwarded at most once. If no server answers, the client is told that
+    /// no subscriber received the message.
     Publish,
     /// Begins or ends a transaction or a watch.
     Transaction(TransactionCommand),
@@ -31,7 +32,8 @@ pub(crate) enum CommandClass {
     Subscribe(ChannelKind),
     /// Removes subscriptions.
     Unsubscribe(ChannelKind),
-    /// Rejected, because it would affect the shared connection or the server.
+    /// Rejected, because it would affect the shared connection or the server. The text becomes a
+    /// part of the error reply.
     Refused(&'static str),
     /// An empty command, which gets no reply.
     Nothing,

@@ -29,7 +29,7 @@ impl ClientSession {
         }
     }
 
-    /// Returns the reply to a local command.
+    /// Returns the encoded reply to a local command. `arguments` begins with the command's name.
     ///
     /// `SELECT`, `HELLO`, `RESET` and `QUIT` only change this session. The dispatcher then switches
     /// to the matching server connection, or the client's task closes the connection.
@@ -129,7 +129,8 @@ impl ClientSession {
             3
         };
 
-        // The seven keys are server, version, proto, id, mode, role and modules.
+        // The seven keys are server, version, proto, id, mode, role and modules. `map` gives only
+        // the header, which in version 2 is that of a flat array. `bulk` encodes one string.
         let mut answer = self.protocol.map(7).into_bytes();
         for word in ["server", "redis", "version", VERSION, "proto"] {
             answer.extend(bulk(word.as_bytes()));

@@ -116,6 +116,9 @@ impl Dispatcher {
     ///
     /// An ordinary command is `Repeatable` if it may be resent after a disconnect, and otherwise
     /// `Once`. A `Local` one concerns the client's own connection.
+    ///
+    /// The caller must hold the command back while `must_wait` is true, and must check
+    /// `session.must_close` afterwards. The command's timeout runs from `received_at`.
     pub(crate) fn take(&mut self, message: Bytes, class: CommandClass, received_at: Instant) {
         use CommandClass::{
             Blocking, CallsScript, DefinesScript, Local, Nothing, Once, Publish, Refused,
@@ -188,6 +191,7 @@ impl Dispatcher {
                     &self.outbox,
                 ));
             }
+            // If no server answers, this request reports zero subscribers instead of an error.
             (Publish, None) => {
                 self.server
                     .submit(Request::publish(message, received_at, &self.outbox));

@@ -68,7 +68,8 @@ pub(crate) struct Scanner {
     at: usize,
     /// Remaining bytes of the current value, including its line end.
     value_bytes_left: u64,
-    /// Remaining elements.
+    /// Number of elements, at any depth, whose first line is still to come. The message itself is
+    /// the first element.
     elements_left: u64,
     /// The sender, which determines the allowed message types.
     of: Sender,
@@ -105,10 +106,11 @@ impl Scanner {
     }
 
     /// Continues scanning. Once the message is complete, returns its length and resets for the next
-    /// one.
+    /// one. Returns `None` while more bytes are needed.
     ///
-    /// Each call gets the buffer from the same start. Nesting needs no stack, because an aggregate
-    /// only adds its entries to the remaining elements.
+    /// `bytes` must begin at the message's start, or after the part that `take_scanned_length` has
+    /// released. Nesting needs no stack, because an aggregate only adds its entries to the
+    /// remaining elements.
     pub(crate) fn scan(&mut self, bytes: &[u8]) -> Result<Option<usize>, RespError> {
         loop {
             // A value may contain any bytes, so it is skipped by the length that its header stated.

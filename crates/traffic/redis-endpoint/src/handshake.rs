@@ -10,6 +10,8 @@ use twinsite_rooms::{RedisServer, RedisStream, StoreDownReason};
 ///
 /// `scripts` are the Lua scripts that clients have sent earlier. Redis does not replicate them, but
 /// clients go on calling them by digest after a change of server.
+///
+/// The caller must set a timeout. The credentials are read anew for each handshake.
 pub(crate) async fn handshake(
     stream: &mut RedisStream,
     server: &RedisServer,
@@ -76,6 +78,7 @@ pub(crate) async fn handshake(
     Ok(())
 }
 
+/// Fails if the reply to a command of the handshake shows that the server is unusable.
 fn check_reply(command_name: &[u8], answer: &[u8]) -> Result<(), StoreDownReason> {
     if let Some(error) = answer.strip_prefix(b"-") {
         let code = error.split(|byte| *byte == b' ').next().unwrap_or_default();

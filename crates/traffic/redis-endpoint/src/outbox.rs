@@ -110,9 +110,11 @@ impl Outbox {
         first
     }
 
-    /// Adds the replies to `commands` commands, the first of which has the sequence number
-    /// `number`. `more` means that further replies of the same batch follow and can be written with
-    /// them.
+    /// Adds the encoded replies to `commands` consecutive commands. `number` is the first one's
+    /// sequence number from `reserve_places`. Each number must be answered exactly once.
+    ///
+    /// `more` lets the replies wait for the rest of their batch, to save writes. The caller must
+    /// then follow with a call without `more`, or with `flush`.
     pub(crate) fn answer(&self, number: u64, answers: &[u8], commands: usize, more: bool) {
         let mut inner = self.0.borrow_mut();
         let inner = &mut *inner;

@@ -272,6 +272,10 @@ impl Queue {
     }
 
     /// Delivers the replies to this many commands of the awaited request.
+    ///
+    /// `commands` must not exceed the request's unanswered commands. A transaction counts as one
+    /// command, and needs one call for each of its replies. A fully answered request leaves the
+    /// queue.
     pub(crate) fn answered(&mut self, answers: &[u8], commands: usize) {
         if !self.is_awaiting() {
             return;
@@ -308,8 +312,11 @@ impl Queue {
         }
     }
 
-    /// Handles a lost connection. Requeues the sent requests, and returns those that must not be
-    /// resent. `refused` means that the oldest was certainly not executed.
+    /// Requeues the sent requests after a lost connection. `refused` means that the server has
+    /// refused the oldest unanswered command, and so has not executed it.
+    ///
+    /// Returns the requests that may have run and must not run twice, oldest first. The caller must
+    /// fail them. The remaining transactions that watch keys end here as conflicts.
     pub(crate) fn requeue_after_disconnect(&mut self, refused: bool) -> Vec<Request> {
         // The outbox may hold replies back for the rest of their batch, which is now delayed.
         if let Some((outbox, _)) = self

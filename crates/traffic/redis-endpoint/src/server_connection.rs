@@ -111,7 +111,10 @@ pub(crate) struct ServerConnection {
 }
 
 impl ServerConnection {
-    /// Connects, and stays connected until `stop` is cancelled.
+    /// Starts the tasks that connect and reconnect, and returns at once. Requests may be submitted
+    /// before a server is connected.
+    ///
+    /// Cancelling `stop` ends the tasks, and leaves the queued requests unanswered.
     pub(crate) fn start(
         (database, protocol): (u8, Protocol),
         cache: SharedCache,
@@ -214,7 +217,10 @@ impl ServerConnection {
         self.options.get().serve_stale.is_some()
     }
 
-    /// Queues a request, or answers it immediately during a long outage.
+    /// Queues a request. Its reply or error goes to the client's outbox.
+    ///
+    /// During an outage, the request may get a stale reply at once. Otherwise it fails at once if
+    /// the outage has outlasted the command timeout, or if the queue is full.
     pub(crate) fn submit(&self, request: Request) {
         // The cache forgets the keys that this request may change, so that a logout takes effect
         // even if it never reaches the server. The value of a single `SET` enters the cache only
@@ -333,6 +339,7 @@ impl ServerConnection {
                 pause = PAUSE_MIN;
             }
 
+            // The pause varies by a quarter in either direction. A changed route ends it early.
             let jitter = 0.75 + fastrand::f64() / 2.0;
             let waited = sleep(pause.mul_f64(jitter));
             tokio::select! {
@@ -349,6 +356,7 @@ impl ServerConnection {
             return Err(ServerDisconnect::Nowhere(to.unavailable_reason()));
         };
 
+        // `connect` applies the server's own `connect_timeout`.
         let mut stream = server.connect().await.map_err(ServerDisconnect::Failed)?;
 
         // The handshake loads the clients' Lua scripts, because Redis does not replicate them.
@@ -616,7 +624,7 @@ impl ActiveConnection<'_> {
             .permits(self.to, self.connection.options.get().clock)
     }
 
-    /// Writes as much as the server accepts.
+    /// Writes queued commands until none is left, or the socket is full. Both cases give `Ok`.
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), ServerDisconnect> {
         loop {
             // Without a valid permit, another server may be primary. The check waits for an empty
@@ -628,6 +636,8 @@ impl ActiveConnection<'_> {
                 return Err(ServerDisconnect::Permit);
             }
 
+            // `gather` appends unsent requests. They count as sent from now on, even if the write
+            // fails.
             self.connection.queue.borrow_mut().gather(&mut self.out);
             if self.out.is_empty() {
                 break;
@@ -669,8 +679,10 @@ impl ActiveConnection<'_> {
             _ => return Poll::Ready(Err(ServerDisconnect::Failed(StoreDownReason::Closed))),
         }
 
+        // Replies that arrive after the permit has ended are discarded, because another server may
+        // be primary by then.
         if !self.is_permitted() {
-            return Poll::Ready(Err(ServerDisconnect::Permit)); // see `Permit`
+            return Poll::Ready(Err(ServerDisconnect::Permit));
         }
         self.last_read.set(Instant::now());
         Poll::Ready(self.deliver_replies())
@@ -702,6 +714,8 @@ impl ActiveConnection<'_> {
 
             end += length;
             commands += 1;
+            // Without an awaited request the count is zero, and the delivery fails as a protocol
+            // error.
             if commands >= self.connection.awaited_reply_count() {
                 self.connection
                     .deliver_to_awaited_request(&self.input[..end], commands)?;

@@ -106,6 +106,9 @@ impl Subscriber {
 
     /// Handles a subscribe command. It is confirmed once the server has it, so that no later
     /// message is missed.
+    ///
+    /// If no server answers within the command timeout, `confirm_overdue` confirms it anyway. The
+    /// confirmations of all its names share one place.
     pub(crate) fn subscribe(&self, kind: ChannelKind, message: &[u8]) {
         let state = &self.state;
         let names = CommandArguments::of(message).skip(1).collect::<Vec<_>>();
@@ -168,6 +171,8 @@ fn ping(number: u64) -> Vec<u8> {
 }
 
 impl SubscriberState {
+    /// Queues commands for `relay` to write. Without a connection they are dropped, because the
+    /// next connection restores all subscriptions.
     fn send(&self, commands: &[u8]) {
         if let Some(outgoing) = &mut *self.outgoing.borrow_mut() {
             outgoing.extend_from_slice(commands);
@@ -251,6 +256,9 @@ impl SubscriberState {
     }
 
     /// Restores the subscriptions, and relays messages until the connection fails.
+    ///
+    /// Also writes the commands that `send` queues, and pings a silent server. The caller logs the
+    /// returned reason, and reconnects.
     async fn relay(&self, mut stream: RedisStream) -> StoreDownReason {
         self.queue_restoring_commands();
 
@@ -369,8 +377,8 @@ impl SubscriberState {
         }
     }
 
-    /// Passes the server's rejection of a subscription to the client. During a restore, the
-    /// rejected name is unknown.
+    /// Passes the server's error to the oldest pending subscription, and removes its new names.
+    /// During a restore the rejected name is unknown, so the error is only logged.
     fn reject(&self, error: &[u8], is_restored: bool) {
         let rejected = if is_restored {
             self.pending.borrow_mut().pop_front()

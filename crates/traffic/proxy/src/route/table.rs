@@ -206,9 +206,10 @@ pub(crate) struct Route {
     /// Whether it is closed, and takes only some paths. Only then can another name of a path match
     /// it.
     closes_paths: bool,
-    /// Whether it takes only some paths, by any condition.
+    /// Whether any condition depends on the path. Dot segments could bypass such a route.
     reads_path: bool,
-    /// The `path` of a closed route, for decoded paths.
+    /// The `path` of a closed route, for decoded paths, so that `/%61dmin` cannot bypass `/admin`.
+    /// `None` if the route is not closed, or its pattern matches every spelling already.
     decoded_path: Option<PathPattern>,
     /// Conditions other than host and path, if there are any.
     matches: Option<MatchSpec>,
@@ -226,6 +227,7 @@ pub(crate) struct Route {
     pub(crate) response_edits: Option<Edits>,
     pub(crate) compress: Vec<Compression>,
     pub(crate) selection: Selection,
+    /// The value that `ip_hash` hashes instead of the client's address.
     pub(crate) hash_key: Option<Template>,
     pub(crate) failure_rule: Option<FailureRule>,
     /// The body limit, if it differs from that of the proxy.

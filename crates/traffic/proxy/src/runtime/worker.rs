@@ -102,7 +102,8 @@ pub(crate) fn run(config: WorkerConfig) -> io::Result<()> {
     runtime.block_on(work(config))
 }
 
-/// Builds the core's state, starts its listeners, and then does its periodic work.
+/// Builds the core's state, starts its listeners, and does its periodic work until `stop` is
+/// cancelled. Fails only if a listener cannot be registered with the runtime.
 async fn work(config: WorkerConfig) -> io::Result<()> {
     let WorkerConfig {
         options,
@@ -193,6 +194,8 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             _ = sweeps.tick() => {
+                // This closes the upstream connections that have been idle for too long, and the
+                // oldest idle ones above the limit.
                 core.pool.sweep(core.table().limits.idle_per_upstream_max);
 
                 // The monitor judges the request results of all cores, for the alarm about failing
@@ -203,7 +206,8 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
     }
 }
 
-/// Serves the connections that other listeners pass to this core.
+/// Starts a task for each connection that this core receives from another core's listener, or from
+/// a listener of a floating IP. The sender has already admitted and counted the connection.
 async fn serve_handed_over(
     core: Rc<Core>,
     mut handed_over: mpsc::UnboundedReceiver<AcceptedConnection>,
@@ -222,6 +226,7 @@ async fn serve_handed_over(
         let guard = ConnectionGuard {
             _counted: counted,
             permit,
+            // At a floating IP, this lists the connection as open, for the address's next owner.
             _open: open,
         };
 
@@ -268,6 +273,7 @@ impl CoreListener {
 
     /// Serves a new connection here or on a less busy core. Without a permit, it is closed.
     fn admit(&self, stream: tokio::net::TcpStream) {
+        // The addresses are unavailable if the client has already reset the connection.
         let Some(ends) = Endpoints::of(&stream) else {
             return;
         };
@@ -275,11 +281,13 @@ impl CoreListener {
         let table = self.core.table();
         let role = table.port_role(self.scheme, ends.server.port());
 
-        // The overload response is plain HTTP, so other ports close without one.
+        // At the connection limit, a rejected client may get a permit only for an overload
+        // response. That response is plain HTTP, so ports for HTTPS or TCP routes send none.
         let is_plain_http = role == PortRole::Http;
         let Some(core) = self.cores.for_new_connection(self.core.number) else {
             return;
         };
+        // The permit also counts in `taken`, the chosen core's number of connections.
         let Some(permit) = self.core.admission.acquire(
             &core.taken,
             &stream,

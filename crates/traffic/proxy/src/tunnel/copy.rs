@@ -287,6 +287,8 @@ impl Direction {
                 continue;
             }
 
+            // `read_and` reads once into a buffer that the thread's connections share. The closure
+            // gets the bytes, or an empty slice at the end of the stream.
             let goes_on = read_and(cx, reader, self.read_limit, |cx, read| {
                 self.pass_on(cx, read, writer, moved, &mut may_continue_after)
             });

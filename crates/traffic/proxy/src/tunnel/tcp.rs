@@ -48,7 +48,8 @@ struct Accounting {
     record: Option<Box<Record>>,
 }
 
-/// Passes a connection to an upstream of a route. Returns when its tunnel has started.
+/// Passes a connection to an upstream of a route. Returns when the tunnel has started, or the
+/// client has been reset.
 pub(crate) async fn serve(
     core: Rc<Core>,
     context: &Context,
@@ -96,6 +97,7 @@ pub(crate) async fn serve(
             if let Some(record) = &mut accounting.record {
                 record.upstream = Some(name);
             }
+            // Unlike an HTTP upgrade, this relay starts without leftover bytes of a handshake.
             let relay = Relay::new(&tunnel, (client, Bytes::new()), (upstream, Bytes::new()));
             // The tunnel moves to a small task of its own. The present task has memory reserved for
             // serving HTTP, which its end frees.
@@ -131,6 +133,9 @@ fn sample(is_connected: bool, began: Instant) -> RequestSample {
 }
 
 /// Tries the upstreams in turn. That is safe, because none of the client's bytes was sent.
+///
+/// `choose` applies the route's balancing, and skips the upstreams in `tried`. It needs the
+/// client's address for `ip_hash`. If all attempts fail, the last one's error is returned.
 async fn connect(
     core: &Core,
     context: &Context,
@@ -138,7 +143,7 @@ async fn connect(
     route: &TcpRoute,
 ) -> Result<(UpstreamName, Tunnel, Stream), TcpError> {
     // A full node admits a new connection only provisionally. `confirm` makes room by closing a
-    // connection of a larger client, and fails if it cannot.
+    // connection of a client that has more, and fails if it cannot.
     if !core.admission.confirm(&context.guard.permit.share) {
         return Err(TcpError::NodeFull);
     }
@@ -174,6 +179,9 @@ async fn connect(
 }
 
 /// Waits for a slot at one upstream, connects to it, and counts the outcome.
+///
+/// The wait and the connection each get the whole `connect_timeout`. A full upstream counts no
+/// outcome. The returned tunnel holds the slot, and copies no bytes yet.
 async fn attempt(
     core: &Core,
     context: &Context,

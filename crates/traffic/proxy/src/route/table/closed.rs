@@ -35,7 +35,8 @@ impl RoutingTable {
             })
     }
 
-    /// Returns an earlier closed route that matches another reading of the request's path.
+    /// Returns the index of an earlier closed route that matches another reading or an alias of the
+    /// request's path. That route then takes the request instead of the one at `route_index`.
     pub(super) fn closed_before(
         &self,
         route_index: usize,
@@ -65,6 +66,7 @@ impl RoutingTable {
                 .position(|route| route.is_closed && takes(route))
                 .or_else(|| closed_alias(earlier, own, &input))
         });
+        // `targets` has only the other readings. The path as it was sent has aliases too.
         let closed = closed.or_else(|| closed_alias(earlier, own, input));
 
         // A closed route that takes the request keeps its own groups.
@@ -103,6 +105,8 @@ fn closed_alias(earlier: &[Route], own: &Route, input: &MatchInput<'_>) -> Optio
         target
     };
 
+    // The path conditions see the alias. The exceptions under `not` see `input`, so that a path
+    // that they leave open stays open.
     let takes = |route: &Route, alias: &MatchInput<'_>| {
         route.is_for(input.host.name(), alias.uri.path(), input, alias)
     };

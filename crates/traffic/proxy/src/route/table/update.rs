@@ -38,7 +38,10 @@ pub(crate) struct TableUpdate {
 }
 
 impl RoutingTable {
-    /// Returns the table for a later state. Upstreams keep their counters by name.
+    /// Returns the table for a later state, and the differences on which the caller must act.
+    ///
+    /// A new specification rebuilds the table, and affects every upstream. Otherwise only verdicts,
+    /// site orders and the data for TLS can change. Upstreams keep their counters by name.
     pub(crate) fn updated(&self, state: &State, stats: &TableStats) -> TableUpdate {
         let before = &*self.state;
 
@@ -97,6 +100,8 @@ impl RoutingTable {
     }
 
     /// Returns a copy with the verdicts of `state`, and the indices of the affected upstreams.
+    ///
+    /// The specification must be unchanged, because the copy keeps all routes and indices.
     fn with_verdicts(&self, state: &State) -> (Self, BTreeSet<usize>) {
         let mut table = self.clone();
         let mut affected = BTreeSet::new();
@@ -179,6 +184,7 @@ impl RoutingTable {
             Selection {
                 set,
                 balance,
+                // A set is uneven if its members have different weights.
                 is_uneven: sets[set].is_uneven,
                 // `TcpRoute::new` sets this for a route with `primary_only`.
                 is_primary_only: false,
