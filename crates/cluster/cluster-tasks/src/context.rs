@@ -1,6 +1,9 @@
 //! The handles that all tasks of a node share.
 //!
-//! An *incarnation* is one run of a node's process.
+//! An *incarnation* is one run of a node's process. A *report* carries a node's observations to the
+//! leader. A *provider* is a hosting company whose API routes a floating IP to one host. An
+//! *announcement* tells the meeting servers behind the proxy which media address to give their
+//! clients.
 
 use crate::address::floating_ip_driver::FloatingIpHandles;
 use crate::address::provider_calls::ProviderStatusMap;
@@ -30,6 +33,7 @@ pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
     pub controller_task: ControllerHandle,
     /// The other nodes.
     pub peers: P,
+    /// Lists the node's tasks, and detects those that end unexpectedly.
     pub supervisor: Supervisor,
     /// Ends the tasks, after the node has shut down.
     pub stop: CancellationToken,
@@ -41,18 +45,21 @@ pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
     pub provider_statuses: ProviderStatusMap,
     /// The other nodes that respond to pings.
     pub peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
-    /// The measured delays of renewals and round trips.
+    /// The measured delays of round trips, and of renewing the leases on floating IPs.
     pub margins: Margins,
-    /// This node's lesser faults.
+    /// Faults with which this node keeps running, such as a wrong clock. The leader raises alarms
+    /// for them.
     pub faults: Faults,
     /// Notified of changes that need an immediate report.
     pub report_soon: Arc<Notify>,
+    /// The providers' routing of the floating IPs, which the leader collects from all reports.
     pub(crate) routes: Routes,
     /// Notified of changes that may need a new announcement.
     pub(crate) announce_again: Arc<Notify>,
-    /// The token of the last announcement.
+    /// The token of the last announcement, for reports. This counter grows with each change of any
+    /// address's owner, so it shows which changes the announcement reflects.
     pub(crate) announced_token: Arc<Mutex<Token>>,
-    /// Whether the node stops for a reload.
+    /// Whether the node stops for a reload, in which a new process replaces this one.
     pub is_reloading: Arc<AtomicBool>,
     is_draining: AtomicBool,
 }

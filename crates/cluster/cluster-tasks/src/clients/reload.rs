@@ -3,6 +3,11 @@
 //! In a *reload*, a new process (the *successor*) replaces the node, while the former one keeps
 //! serving its open connections. The *relay* passes the packets of those connections between that
 //! process and the next owner of their address.
+//!
+//! An *address* is a floating IP, and its *owner* is the one node that may answer for it. A *move*
+//! (`operation` in the replicated state) changes the owner. The former process releases its
+//! addresses, so a reload may move them. A *handover* prepares an address's connections for that
+//! move.
 
 use super::ClientTraffic;
 use crate::context::NodeContext;
@@ -38,12 +43,15 @@ pub async fn admit_reload<M: NodeRuntime, P: PeerRpc>(
     context: &NodeContext<M, P>,
     traffic: Option<&ClientTraffic>,
 ) -> Result<Arc<State>, ReloadRefusal> {
+    // The handovers depend on which addresses this node owns, and a move may change that.
+    // `boot_now` reads a monotonic clock.
     let deadline = M::boot_now() + MOVE_TIMEOUT;
     while moving_address(&context.raft.state()).is_some() && M::boot_now() < deadline {
         M::sleep(MOVE_POLL_INTERVAL).await;
     }
 
     let state = context.raft.state();
+    // These are this node and the peers that respond to its pings.
     let reachable = context.reachable_nodes();
     let voters: Vec<_> = context.raft.status().borrow().voters().collect();
     // This node casts no vote until its successor runs, so the others must form a quorum alone.
@@ -92,6 +100,7 @@ impl ClientTraffic {
         me: NodeId,
         others: &[NodeId],
     ) -> Result<(), ReloadRefusal> {
+        // No floating IP exists before the first specification (the cluster's configuration).
         let Some(spec) = &state.spec else {
             return Ok(());
         };
@@ -103,6 +112,7 @@ impl ClientTraffic {
             ip: ip.name.clone(),
             why: why.to_owned(),
         };
+        // The relay does not support loopback addresses, which serve a cluster on one machine.
         if let Some(ip) = owned.iter().find(|ip| !can_keep(ip)) {
             return Err(not_kept(ip, "it is a loopback address"));
         }
@@ -112,6 +122,7 @@ impl ClientTraffic {
             return Ok(());
         };
 
+        // A host without a relay stores the reason in its place.
         let relay = self.relay.as_ref().map_err(|why| not_kept(first, why))?;
 
         // All handovers begin before the first wait, so that they run concurrently.

@@ -4,6 +4,10 @@
 //! serving its open connections. Such *kept* connections also remain after a planned move. The
 //! *relay* passes their packets through the address's present owner. To *drain* is to take no new
 //! work while the running work ends.
+//!
+//! A *lease task* renews this node's time-limited right to answer for one floating IP. The
+//! *reconciler* starts and stops those tasks. The *primary Redis* is the server that accepts writes
+//! among the Redis servers that the cluster manages.
 
 use super::ClientTraffic;
 use crate::context::NodeContext;
@@ -47,16 +51,18 @@ pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
     // The leader gives a draining node no further address.
     context.set_draining(true);
     let keeps_connections = cause == ShutdownCause::Reload;
-    // The lease tasks read this flag when they release. In a reload, they shorten their wait for
-    // the next owner.
+    // A lease task repeats its release to the leader until the address has another owner. This flag
+    // shortens that wait, so that the successor can start.
     context
         .is_reloading
         .store(keeps_connections, Ordering::Relaxed);
-    // These are the host's own listeners, as opposed to the floating IPs.
+    // Responses at the host's own addresses (not the floating IPs) now ask clients to reconnect. A
+    // reload keeps those connections instead.
     if !keeps_connections && let Some(traffic) = traffic {
         traffic.connections.drain_own_addresses();
     }
 
+    // The leadership goes first, so that a node that stays reassigns the released addresses.
     transfer_leadership(context.me, &context.raft, &context.controller_task).await;
 
     if cause != ShutdownCause::Failure

@@ -7,6 +7,10 @@
 //! A *quorum round* asks a majority of the voters to confirm that this node still leads. A
 //! *renewal* extends an owner's lease on a floating IP, and a *release* ends it. A *notice* tells
 //! logs and operators of a decision or an alarm.
+//!
+//! The controller decides which node owns each floating IP. A *report* brings it one node's
+//! observations. A *proposal* is a command for the Raft log. A *forced recovery* restarts a cluster
+//! that has lost its quorum, under a higher *generation* number.
 
 use super::move_spans::MoveSpans;
 use super::notices;
@@ -83,6 +87,8 @@ impl ControllerHandle {
         };
 
         let (notices, _) = broadcast::channel(NOTICES_MAX);
+        // This channel has the leader's *findings*: the alarm counts, and the addresses that
+        // external probes fail to reach.
         let health = watch::Sender::default();
         let driver = ControllerTask {
             health: health.clone(),
@@ -246,6 +252,7 @@ struct ControllerTask<M: NodeRuntime, P> {
     health: watch::Sender<HealthDigest>,
     raft: Consensus<M>,
     peers: P,
+    /// Watches the tasks that run proposals and quorum rounds.
     supervisor: Supervisor,
     /// Reply channels of the renewals that the controller has not answered yet.
     renewals: BTreeMap<CallId, oneshot::Sender<RenewalAnswer>>,
@@ -259,6 +266,7 @@ struct ControllerTask<M: NodeRuntime, P> {
     calls: u64,
     /// The term in which this node believes it is the leader.
     term: Option<u64>,
+    /// One tracing span for each floating IP that is moving to a new owner.
     move_spans: MoveSpans,
 }
 
@@ -274,11 +282,12 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         mut result_inbox: mpsc::Receiver<Input>,
         stop: CancellationToken,
     ) {
+        // `status` follows Raft's leader and members. `changes` follows the replicated state.
         let mut status = self.raft.status();
         let (_, mut changes) = self.raft.subscribe();
 
-        // `Applied` makes the controller read the replicated state. The controller's estimate of
-        // the cluster's time begins with that state.
+        // `Applied` makes the controller read the replicated state. From that state, the controller
+        // begins to estimate the cluster's time, which is the wall clock without its jumps.
         self.step(Input::Applied, &results);
 
         // A new receiver treats the current value as seen, and this node may already be the leader.
@@ -286,6 +295,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
 
         loop {
             let now = M::boot_now();
+            // This is the controller's next deadline on the monotonic clock. A follower has none.
             let wake = self.controller.next_wake(now, &self.raft.state());
             let sleep = async {
                 match wake {
@@ -327,6 +337,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
                     self.inputs.push(Input::Applied);
                 }
                 message = inboxes.ordinary.recv() => {
+                    // The queue closes when the last `ControllerHandle` is dropped.
                     let Some(message) = message else { return };
                     self.receive_all(message, &mut inboxes.ordinary, ORDINARY_BATCH_MAX, &results);
                 }
@@ -334,6 +345,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
             }
 
             self.process_inputs(&results);
+            // The supervisor's table of tasks shows the time since each task's last pass.
             record_task_progress();
         }
     }
@@ -474,6 +486,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
             // `process_inputs` proposes all commands of one decision together.
             ControllerEffect::Propose { .. } => {}
             ControllerEffect::StartRound { round } => self.start_round(round, results.clone()),
+            // Sending either kind of answer fails only if the caller has stopped waiting.
             ControllerEffect::AnswerRenewal { call, answer } => {
                 if let Some(waiting) = self.renewals.remove(&call) {
                     let _gone = waiting.send(answer);
@@ -484,6 +497,8 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
                     drop(waiting.send(answer));
                 }
             }
+            // The controller prefers a leader that has no fault and is outside the owner's
+            // datacentre.
             ControllerEffect::TransferLeadership { to } => {
                 let raft = self.raft.clone();
                 let peers = self.peers.clone();

@@ -1,5 +1,9 @@
 //! Tracing spans for moves. A move is a series of log entries and not a task, so its span follows
 //! the replicated state.
+//!
+//! A *move* (`operation` in the state) gives a floating IP to the node `target`. Its *kind* is, for
+//! example, a failover or a planned switchover. Its *steps* lead from the decision to the
+//! verification by an external probe.
 
 use std::collections::BTreeMap;
 use tracing::Span;
@@ -35,6 +39,7 @@ impl MoveSpans {
                 )
             });
 
+            // `current` is the first step that has begun and not ended, if any.
             if let Some(step) = operation.current().filter(|step| Some(*step) != logged) {
                 tracing::debug!(parent: &span, step = step.as_str(), "move step started");
             }

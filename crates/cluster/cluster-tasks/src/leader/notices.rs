@@ -1,4 +1,8 @@
 //! Turns controller notices into log lines and metrics.
+//!
+//! The *controller* makes the leader's decisions. A *move* gives a floating IP to a new owner, the
+//! `target`. A decision's *evidence* lists the observations behind it. An *alarm* is a condition
+//! that needs an operator.
 
 use super::alarm_fields::AlarmFields;
 use std::collections::BTreeMap;
@@ -50,6 +54,7 @@ pub(crate) fn log(notice: &Notice) {
                 target = %decision.target, evidence = %evidence(decision), "moving a floating IP"
             );
         }
+        // The operator's `observe_only` policy has suppressed an automatic move.
         Notice::WouldHave(decision) => tracing::warn!(
             ip = %decision.ip,
             kind = decision.kind.as_str(),
@@ -64,14 +69,17 @@ pub(crate) fn log(notice: &Notice) {
             rules,
             unfit,
         } => {
-            // `rules` has the rule results for the best candidate. `unfit` has one line for each
-            // node that is no candidate.
+            // Safety rules guard a move, and require for example that the target is ready. `rules`
+            // has their results for the best possible target, if any. `unfit` has one line for each
+            // node that cannot take the address.
             let rules: Vec<_> = rules.iter().map(|rule| rule.detail.as_str()).collect();
             tracing::error!(
                 %ip, reason = reason.as_str(), rules = %rules.join("; "), unfit = %unfit.join("; "),
                 "a floating IP needs to move, but the move is blocked"
             );
         }
+        // This is a near failover: the owner was silent for more than half of `lease`. After the
+        // whole of `lease`, the owner would have been replaced. `token` identifies its ownership.
         Notice::NearlyMoved {
             ip,
             owner,

@@ -1,4 +1,8 @@
 //! Transfers the leadership, and waits for the transfer of the primary Redis before a node stops.
+//!
+//! A *site* is a datacentre. The *owner* of a floating IP answers for it under a *lease*, which
+//! expires unless a leader renews it. A *fault* here is a failing disk, a wrong clock or a lack of
+//! file descriptors.
 
 use super::controller_task::ControllerHandle;
 use crate::peer::peers::PeerRpc;
@@ -55,6 +59,7 @@ pub async fn transfer_leadership<M: NodeRuntime>(
             .and_then(|spec| Some(spec.node(*node)?.site.clone()))
     };
 
+    // A retired node is excluded for good, but Raft may still list it as a voter.
     let is_leaving = |node: &NodeId| state.retired_nodes.contains(node);
     let mut successors: Vec<_> = status
         .voters()
@@ -79,6 +84,8 @@ pub async fn transfer_leadership<M: NodeRuntime>(
         )
     });
 
+    // `TooSlow` means that the voter responds, but others would start an election before it takes
+    // over. Any other error rules the voter out.
     let mut first_too_slow = None;
     for successor in successors {
         match raft.transfer_leadership(successor).await {
@@ -90,8 +97,9 @@ pub async fn transfer_leadership<M: NodeRuntime>(
         }
     }
 
-    // The last resort is a voter that is too distant for the ordinary transfer. Over such
-    // distances, an election can take longer than the owner's lease.
+    // The last resort accepts a longer round trip, and so risks an election. Leaving without a
+    // transfer makes an election certain. Over such distances, an election can take longer than the
+    // owner's lease.
     if let Some(successor) = first_too_slow
         && let Err(error) = raft.transfer_leadership_to_distant(successor).await
     {

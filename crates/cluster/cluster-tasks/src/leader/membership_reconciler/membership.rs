@@ -3,8 +3,11 @@
 //! Every node joins as a *learner*, which receives the log and has no vote. An *edge node* stays
 //! one.
 //!
-//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
-//! returns its first argument.
+//! The *specification* is the cluster's agreed configuration. It lists each node with its `peer`
+//! address, at which the other nodes reach it. A removed node's ID is *retired*, and can never join
+//! again.
+//!
+//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false.
 
 use super::MembershipReconciler;
 use crate::leader::transfer_leadership::transfer_leadership;
@@ -54,6 +57,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         status: &RaftStatus,
         warned_nodes: &mut BTreeSet<NodeId>,
     ) {
+        // Raft allows one change at a time, and the last one is still joint or uncommitted.
         if status.is_changing {
             if DisabledRule::HalfDoneChangeStays.is_seeded() {
                 return;
@@ -78,6 +82,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                     }
                     self.raft.promote(*id).await
                 }
+                // No voter needs a demotion, because the cluster rejects such a specification.
                 Some(_) => continue,
             };
 

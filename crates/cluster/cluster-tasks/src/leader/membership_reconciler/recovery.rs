@@ -61,8 +61,10 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
     }
 
     /// Commits the exclusions that this node has from a backup, so that later members learn of
-    /// them. An exclusion is a removed node or a withdrawn certificate.
+    /// them. An exclusion is a removed node or a withdrawn (revoked) certificate.
     pub(super) async fn record_exclusions(&self) -> Result<(), ReconcileError> {
+        // The membership check rejects connections with excluded peers. Its list belongs to this
+        // process, and may have entries that the replicated state lacks.
         let local_exclusions = self.raft.membership_check().exclusions();
         let state = self.raft.state();
         for node in local_exclusions
@@ -74,7 +76,8 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             self.propose(Command::RetireNode { node }).await?;
         }
 
-        // The format is the version of the replicated state. Older ones cannot record a withdrawal.
+        // The format is the version of the replicated state. Versions before the one named
+        // `AVAILABILITY` cannot record a withdrawal.
         if state.format < Format::AVAILABILITY {
             return Ok(());
         }
