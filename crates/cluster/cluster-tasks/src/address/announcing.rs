@@ -6,6 +6,9 @@
 //! address stays bound at all its possible owners, and the network brings its packets to one of
 //! them.
 //!
+//! The *provider* controls the route. A *candidate* is a possible owner. A *lease* is the owner's
+//! time-limited right to answer at the address, and a *driver* holds the address on this host.
+//!
 //! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
 //! returns its first argument.
 
@@ -47,8 +50,8 @@ pub trait InstanceClient: Send + 'static {
         wanted: Announcement,
     ) -> impl Future<Output = Option<Vec<ReconcileResult>>> + Send;
 
-    /// Requests an immediate read-back, because this node or another node of the site has changed
-    /// the announcement.
+    /// Requests an immediate poll of the address that each instance really announces. This node
+    /// reports the result to the leader.
     fn read_soon(&self);
 }
 
@@ -69,7 +72,9 @@ pub(crate) struct AnnouncementTask<M: NodeRuntime, I: InstanceClient> {
     pub instances: I,
     /// External probes of the addresses.
     pub outside: watch::Receiver<ExternalProbeResults>,
-    /// The token of the last announcement, for reports. It counts the moves of all addresses.
+    /// The token of the last announcement. Unlike an owner's token, it counts the moves of all
+    /// addresses. This node reports the token to the leader, to show which moves the choice of
+    /// address has taken into account.
     pub announced_token: Arc<Mutex<Token>>,
     /// Notified when a change may affect the announcement.
     pub again: Arc<Notify>,
@@ -88,6 +93,7 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
                 self.record_delivery(&wanted, &done, &mut failures);
             }
 
+            // The node's task table shows the time of each task's last successful pass.
             if failures.is_empty() {
                 record_task_progress();
             }
@@ -104,8 +110,8 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
     }
 
     /// Records and logs the result of a delivery. `failures` holds the current error of each
-    /// instance, so that an error is logged only once. The token is stored for this node's reports
-    /// even if an instance has failed.
+    /// instance (an *upstream* of the proxy), so that an error is logged only once. The token
+    /// describes this node's choice of address, so it is stored even if an instance has failed.
     fn record_delivery(
         &self,
         wanted: &Announcement,
@@ -181,6 +187,8 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
 struct AddressObservations<H, R> {
     /// Returns the token under which this node serves an address.
     held: H,
+    /// The result of this node's probe of each address, over the path that clients take. A response
+    /// names the responding node and its token.
     outside: BTreeMap<FloatingIpName, OutsideView>,
     /// Returns the node to which the provider routes an address.
     routed_to: R,
@@ -257,7 +265,7 @@ fn observed_location(
     }
 
     // The result if no observation shows a location. An owner at this site may answer at any
-    // moment.
+    // moment. `expected_here` then prevents a fallback, so a short outage changes no announcement.
     let nowhere = ObservedLocation::Nowhere {
         expected_here: owner.is_some_and(|owner| is_at_own_site(owner.node)),
     };
@@ -297,6 +305,7 @@ fn observed_location(
         {
             ObservedLocation::Elsewhere
         }
+        // A stale token, a missing probe result or silence alone proves no location.
         _ => nowhere,
     }
 }

@@ -8,6 +8,9 @@
 //! *lease*. A *token* numbers one ownership of an address, and grows with each change of owner. The
 //! *provider* here is the local mechanism that adds the address and its listeners. The *guardian*
 //! is a second process on the host, which kills a hung node and reports a crashed one.
+//!
+//! The *lease task* sends renewals to the leader, and passes the resulting grants to this driver.
+//! `BootTime` is an instant on this host's monotonic clock, which keeps counting during suspend.
 
 use super::lease_task::FloatingIpDriver;
 use crate::runtime::NodeRuntime;
@@ -351,6 +354,7 @@ struct Worker {
     commands: Arc<CommandQueue>,
     /// The granted token that cannot be held, and the time of the first failure.
     failing_since: Option<(Token, BootTime)>,
+    /// Publishes the last token that this worker has given up because its holds kept failing.
     failing: watch::Sender<Option<Token>>,
 }
 

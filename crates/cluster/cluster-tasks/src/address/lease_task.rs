@@ -6,6 +6,11 @@
 //! ownership of an address, and grows with each change of owner. An *incarnation* is one run of a
 //! node's process. In a *reload*, a new process (the *successor*) replaces the node, while the
 //! former one keeps serving its open connections.
+//!
+//! A *grant* is the leader's consent to one renewal. The message `Release` tells the leader that
+//! this node has stopped serving a token for good. A move then need not wait for the lease to end.
+//! The input `LeaseClientInput::Release` asks the client to stop serving, and then to send that
+//! message.
 
 use super::owner_watches::OwnerWatch;
 use crate::leader::controller_task::ControllerHandle;
@@ -38,7 +43,7 @@ const REASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// take the address.
 const RELOAD_REASSIGNMENT_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Driver that holds an address, using the provider, the guardian and the proxy.
+/// Driver that holds an address on this host. It opens and closes the address's sockets.
 pub trait FloatingIpDriver: Send + Sync + 'static {
     /// Serves the address under this token, no longer than `until`. Called again for every grant.
     fn hold(&self, token: Token, until: BootTime);
@@ -69,6 +74,7 @@ pub(crate) struct LeaseIdentity {
 pub(crate) struct LeaseTask<M: NodeRuntime, P: PeerRpc> {
     identity: LeaseIdentity,
     raft: Consensus<M>,
+    /// The local controller, which handles renewals and releases while this node is the leader.
     controller_task: ControllerHandle,
     peers: P,
     assigned_driver: watch::Receiver<AssignedDriver>,
@@ -80,7 +86,7 @@ pub(crate) struct LeaseTask<M: NodeRuntime, P: PeerRpc> {
     timing: Timing,
     /// Whether a reload has waited long enough after the leader learnt of its release.
     is_reload_settled: Arc<AtomicBool>,
-    /// Collects the measured delays of renewals.
+    /// Collects the measured delays of renewals for `twinsite check --timing`.
     margins: Margins,
 }
 
@@ -110,9 +116,11 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     }
 
     /// Turns each event into an input of the lease client: responses, timers, and changes of owner,
-    /// leader or driver. After `stop`, the task releases the address. The task returns once the
-    /// sockets are closed, and the cluster has reassigned the address or the wait for that has
-    /// ended.
+    /// leader or driver. `watch` supplies the address's committed owner and the current leader.
+    ///
+    /// Cancelling `stop` begins the shutdown, in which the task releases the address. The task
+    /// returns once the sockets are closed, and the cluster has reassigned the address or the wait
+    /// for that has ended.
     pub(crate) async fn run(mut self, mut watch: OwnerWatch, stop: CancellationToken) {
         let LeaseIdentity {
             ip,
@@ -130,9 +138,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         let mut shutdown_began_at: Option<BootTime> = None;
         // A new driver takes over only after the old one has released the address.
         let mut is_replacing_driver = false;
-        // A stop orders the driver to close the address's sockets, and the client numbers each one.
-        // This is the newest number, until the driver has completed that stop. Both a change of
-        // driver and the end of this task wait for it.
+        // A `Stop` action orders the driver to close the address's sockets, and the client numbers
+        // these actions. This is the newest number, until the driver has completed that stop. Both
+        // a change of driver and the end of this task wait for that completion.
         let mut pending_stop = None;
 
         loop {
@@ -178,7 +186,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                     LeaseClientInput::State { owner: watch.owner.borrow_and_update().clone() }
                 }
                 Ok(()) = watch.leader.changed() => {
-                    // During an election, there is no leader to renew with.
+                    // `NewLeader` makes the client renew at once. During an election, there is no
+                    // leader to renew with.
                     if watch.leader.borrow_and_update().is_none() {
                         continue;
                     }
@@ -208,7 +217,10 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 is_replacing_driver = false;
             }
 
+            // The node's task table shows the time of each task's last pass.
             record_task_progress();
+            // The wait has no timer of its own. The ticks that repeat the release also repeat this
+            // check.
             if let Some(began_at) = shutdown_began_at
                 && pending_stop.is_none()
                 && self.is_release_settled(began_at)
@@ -247,6 +259,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         !owns || is_late || self.is_reload_settled.load(Ordering::Relaxed)
     }
 
+    /// Passes the committed timing and the number of addresses to the client. With many addresses,
+    /// the clients align their renewals to share packets and quorum rounds.
     fn follow_timing(&mut self, client: &mut LeaseClient) {
         let state = self.raft.state();
         let Some(spec) = &state.spec else { return };
@@ -272,6 +286,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             match output {
                 LeaseClientAction::SendRenew(renewal) => self.renew(renewal, results.clone()),
                 LeaseClientAction::Hold { token, until } => {
+                    // Without a driver, `run` gives the token up after this step.
                     if let Some(ip_driver) = &self.ip_driver {
                         ip_driver.hold(token, until);
                     }
@@ -303,6 +318,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             }
         }
 
+        // A delay counts from the time at which a renewal was due, normally until the next grant.
         // The delays show how close the renewals come to the end of the lease.
         if let Some(delay) = client.take_renewal_delay() {
             self.margins.record_renewal(M::boot_now(), delay);
@@ -318,10 +334,12 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         let peers = self.peers.clone();
         let leader = self.leader();
         let me = self.identity.node;
+        // A lease counts from the sending of its renewal, so a later grant would have expired.
         let timeout = self.timing.lease;
 
         drop(M::spawn(async move {
             let token = renewal.token;
+            // The client finds the renewal's send time by this sequence number.
             let seq = renewal.seq;
             let answer = match leader {
                 None => return,
@@ -345,7 +363,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                     LeaseClientInput::Granted { token, seq, lease }
                 }
                 RenewalAnswer::Refused { why, .. } => {
-                    // That refusal is normal while the leadership changes.
+                    // `NotLeader` is normal while the leadership changes.
                     if why != RenewalRefusal::NotLeader {
                         tracing::debug!(%token, %why, "lease renewal rejected");
                     }
@@ -356,9 +374,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         }));
     }
 
-    /// Sends a release to the leader. The lease client repeats it until the state shows another
-    /// owner. In a reload, the leader's acknowledgement also shortens the wait for that owner, so
-    /// that the successor can start.
+    /// Sends a release to the leader in the background. The lease client repeats the release until
+    /// the state shows another owner. In a reload, the successor starts only after this task has
+    /// ended. The leader's acknowledgement therefore shortens the wait for another owner.
     fn release(&self, mut release: Release, results: mpsc::Sender<LeaseClientInput>) {
         let controller_task = self.controller_task.clone();
         let peers = self.peers.clone();
@@ -367,8 +385,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         let timeout = self.timing.lease;
 
         // The network keeps bringing a routed address's packets to this host. The successor of a
-        // reload can thus serve it without a call to the hosting provider. The release tells the
-        // leader so, and this process waits for no other owner.
+        // reload can thus serve it without a call to the hosting provider. `ReloadingHolder` makes
+        // the leader wait a limited time for the successor, so this process waits for no other
+        // owner.
         let is_reloading = self.identity.is_reloading.load(Ordering::Relaxed);
         let stays_here = is_reloading && self.is_routed(&release.ip);
         if stays_here {

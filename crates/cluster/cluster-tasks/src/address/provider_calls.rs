@@ -3,12 +3,17 @@
 //!
 //! Before each call, a quorum confirms that the call is still wanted. This node may have been
 //! partitioned or stalled, so its state may be stale. [`ProviderCall::timeout`] counts from before
-//! that check. After it, no call starts and a running one is abandoned. A leader that cancels the
-//! call and waits that long therefore knows that none is in flight.
+//! that check. After it, no call starts and a running one is abandoned. A leader that *recalls*
+//! (cancels) the call and waits that long therefore knows that none is in flight.
 //!
 //! The *provider* is the hosting company whose API routes the address to one server. A *call* asks
 //! it to move the address, and calls have increasing ids. A *view* is the result of one read of the
 //! route. Its `after` is the last call that had ended before that read.
+//!
+//! The *status* holds the newest view, the outcome of this node's last call, and this node's
+//! errors. Each node sends its status to the leader in *reports*, and the responses bring the views
+//! of other nodes. An *incarnation* is one run of a node's process. A *token* numbers one ownership
+//! of an address. Log lines name a call's id `errand`.
 //!
 //! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
 //! returns its first argument.
@@ -73,8 +78,8 @@ pub struct ProviderCallRunner<M: NodeRuntime, P: PeerRpc> {
 }
 
 impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
-    /// Polls the provider and makes assigned calls until cancelled. `stop` takes effect only
-    /// between passes, so it interrupts no call or read.
+    /// Polls the provider and makes assigned calls until cancelled. `stop` takes effect only while
+    /// the loop sleeps between two passes, so it interrupts no call or read.
     pub async fn run(self, stop: CancellationToken) {
         let (_, mut changes) = self.raft.subscribe();
         let mut schedule = PollSchedule::new(M::boot_now());
@@ -104,7 +109,8 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             let calls = self.call_state(&state);
             let until_next_pass = self.follow_routing(&state, &calls, &mut schedule).await;
 
-            // The supervisor counts a pass as successful only while the provider can be read.
+            // The node's task table shows the time of each task's last successful pass. A pass
+            // counts only while the provider can be read.
             if self
                 .provider_statuses
                 .of::<M>(&self.ip)
@@ -139,8 +145,8 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let intervals = self.intervals();
         let sleep_max = intervals.awaited.min(intervals.stagger);
 
-        // Without a committed specification the timeout is unknown. A read during a call would not
-        // show its result.
+        // Without a committed specification, the timeout of a read is unknown. A read during a call
+        // would not show the call's result.
         if state.spec.is_none() || calls.pending_call.is_some() {
             return sleep_max;
         }
@@ -151,8 +157,8 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let now = M::boot_now();
         update_schedule(schedule, calls.last_call, &status, now);
 
-        // The nodes share one reader. Each later rank waits longer, and reads only if no new view
-        // arrives meanwhile.
+        // One node reads for the whole cluster, which saves requests to the provider. Each later
+        // rank waits longer, and reads only if no new view arrives meanwhile.
         let view = status.routing.as_ref();
         let read_at = schedule.next_read_at(view, self.rank(state, &status), intervals, now);
         if now < read_at {
@@ -162,6 +168,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let has_result = self
             .poll_routing(calls.last_call, schedule.is_awaited(view))
             .await;
+        // After failed reads, the schedule retries with growing pauses, regardless of rank.
         schedule.record_read(now, has_result);
 
         // `status` and `now` predate the read, so a new pass must work out the sleep.
@@ -260,14 +267,17 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
     }
 
     /// Reads the routing after the call `after`, and stores the view or the error for this node's
-    /// reports. Returns whether the read gave a result. `is_awaited` means that the cluster waits
-    /// for the result of a move. The provider's client may then just check whether that move still
-    /// runs.
+    /// reports. Returns whether the read gave a result.
+    ///
+    /// `is_awaited` means that the view is missing, predates the last call, or shows a running
+    /// move. The provider's client may then use the reserve of its rate limit, and may just check
+    /// whether the move still runs.
     async fn poll_routing(&self, after: ProviderCallId, is_awaited: bool) -> bool {
         let timeout = timing(&self.raft).provider_call;
         let started = M::boot_now();
 
-        // The view stays valid long enough for this read, the pause, a call and the next read.
+        // The view stays valid long enough for this read, the pause, a call and the next read. An
+        // expired view no longer decides which address a site announces to its clients.
         let lifetime = 3 * timeout + self.intervals().idle;
         let read = async {
             if is_awaited {
@@ -285,8 +295,9 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
 
         self.update_status(|status| match &read {
             Ok(routing) => {
-                // `None` means that the move still runs. The address then stays at its last known
-                // server.
+                // A `routing` of `None` means that the move still runs. The address then stays at
+                // its last known server. A `to` of `None` means that no node of the cluster is
+                // known as the target.
                 let last = status.routing.as_ref().and_then(|view| view.to);
                 let to = routing.as_ref().map_or(last, |routing| routing.to);
                 let is_moving = routing.as_ref().is_none_or(|routing| routing.busy);
@@ -300,7 +311,8 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                     lifetime,
                 };
                 status.routing = Some(view);
-                // The provider may have answered from its state at the start of the request.
+                // The view ages from `routing_at`. The provider may have answered from its state at
+                // the start of the request.
                 status.routing_at = started;
                 status.read_error = None;
             }
@@ -348,6 +360,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             return self.skip(call);
         }
 
+        // The seeded bug lets a call last far longer than the leader waits.
         let until = DisabledRule::ProviderCallWithoutEnd.hook(until, until + 20 * call.timeout);
         let time_left = until.since(M::boot_now());
         if time_left.is_zero() {
@@ -356,12 +369,15 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
 
         let timeout_error =
             || RoutedError::Unanswered(format!("within {} ms", call.timeout.as_millis()));
+        // The client also checks `until` before each write. A stalled process must not send the
+        // request when it resumes.
         let called = M::timeout(time_left, self.api.route(call, until))
             .await
             .unwrap_or_else(|_| Err(timeout_error()));
         if let Err(error) = &called {
             tracing::warn!(ip = %self.ip, errand = %call.id, %error, "provider call failed");
         }
+        // While `call_error` is set, this node reports that it cannot move the address.
         self.update_status(|status| {
             status.call_error = called.as_ref().err().map(ToString::to_string);
         });

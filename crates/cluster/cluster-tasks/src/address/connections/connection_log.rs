@@ -17,7 +17,7 @@ use twinsite_floating_ip::ConnectionTuple;
 use xxhash_rust::xxh64::Xxh64;
 
 /// Maximum number of connections in a log. New connections are left out above it, because the older
-/// ones are the tunnels.
+/// ones are the long-lived tunnels, such as `WebSocket` connections.
 pub(super) const ROLL_MAX: usize = 100_000;
 /// Number of changes kept. A peer that lags further receives a snapshot.
 const CHANGES_KEPT: usize = 32_768;
@@ -268,9 +268,12 @@ pub(super) struct ConnectionReplica {
     snapshot: Option<PartialSnapshot>,
 }
 
+/// A snapshot whose last part has not arrived yet.
 #[derive(Debug)]
 struct PartialSnapshot {
+    /// Number of the last change when the snapshot began. This number identifies the snapshot.
     at: u64,
+    /// Index of the next expected part.
     next: u32,
     open: ConnectionSet,
 }
@@ -281,10 +284,12 @@ struct PartialSnapshot {
 pub struct TooManyConnections;
 
 impl ConnectionReplica {
-    /// Applies a message and returns the number of the last applied change. The parts of a snapshot
-    /// are collected in order, and replace the replica when the last one arrives. Above `ROLL_MAX`
-    /// connections the call fails: an oversized snapshot is discarded, and oversized changes empty
-    /// the replica.
+    /// Applies a message and returns the number of the last applied change, as the response to the
+    /// sender. The parts of a snapshot are collected in order, and replace the replica when the
+    /// last one arrives. A wrong checksum empties the replica, and the result is then zero.
+    ///
+    /// Above `ROLL_MAX` connections the call fails: an oversized snapshot is discarded, and
+    /// oversized changes empty the replica.
     pub(super) fn apply(&mut self, piece: SyncChunk) -> Result<u64, TooManyConnections> {
         match piece {
             SyncChunk::Changes { from, changes, sum } if from == self.number => {
