@@ -2,7 +2,7 @@
 //!
 //! The process that accepted a connection keeps its socket, and becomes its *keeper*. The
 //! *forwarder* of the address's owner relays the packets in both directions. So only the owner ever
-//! sends from the address, through its own fence.
+//! sends from the address, and the owner checks its right to answer for each packet.
 //!
 //! ```text
 //! client ◄──► owner's kernel ◄──► forwarder ◄── link ──► keeper ◄──► bound socket ◄──► proxy
@@ -12,10 +12,16 @@
 //! needs no further step. The keeper replaces a link that closes or falls silent. If no link works
 //! for a lease, or the packets do not arrive beyond it, the keeper aborts the sockets, and the
 //! owner resets the clients. After a renewal of either certificate, a new link replaces the old
-//! one, which a withdrawal would close.
+//! one, which would close when the old certificate is withdrawn.
 //!
 //! A *handover* prepares the connections of an address for its move. A *call* is a participant's
 //! media stream, which the next owner resumes by repeating its last ICE connectivity *check*.
+//!
+//! A *bound* socket sends and receives only through the relay. The keeper *lists* its connections
+//! at each forwarder, whose kernel *rules* then *divert* their packets to the relay. The
+//! forwarder's *status* confirms that list, and names the addresses that its node holds. The
+//! *grants* say which nodes may relay for an address, and at which ports. A link's *outbox* queues
+//! the data to send.
 
 mod addresses;
 mod blockage;
@@ -59,7 +65,8 @@ use twinsite_floating_ip::{Flow, IceCheck};
 use twinsite_model::{BootTime, ClusterSpec, Incarnation, NodeId, State, Timing};
 
 const TICK: Duration = Duration::from_millis(50);
-/// The tick while calls wait for this host to get their address.
+/// The tick while calls wait for this host to get their address. The forwarder's tick resumes the
+/// calls, so a short one shortens the gap in their media.
 const CALL_TICK: Duration = Duration::from_millis(5);
 /// Interval at which ended connections are removed, and rules restored.
 const CLEAN_INTERVAL: Duration = Duration::from_millis(500);
@@ -90,6 +97,7 @@ struct Inner {
     me: NodeId,
     kernel: Arc<dyn RelayKernel>,
     sockets: Arc<dyn ClientSockets>,
+    /// This node's role at each address, the grants, and the time of the last new certificate.
     roles: AddressRoles,
     timeout: Mutex<Duration>,
     keeper: Mutex<Keeper>,
@@ -232,11 +240,12 @@ impl Relay {
                 self.clean_up(now);
             }
 
-            // The keeper probes quiet clients. The forwarder updates its keepers, and resets the
-            // clients of lost connections.
+            // The keeper probes quiet clients, and aborts connections whose packets do not arrive.
+            // The forwarder sends each changed status, and resets the clients of lost connections.
             self.0.keeper.lock().watch(now, self.timeout());
             self.0.forwarder.lock().tick(now);
 
+            // A link that is silent, or has an outdated process or certificate, counts as missing.
             // `dialling` ensures that only one task at a time opens a link to a peer.
             let peers = self.peers();
             for peer in &peers {
@@ -247,6 +256,7 @@ impl Relay {
                 }
             }
 
+            // The node's table of tasks shows the time of the last completed pass.
             record_task_progress();
 
             // An idle relay needs no timer, and sleeps until a handover or a link wakes it.

@@ -1,7 +1,12 @@
 //! Starts and cancels the drains with which planned moves begin.
 //!
 //! A *token* numbers one ownership of an address, and grows with each change of owner. An
-//! *incarnation* is one run of a node's process.
+//! *incarnation* is one run of a node's process. An address's *driver* is the task that holds the
+//! address on this node. A *handover* prepares open connections to outlive the move: the next owner
+//! will relay their packets to this process.
+//!
+//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
+//! returns its first argument.
 
 use crate::address::floating_ip_driver::FloatingIpHandle;
 use crate::clients::ClientTraffic;
@@ -82,6 +87,7 @@ impl Drains {
             let Some((operation, token)) = due_drain(state, &ip.name, me) else {
                 continue;
             };
+            // A node has drivers only for the addresses that it may own.
             let Some(ip_driver) = context.ip_driver.of(&ip.name) else {
                 continue;
             };
@@ -95,8 +101,9 @@ impl Drains {
                     stop: stop.clone(),
                 },
             );
-            // This future completes when the running requests have ended. For an address that a
-            // provider routes, it waits only for the handover of the connections to the relay.
+            // This call starts the drain, and the future completes when the running requests have
+            // ended. An address that moves through a hosting provider's API waits only for the
+            // handover. Until the route changes, its clients would reconnect to this same node.
             let drained = traffic.drain_for_move::<M>(ip);
             let report_soon = Arc::clone(&context.report_soon);
             let drain = drain(
@@ -107,6 +114,7 @@ impl Drains {
                 report_soon,
                 stop,
             );
+            // The task runs detached. A transient task may finish, but its panic stops the node.
             drop(M::spawn(
                 context
                     .supervisor

@@ -1,5 +1,6 @@
 //! Finds the connections that a lost owner has left at this host's meeting instances. An instance
-//! that keeps them would take a returning participant for an intruder.
+//! that keeps them would take a returning participant for an intruder. The instances are the
+//! *upstreams*, the servers behind the proxy.
 //!
 //! A floating IP that `joins` another is a *second entrance* to the same service. Only *first
 //! entrances* carry media.
@@ -12,7 +13,8 @@ use twinsite_model::{FloatingIpName, NodeId, Reason, State};
 /// The two ends of the connections to abort.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StaleConnections {
-    /// Addresses of all upstreams, except those given by host name.
+    /// Addresses of all upstreams, except those given by host name. The abort affects only the
+    /// sockets on this host.
     pub servers: Vec<SocketAddr>,
     /// IP addresses of the lost node.
     pub clients: Vec<IpAddr>,
@@ -20,6 +22,7 @@ pub struct StaleConnections {
 
 /// Returns the connections to abort after `ip` has moved away from a silent owner. Returns `None`
 /// after any other move, and if that node is in `reachable` or still owns a first entrance.
+/// `reachable` has this node and the nodes that respond to it.
 pub(super) fn stale_connections(
     state: &State,
     ip: &FloatingIpName,
@@ -39,6 +42,7 @@ pub(super) fn stale_connections(
     let mut owners = spec
         .first_entrances()
         .filter_map(|ip| state.owner(&ip.name));
+    // A node that responds, or still serves an entrance, may be using its connections.
     if reachable.contains(&lost.id) || owners.any(|owner| owner.node == lost.id) {
         return None;
     }
@@ -52,7 +56,8 @@ pub(super) fn stale_connections(
                 .any(|node| node.id != lost.id && node.peer.ip() == *host)
     };
     // The lost node's proxy was the client of these connections, and the upstreams are their
-    // servers.
+    // servers. The node's known addresses are `http`, where it proxies, and `peer`, where other
+    // nodes reach it.
     let clients = lost
         .http
         .iter()

@@ -6,7 +6,8 @@
 //! survives the loss of the primary and the leader.
 //!
 //! A *token* numbers one appointment of a primary, and an *incarnation* is one run of a Redis
-//! server.
+//! server. A *history* is a Redis replication ID. A *persistent* server appends its writes to a
+//! file, from which it would restart.
 //!
 //! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
 //! returns its first argument.
@@ -95,7 +96,8 @@ impl ConditionTracker {
             let replica_lags = self.replica_lags(at, seen);
             let replica_lags = DisabledRule::RedisLagIgnored.hook(replica_lags, false);
 
-            // A replica that lags does not protect recent writes, so the primary reports none.
+            // A replica that lags does not protect recent writes, so the primary reports none. From
+            // this count, the leader decides whether writes require a replica.
             if replica_lags {
                 *replicas = 0;
             }

@@ -2,8 +2,8 @@
 //! the endpoint asks the others.
 //!
 //! Clocks of different hosts cannot be compared. So another node sends only a duration, and the
-//! endpoint counts it from before its own request. That node starts its quorum round after the
-//! request has arrived.
+//! endpoint counts it from before its own request. After the request has arrived, that node has a
+//! majority of the voters confirm the primary.
 //!
 //! The *endpoint* is the proxy through which a host's applications reach the primary Redis. A
 //! *permit* is the endpoint's time-limited right to use one primary. A *token* numbers one
@@ -131,6 +131,8 @@ pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
             let node = nodes[index];
             turn = index + 1;
             requests.push(async move {
+                // The usual validity serves as the timeout, and the grant brings its own
+                // `duration`. After a failure, a later turn asks the next node.
                 let Some(PermitGrant {
                     server,
                     token,

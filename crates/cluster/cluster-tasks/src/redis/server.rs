@@ -1,4 +1,9 @@
 //! Reconciles the role of the local Redis server and records its status.
+//!
+//! An *incarnation* is one run of a node or of a Redis server.
+//!
+//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
+//! returns its first argument.
 
 use super::control::{RedisControl, RedisObservation, RedisRoleChange};
 use super::probes;
@@ -53,7 +58,8 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
         let (_, mut changes) = self.raft.subscribe();
         loop {
             // The endpoint is the local proxy through which applications reach the primary. A host
-            // may have one without a server.
+            // may have one without a server. This node's reports tell the leader if the endpoint is
+            // silent or waits for a server.
             self.status.record_endpoint(self.control.endpoint());
             let state = self.raft.state();
             let server_address = state
@@ -67,6 +73,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
                 // The specification gives this node no server, so it reports none.
                 self.status.clear_server();
             }
+            // The node's table of tasks shows the time of the last completed pass.
             record_task_progress();
 
             // In a planned switch, primary and replica swap roles once the old primary is fenced,
@@ -81,7 +88,8 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             let inspection_interval = if is_swapping {
                 INTERVAL_MIN
             } else {
-                // `renew` is the interval between renewals of a floating IP's lease.
+                // The inspections scale with the cluster's configured timing. `renew` is the
+                // interval between renewals of a floating IP's lease.
                 (timing(&self.raft).renew * 2).clamp(INTERVAL_MIN, INTERVAL_MAX)
             };
 

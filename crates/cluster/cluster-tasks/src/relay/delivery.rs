@@ -14,6 +14,11 @@
 //!
 //! A *keeper* is a process that still has the sockets of connections after their address has moved.
 //! The *forwarder* at the address's owner exchanges their packets with the keeper over a *link*.
+//! The *way* is the packets' whole path between the clients and the sockets.
+//!
+//! A *probe* is a packet from a socket that the client must acknowledge. Any packet from a client
+//! makes that client *heard*. An *answer* acknowledges new data or a recent packet, and so shows
+//! that both directions work.
 
 use super::packet::TcpHeader;
 use std::time::Duration;
@@ -356,6 +361,7 @@ impl PathDelivery {
             // Several clients have stopped together, which blames neither host.
             None
         } else {
+            // The clients may only be asleep.
             return None;
         };
 

@@ -327,12 +327,15 @@ impl Forwarder {
         if changes.is_empty() {
             return Ok(());
         }
+        // A removed link has no list to change.
         let Some(link) = self.links.get_mut(&id) else {
             return Ok(());
         };
 
+        // These are the connections whose diversion in the kernel may have to change.
         let mut touched = Vec::new();
         for (flow, change) in changes {
+            // No real connection mixes IPv4 and IPv6, so the message is invalid.
             if flow.address.is_ipv4() != flow.tuple.client.is_ipv4() {
                 return Err(io::Error::other(
                     "a connection has addresses of two families",
@@ -350,13 +353,15 @@ impl Forwarder {
                 continue;
             }
 
-            // The client of an aborted connection does not know its end, so `tick` must reset it.
+            // The client of a closed connection knows of the end. An aborted connection was given
+            // up by the keeper, so `tick` must reset its client.
             match change {
                 FlowChange::Aborted => self.orphans.insert(*flow, now),
                 FlowChange::Added | FlowChange::Closed => self.orphans.remove(flow),
             };
 
-            // For any other address, `prepare_addresses` diverts the whole list later.
+            // If the address has no kernel rules yet, `prepare_addresses` diverts the whole list
+            // later.
             if self.prepared.contains(&flow.address) {
                 touched.push(*flow);
             }

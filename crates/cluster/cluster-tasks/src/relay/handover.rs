@@ -13,8 +13,15 @@
 //! The *forwarder* at the address's owner exchanges their packets with the keeper over a *link*. A
 //! host *diverts* a connection if its kernel gives the packets to the forwarder. A *bound* socket
 //! sends and receives only through the relay. A *sweep* binds the sockets that are still unbound. A
-//! *routed* address stays bound at all its possible owners, and the network brings its packets to
-//! one of them. An *incarnation* is one run of a node's process.
+//! *routed* address stays configured at all its possible owners, and a hosting *provider* routes
+//! its packets to one of them. An *incarnation* is one run of a node's process. A *reload* replaces
+//! that process with a new one.
+//!
+//! The *data plane* is the proxy that serves the connections. The *lease* is the owner's
+//! time-limited right to answer for the address. The keeper *lists* the connections that the
+//! forwarders must divert, and each change gives that list a new *version*. An *arrival* is the
+//! progress of an address towards its present owner. It is pending while packets may still go to an
+//! earlier owner.
 //!
 //! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
 //! returns its first argument.
@@ -110,7 +117,8 @@ impl Relay {
                 handover.sweep.is_routed && arrivals.of(ip) != Arrival::Completed;
             let next = next_owner(state, ip, operation, may_be_routed_here);
             // A later move may have changed the next owner. If that is this node again, the target
-            // stays, because the provider may still complete the move away.
+            // stays, because the provider may still complete the move away. Only `finish_handover`
+            // sees a new target, because the binding task has its own copy.
             if let Some(node) = next.filter(|node| *node != self.0.me) {
                 handover.sweep.targets = vec![node];
             }
@@ -208,8 +216,7 @@ impl Relay {
     }
 
     /// Runs steps 1 and 2 of the module's list, and reports success on `ready`. Then binds new
-    /// sockets until the future is dropped. The caller reports an error on `ready`. To *list* a
-    /// connection is to ask the forwarders to divert its packets.
+    /// sockets until the future is dropped. The caller reports an error on `ready`.
     async fn keep_binding<M: NodeRuntime>(
         &self,
         sweep: &Sweep,
@@ -224,7 +231,8 @@ impl Relay {
             SWEEP_INTERVAL * (1 + u32::try_from(sockets.len() / SOCKETS_PER_INTERVAL).unwrap_or(0));
 
         // Connections that open while `bind` waits are listed at the targets too. Otherwise a quick
-        // provider may switch the route before the targets know them.
+        // provider may switch the route before the targets know them. The first sweep afterwards
+        // binds their sockets.
         let list_newer = async {
             loop {
                 M::sleep(interval).await;
@@ -242,7 +250,8 @@ impl Relay {
             never = list_newer => never,
         };
 
-        // Answers from before the move make a silence after it evidence of a fault.
+        // The keeper asks some clients for a TCP acknowledgement. If they answer now, their silence
+        // after the move is evidence of a fault.
         self.0
             .keeper
             .lock()
@@ -344,7 +353,7 @@ impl Relay {
     /// Ends the handover of an address that leaves now. Returns whether its connections are kept.
     /// It runs steps 3 and 4 of the module's list, provided that the first two have succeeded. The
     /// call itself removes the handover and stops its sweeps, before the future is polled.
-    /// `timeout` covers both steps.
+    /// `timeout` covers both steps. The caller then closes the connections that are not kept.
     pub fn finish_handover<M: NodeRuntime>(
         &self,
         ip: &FloatingIpName,
@@ -431,6 +440,7 @@ fn move_to_prepare<'a>(
     }
 
     // A provider takes its time, so a node that has missed the drain can still hand over.
+    // `assignment` is the move that gave the address its present owner.
     if ip.provider.is_routed() && arrivals.of(&ip.name) == Arrival::Pending {
         return assignment(state, &ip.name);
     }

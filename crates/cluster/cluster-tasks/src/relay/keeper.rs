@@ -3,8 +3,12 @@
 //!
 //! A *kept* connection (a *flow*) stays in this process after its address has moved. Each possible
 //! owner runs a *forwarder*, which exchanges the packets with this keeper over a *link*. A
-//! *handover* lists the sockets in repeated *sweeps* before the move. A forwarder *claims* an
-//! address by naming it as held in its status.
+//! *handover* lists the sockets in repeated *sweeps* before the move. The forwarder's kernel then
+//! *diverts* their packets to the forwarder. A forwarder's *status* confirms a version of the list,
+//! and *claims* the addresses that its node holds. A *routed* address moves through the API of a
+//! hosting *provider*.
+//!
+//! The submodule `watch` probes the clients, and aborts connections whose packets do not arrive.
 
 mod watch;
 
@@ -256,6 +260,8 @@ impl Keeper {
         sockets: &[Arc<dyn KeptSocket>],
         now: BootTime,
     ) -> u64 {
+        // Even without sockets, the address gets a path, so that the relay opens its links. A
+        // recent `listed_at` keeps `expire` from removing that path.
         let new = || ReplyPath {
             is_routed,
             alive_at: now,
@@ -265,7 +271,9 @@ impl Keeper {
 
         let mut changes = Vec::new();
         for socket in sockets {
-            // A concurrent sweep may have listed or bound this socket meanwhile.
+            // A concurrent sweep may have listed or bound this socket meanwhile. The new time
+            // postpones the entry's expiry. An entry with a closed socket is replaced, because a
+            // new connection may reuse the client's port.
             if let Some(kept) = self
                 .flows
                 .get_mut(&socket.flow())
@@ -438,6 +446,7 @@ impl Keeper {
         // Timeouts come first, because this process may have been frozen. The owner has then reset
         // the clients, and an old message must not revive their connections.
         self.abort_unserved(now, timeout);
+        // A message from a removed link has no effect.
         let Some(link) = self.links.get_mut(&id) else {
             return Vec::new();
         };
@@ -461,6 +470,8 @@ impl Keeper {
             path.follow_claim(*address, id, link, is_claim_new, now);
         }
 
+        // `delivers` has the sender's findings on whether packets pass a host. The owner's host is
+        // the forwarder's own.
         let owner_drops_packets = message.delivers.get(&RelayEnd::Owner) == Some(&false);
         if owner_drops_packets {
             self.abort_served_by(id);
