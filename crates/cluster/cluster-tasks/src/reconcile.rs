@@ -9,8 +9,13 @@
 //! it is *closed*, it refuses clients, so that they use the first.
 //!
 //! A *driver* holds one address on this node. The *relay* keeps connections through a planned move,
-//! by passing their packets between the new owner and the former one. An *incarnation* is one run
-//! of a node's process.
+//! by passing their packets between the new owner and the former one. A *handover* is the former
+//! owner's preparation for that. An *incarnation* is one run of a node's process. A *token* is a
+//! number that grows with each change of owner.
+//!
+//! A *provider* is the mechanism that moves an address, such as a hosting service's API. *Meeting
+//! instances* are upstreams, or servers behind the proxy. The *session store* records which of them
+//! hosts each meeting, or *room*.
 
 mod closures;
 mod drains;
@@ -67,6 +72,7 @@ pub trait NodeHooks: Send + 'static {
     fn driver_deps(&mut self, ip: &FloatingIpSpec) -> Option<FloatingIpDeps>;
 
     /// Sends tickle ACKs to the clients that were connected under earlier tokens, and are not kept.
+    /// Such a packet provokes a reply, which this kernel answers with a reset.
     fn reset_earlier_clients(&mut self, ip: &FloatingIpSpec, token: Token);
 
     /// Aborts connections between other programs' sockets on this host and a lost node.
@@ -79,7 +85,7 @@ pub struct StateReconciler<M: NodeRuntime, P: PeerRpc, S: NodeHooks> {
     hooks: S,
     sessions: Sessions,
     outside: Arc<ExternalProber>,
-    /// A witness has none.
+    /// The client connections and the relay. `None` on a witness, a node that only votes.
     traffic: Option<ClientTraffic>,
     ip_supervisor: FloatingIpSupervisor<M>,
     /// The state of the last pass.
@@ -125,11 +131,13 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
 
         let mut checked_at = M::boot_now();
         loop {
+            // Shows in the node's table of tasks that this task has completed a pass.
             record_task_progress();
 
-            // A provider's route and the age of the quorum change without a new revision. So a
-            // timer checks them while an address is on its way, or an entrance is closed. It has
-            // the pace of the reports, whose responses bring both.
+            // A pending arrival waits for a provider's route. A closed entrance opens after a long
+            // time without a quorum, because the first entrance may be lost. Neither event brings a
+            // new revision, so a timer checks both. It has the pace of this node's reports to the
+            // leader, whose responses bring the routes and the quorum's age.
             let until_check = (checked_at + report_interval(&timing(&raft))).since(M::boot_now());
             let needs_check =
                 !self.arrivals.are_completed() || closures::has_closure(&self.applied);
@@ -249,8 +257,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     fn reconcile(&mut self, state: &Arc<State>) {
         let before = std::mem::replace(&mut self.applied, Arc::clone(state));
 
-        // The quorum view carries the token for session writes, which grows with each change of
-        // owner.
+        // Updates the token that accompanies this node's writes to the session store. The store
+        // rejects a node that has missed a change of owner.
         self.context.quorum.applied(state);
         self.observe_arrivals(state);
 
@@ -267,6 +275,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
 
         // The order in which voters stand for election depends on the sites of the owners.
         self.context.raft.set_election_order(&election_order(state));
+        // The proxy, the rooms and the probes each follow the difference from the last pass.
         self.hooks.follow(&before, state, &self.arrivals);
         self.follow_upstreams(&before, state);
         self.probe_new_owners(&before, state);
@@ -275,6 +284,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         // which drops the handovers of ended moves.
         self.complete_arrivals(state);
         if let Some(traffic) = &self.traffic {
+            // An error means that this host cannot keep connections through a move.
             if let Ok(relay) = &traffic.relay {
                 relay.follow::<M>(
                     state,
@@ -352,6 +362,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         );
     }
 
+    /// Brings forward the probe of each address that has a new token.
     fn probe_new_owners(&self, before: &State, state: &State) {
         for ip in changed_keys(&before.floating_ips, &state.floating_ips) {
             let known = before.owner(ip).map(|owner| owner.token);
@@ -363,6 +374,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     }
 
     /// Updates the arrivals from the owners and the known routes. Returns whether one has changed.
+    /// An arrival becomes `Observed` once the move's recorded steps, or a reading of the provider,
+    /// indicate that the packets go to the owner.
     fn observe_arrivals(&mut self, state: &State) -> bool {
         let NodeContext {
             provider_statuses,
@@ -408,7 +421,9 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                 continue;
             };
 
-            // A dead former owner leaves connections open at this host's meeting instances.
+            // A former owner is lost if its silence caused the move, and it is still unreachable.
+            // Its connections stay open at this host's meeting instances, which would take a
+            // returning participant for an intruder.
             if let Some(stale) = lost_owner::stale_connections(state, &ip.name, &reachable) {
                 // Before the first pings have returned, every node looks lost. The arrival stays
                 // `Observed`, so a later pass tries again.
@@ -418,6 +433,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                 self.hooks.abort_connections(stale);
             }
 
+            // The driver binds and releases a non-routed address, and deals with the clients
+            // at those moments.
             if ip.provider.is_routed() {
                 self.settle_routed_clients(ip, owner);
             }

@@ -82,12 +82,14 @@ impl ExternalProber {
         spec: &ClusterSpec,
         is_pointless: impl Fn(&FloatingIpSpec) -> bool,
     ) {
+        // The pace depends on the cluster's timing, and on the number and kind of its addresses.
         let pace = ProbePace::of(spec);
         let config = |ip: &FloatingIpSpec| {
             // The main port is the first one without TLS. An address without one is not probed.
             let address = SocketAddr::new(ip.address, ip.probe_port()?);
-            // If the configuration redirects this address, the redirection may cover only the main
-            // port. The other ports are then not probed.
+            // The node's `dial` setting translates destinations, for networks that rewrite
+            // addresses. A translation may cover only the main port, so the other ports are then
+            // not probed.
             let is_direct = self.sender.resolve(address) == address;
             let others = ip
                 .ports
@@ -106,6 +108,8 @@ impl ExternalProber {
             ))
         };
 
+        // A non-routed address is bound only at its owner, which can change without a call of this
+        // function. Its probe always runs, and `owner_changed` tells it of a new owner.
         let remote = spec
             .floating_ips
             .iter()
@@ -214,6 +218,7 @@ struct AddressProbe {
 impl AddressProbe {
     /// Keeps asking which node answers at the address, and publishes the results. A silent address
     /// is probed faster for `FAST_PACE_DURATION` after its last answer or change of owner.
+    /// The end of a brief silence is thus seen before that silence causes a move.
     async fn follow_identity<M: NodeRuntime>(&self) {
         let pace = self.config.pace;
         let mut fast_until = M::boot_now() + FAST_PACE_DURATION;
@@ -245,8 +250,10 @@ impl AddressProbe {
                 }
             }
 
-            // The probes of all answering addresses take turns, `gap` apart. A silent address skips
-            // that queue, so that it keeps its faster pace.
+            // The probes of all answering addresses take turns, `gap` apart, because a burst would
+            // compete with a takeover. A silent address skips that queue, to keep its faster pace.
+            // `gap` and `move_delay` are zero with a single address, or if any address moves
+            // through a provider's API.
             if !silent && !pace.gap.is_zero() {
                 wait_for_slot::<M>(&self.slots, pace.gap).await;
             }

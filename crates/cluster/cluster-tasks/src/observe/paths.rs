@@ -6,6 +6,10 @@
 //! observer *beyond the router* takes the way of real clients. A *second entrance* is a further
 //! address of the same service. While it is *closed*, it refuses clients, so that they use the
 //! first.
+//!
+//! Two optional settings of an address matter here. `probe_target` is an IP address and TCP port
+//! beyond the router, to which candidates connect to test their path. `gateway` is a router for the
+//! packets from the floating IP, which replaces the host's default route for them.
 
 mod own_path;
 pub(crate) mod quality;
@@ -36,7 +40,8 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The kernel's facts about this host's network. Any call may block.
 pub trait HostNetwork: Send + 'static {
-    /// Returns the address that a connection is really made to, unless it stays on this machine.
+    /// Returns the destination after the node's configured address translations, or `None` if that
+    /// is a loopback address.
     fn remote_address(&self, address: SocketAddr) -> Option<IpAddr>;
     /// Reads the host's addresses and load. Without a remote address, they are not needed.
     fn survey(&mut self, spec: &ClusterSpec, has_remote_address: bool) -> HostSurvey;
@@ -93,7 +98,8 @@ pub struct PathMonitor<M: NodeRuntime, P: PeerRpc, N> {
     surveyed_at: Option<BootTime>,
 }
 
-/// This node as an observer of one address.
+/// This node's probes for one measured address. The owner has an entry too, but probes at most the
+/// `probe_target`.
 struct Observer {
     beyond_router: Option<bool>,
     targets: Targets,
@@ -129,6 +135,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             let Some(this) = measured.await else { return };
 
             self = this;
+            // Shows in the node's table of tasks that this task has completed a pass.
             record_task_progress();
             let pause = if self.observers.is_empty() {
                 SURVEY_INTERVAL
@@ -245,6 +252,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             )
         };
 
+        // Only peers that answered their last ping are probed at their own addresses.
         let running_peers = self.context.peers_heard.lock().clone();
         let hosts = running_peers.into_iter().map(public_addresses).collect();
         let former_observers = std::mem::take(&mut self.observers);
@@ -299,6 +307,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         let mut target_fault = None;
 
         for (ip, kernel_evidence) in ips.iter().zip(self.network.client_paths(&ips)) {
+            // `probed` is this node's probe of the configured target, if it runs one. `target`
+            // pairs the target's address with the result of that probe.
             let probed = self.observers[&ip.name].targets.probe_target;
             let target = ip
                 .probe_target
@@ -308,9 +318,9 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             // target fails. `judge` updates both.
             let mut path = former_paths.remove(&ip.name).unwrap_or_default();
             let view = match path.judge(kernel_evidence, target, now) {
-                // If the address has a gateway of its own, only its holder can probe the target. No
-                // standby can then tell a dead target from a broken path, so the silence only
-                // raises the fault below.
+                // With a `gateway`, only the owner can probe the target. No other candidate's
+                // result can tell a dead target from a broken path. A broken path could cost the
+                // owner its address, so the silence only raises the fault below.
                 PathView::Broken {
                     fault: PathFault::TargetSilent,
                     ..
@@ -322,7 +332,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             self.own.insert(ip.name.clone(), path);
         }
 
-        // The node reports the first target that keeps failing. `None` clears that fault.
+        // The node reports the first target that keeps failing, and the leader raises an alarm for
+        // the operator. `None` clears that fault.
         self.context
             .faults
             .set(FaultKind::ProbeTarget, target_fault);

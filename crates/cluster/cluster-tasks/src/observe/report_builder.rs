@@ -2,7 +2,8 @@
 //!
 //! A *driver* holds one floating IP on this node. A meeting instance *announces* the address to
 //! which its participants must send their media. A *room* is a meeting, and its *pin* records the
-//! upstream that hosts it. A *witness* is a node that votes, and has no proxy.
+//! *upstream*, the server behind the proxy, that hosts it. A *witness* is a node that votes, and
+//! has no proxy. An *incarnation* is one run of a node's process.
 
 use super::outside::{ExternalProbeResults, ExternalProber};
 use super::paths::PathFindings;
@@ -46,6 +47,7 @@ pub trait HostObservations: Send + 'static {
 /// The present facts about a host.
 pub struct HostFacts {
     pub version: &'static str,
+    /// The newest version of the cluster's stored data that this program can read.
     pub format_max: Format,
     /// Whether any upstream has been probed.
     pub has_votes: bool,
@@ -57,20 +59,29 @@ pub struct HostFacts {
     /// The address that each responding instance announces. The error is its invalid text, or
     /// `None` if it reports no address.
     pub announced: BTreeMap<UpstreamName, Result<IpAddr, Option<String>>>,
+    /// Observations of the Redis session store, if the cluster manages one.
     pub redis: RedisView,
     pub certificate: Option<CertificateView>,
 }
 
-/// The load of a proxy. [`LoadView`] describes the fields.
+/// The load of a proxy, which is reported as a [`LoadView`].
 #[derive(Debug, Default)]
 pub struct ProxyFacts {
+    /// Rooms with participants through this node.
     pub rooms: BTreeSet<RoomKey>,
+    /// Number of open `WebSocket` connections and connections of TCP routes.
     pub tunnels: u32,
+    /// Number of running requests at floating IPs, such as downloads.
     pub streams: u32,
+    /// Number of tunnels whose forwarded media would not follow a move.
     pub stranded_tunnels: u32,
+    /// Number of connections that this host still serves from before a move or a reload.
     pub carried: u32,
+    /// Whether the node can keep its connections through a planned move, and relay those of others.
     pub relays: bool,
+    /// Whether another program uses the floating IPs on this host.
     pub has_program: bool,
+    /// Whether the node is so near its limit of connections that it may reject probes.
     pub is_full: bool,
 }
 
@@ -149,6 +160,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
             rooms_in_use.extend(proxy.rooms.into_iter().take(REPORT_ROOMS_MAX));
         }
 
+        // These are the peers that answered their last ping.
         let peers_heard = context.peers_heard.lock().clone();
         let is_busy = self.paths.borrow().is_busy;
 
@@ -157,6 +169,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
             version: facts.version.to_owned(),
             applied: state.revision,
             not_ready,
+            // A draining node must get no address, for example because it is stopping.
             draining: context.is_draining(),
             store: self.store(),
             peers_heard,
@@ -177,6 +190,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
                 is_full: proxy.is_full,
                 is_busy,
             },
+            // Other tasks record these problems of the host, such as a failing disk.
             faults: context.faults.all(),
             redis: facts.redis,
             certificate: facts.certificate,
@@ -278,6 +292,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
         ))
     }
 
+    /// Returns whether this node reaches the session store, which holds the pins.
     fn store(&self) -> StoreView {
         let status = *self.sessions.store_status().borrow();
         match status {
@@ -295,7 +310,13 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
 
     /// Returns a view of each address that has a local driver or any observation. The observations
     /// come from the driver, the provider's API, the path monitor and the probes from outside. Also
-    /// sets the gauge `twinsite_provider_able`.
+    /// sets the gauge `twinsite_provider_able`: whether this node could move the address through
+    /// the hosting provider's API.
+    ///
+    /// A view has four kinds of reachability data. `outside` names the node that answers a probe of
+    /// the address. `observer` has the probe results for each port, and for the possible owners'
+    /// hosts. `path` is this node's own way to the clients. `media` tells which meeting instances
+    /// receive media that is sent to the address.
     fn floating_ips(
         &self,
         spec: &ClusterSpec,
@@ -322,8 +343,11 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
             if let Some(driver) = &driver {
                 let seen = driver.observe();
                 let clients = self.host.clients(ip);
+                // The token, or number of the ownership, under which this node serves the address.
                 view.held = seen.attached;
+                // A host outside the cluster that also answers for the address.
                 view.foreign_host = seen.foreign_host;
+                // The token whose running traffic has finished before a planned move.
                 view.drained = driver.drained();
                 view.last_clients = clients.connected;
                 view.last_routed_clients = clients.connected_routed;
@@ -339,6 +363,9 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
                 let is_able = u8::from(provider == ProviderView::Able);
                 metrics::gauge!("twinsite_provider_able", "floating_ip" => ip.name.to_string())
                     .set(is_able);
+                // `routing` is where the provider last routed the address, as far as this node
+                // knows. `call` is the outcome of this process's last finished call to the
+                // provider.
                 view.routing = status.routing;
                 view.call = status.call;
                 view.provider = Some(provider);

@@ -1,4 +1,7 @@
 //! Gives the consensus the heartbeat and the election timeouts of the agreed specification.
+//!
+//! The *specification* is the replicated copy of `cluster.toml`. A *voter* is a node that takes
+//! part in Raft's elections.
 
 use super::margins::Margins;
 use crate::runtime::NodeRuntime;
@@ -24,9 +27,11 @@ pub(crate) async fn follow_election_timing<M: NodeRuntime>(raft: Consensus<M>, m
             .await
             .map(|status| status.is_leader)
         else {
-            // The consensus has stopped, so there is nothing left to follow.
+            // The consensus has stopped, so there is nothing left to follow. A return would count
+            // as the failure of a vital task.
             return std::future::pending().await;
         };
+        // The state changes concurrently, so the difference may be gone again.
         let Some(timing) = wanted(&raft) else {
             continue;
         };
@@ -41,6 +46,7 @@ pub(crate) async fn follow_election_timing<M: NodeRuntime>(raft: Consensus<M>, m
         match adopt(&raft, &margins, timing) {
             Ok(()) => {
                 tracing::info!(heartbeat = ?timing.heartbeat, "the election timings change");
+                // Shows in the node's table of tasks that this task has completed a pass.
                 record_task_progress();
             }
             // A refused timing is retried, but logged only once.

@@ -1,6 +1,7 @@
 //! Pings the other nodes, to report which of them are reachable.
 //!
-//! An *edge node* proxies at its own addresses, and has no vote.
+//! A *voter* takes part in Raft's elections. An *edge node* proxies at its own addresses, and has
+//! no vote. The *lease* is the time for which an owner may serve a floating IP without a renewal.
 
 use super::margins::Margins;
 use super::peers::PeerRpc;
@@ -26,7 +27,8 @@ pub fn ping_interval(timing: &Timing) -> Duration {
 
 /// Pings the other nodes periodically, so that each node knows which peers it could reach as
 /// leader, and how distant the voters are. `heard` receives the peers that answered their last
-/// ping, and `margins` the voters' round trips.
+/// ping. `margins` receives the voters' round trips, which show whether the configured timings are
+/// long enough for this network.
 pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
     raft: Consensus<M>,
     peers: P,
@@ -63,6 +65,7 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
             }));
         }
 
+        // Shows in the node's table of tasks that this task has completed a pass.
         record_task_progress();
         tokio::select! {
             biased;

@@ -1,6 +1,16 @@
 //! Sends this node's observations to the leader: periodically, and immediately after a change that
 //! a failover waits for.
 //!
+//! The leader's *controller* decides from these reports. A *vote* is a node's opinion on the health
+//! of an upstream, a server behind the proxy. The leader writes the resulting verdicts to the Raft
+//! log. A *voter*, in contrast, is a node that takes part in Raft's elections. A *room* is a
+//! meeting, and *session placement* chooses its upstream.
+//!
+//! A *provider* is a hosting service whose API directs a floating IP to one node. That choice is
+//! the *routing*. A *digest* is the leader's summary for the other nodes. The *lease* is the time
+//! for which an owner may serve an address without a renewal. The *format* is the version of the
+//! cluster's stored data.
+//!
 //! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
 //! returns its first argument.
 
@@ -135,17 +145,18 @@ pub(crate) struct Reporter<M: NodeRuntime, P: PeerRpc, O: ProbeSource> {
     pub peers: P,
     /// Time of the last known quorum.
     pub quorum: QuorumWatch,
-    /// Stores the provider routing from the leader's responses.
+    /// The routing of all addresses according to the leader. It also serves nodes that cannot query
+    /// a provider.
     pub routes: Routes,
-    /// Exchanges views and request counts with the other nodes.
+    /// The status of the providers that this node can query itself. It adopts newer routings, and
+    /// the other nodes' request counts.
     pub provider_statuses: ProviderStatusMap,
     pub observations: O,
 }
 
 impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
-    /// Sends a report to the leader in each interval, and sooner after a change, until cancelled. A
-    /// vote is this node's opinion on an upstream's health. Changed votes are sent until the leader
-    /// acknowledges them.
+    /// Sends a report to the leader in each interval, and sooner after a change, until cancelled.
+    /// Changed votes are sent until the leader acknowledges them.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut status = self.raft.status();
         let mut seq = 0;
@@ -153,6 +164,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         let acknowledged = Arc::new(AtomicU64::new(0));
         let mut next_votes_at = BootTime::default();
 
+        // True, except under the test bug that sends each vote only once.
         let resends = DisabledRule::OpinionsToldOnce.hook(true, false);
 
         loop {
@@ -169,7 +181,8 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             // tracker stops sending the changes up to it.
             tracker.acknowledged(acknowledged.load(Ordering::Relaxed));
 
-            // A new leader, term or generation makes the tracker send all votes again.
+            // A new leader, term or generation starts without votes, so the tracker sends all
+            // again. The generation grows with each forced recovery of the cluster.
             if resends && let Some(leader) = leader {
                 tracker.set_recipient(Recipient {
                     leader,
@@ -199,6 +212,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 next_votes_at = now + pause_after_votes(&report, tracker.count(), interval);
             }
 
+            // The test bug treats sent votes as acknowledged.
             if DisabledRule::OpinionsToldOnce.is_seeded() {
                 tracker.acknowledged(newest_sent_change);
             }
@@ -217,6 +231,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             // Session placement must learn when the last known quorum has become too old. No event
             // marks that moment, so this loop also serves as its timer.
             self.quorum.refresh(&self.raft, &timing);
+            // Shows in the node's table of tasks that this task has completed a pass.
             record_task_progress();
 
             // A change brings the next report forward, and a new leader gets one at once.
@@ -293,8 +308,9 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
     }
 
     /// Sends the report to the other voters if this node has a disk or descriptor fault, and has
-    /// seen no quorum for half a lease. Such a node may not learn of a new leader, which must still
-    /// name that fault. The known `leader` is skipped, because it gets the ordinary report.
+    /// seen no quorum for half a lease. Such a node may be unable to store an election's vote, or
+    /// to accept a new leader's connection. It then never learns who leads, but the leader must
+    /// still show the fault to the operator. The known `leader` gets the ordinary report instead.
     fn spread_fault(
         &self,
         leader: Option<NodeId>,
@@ -356,7 +372,9 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             routes.update(sent_at, digest);
         };
 
-        // For the local controller, a place in its queue counts as the acknowledgement.
+        // For the local controller, a place in its queue counts as the acknowledgement. Only the
+        // routing is fetched: the controller task stores the health digest itself, and `run` reads
+        // the quorum's age from Raft.
         if leader == self.me {
             if self.controller_task.report(report).is_ok() {
                 votes.acknowledge();
@@ -384,7 +402,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 quorum.record_quorum::<M>(age);
             }
             // The recipient may have lost the leadership. It then neither counts votes nor has
-            // findings.
+            // valid digests.
             if response.leads {
                 votes.acknowledge();
                 adopt_routing(response.providers);

@@ -2,6 +2,11 @@
 //!
 //! A *candidate* is a node that may own the address. A *routed* address is one whose packets the
 //! network brings to one of the candidates.
+//!
+//! A *voter* takes part in the cluster's elections. An *observer* is a voter that probes the
+//! address from another host. Its probes of the candidates' own addresses show the leader whether
+//! another candidate is easier to reach than the owner. A *large* probe exchanges several full
+//! packets. The *token* is a number that grows with each change of owner.
 
 use crate::observe::sender::ProbeTarget;
 use std::collections::BTreeMap;
@@ -87,6 +92,7 @@ impl Targets {
             targets
                 .candidates
                 .insert(node.id, ProbeTarget::Host((address, main_port).into()));
+            // A failure at one port of the floating IP is compared with the same port at this host.
             for port in ip.ports.iter().filter(|port| **port != main_port) {
                 targets.candidate_ports.insert(
                     (node.id, *port),
