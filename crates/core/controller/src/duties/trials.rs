@@ -3,6 +3,10 @@
 //!
 //! A *trial* is the time after `apply --trial` in which the cluster watches the new specification.
 //! A trial that ends with a failure restores the former specification.
+//!
+//! A *problem* groups everything that is wrong for one cause. An *operation* is a running move of
+//! an address. `view.now` is the leader's monotonic clock. `view.wall()` is the cluster's time, in
+//! which the replicated state stores the trial's end. `me` is the leader.
 
 use crate::evidence::service::{self, Service};
 use crate::evidence::view::View;
@@ -36,7 +40,8 @@ impl TrialJudge {
         }
         self.next_judgement = view.now + INTERVAL;
 
-        // Missing reports would look like failures.
+        // Missing reports would look like failures. The view is settled once every live node has
+        // had time to report since the election.
         if !view.settled() || !alarms::hears_majority(view, me) {
             self.failing = None;
             return None;
@@ -62,6 +67,7 @@ impl TrialJudge {
             });
         };
 
+        // The revision identifies the trial. A failure in an earlier trial does not count.
         let since = self
             .failing
             .filter(|(revision, _)| *revision == trial.revision)

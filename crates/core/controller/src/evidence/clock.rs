@@ -1,11 +1,14 @@
 //! The cluster's time: the wall clock without its steps.
 //!
-//! Pauses, windows and the journal use this time. Leases never do, because they count on the boot
-//! clock.
+//! A *step* is a jump of the wall clock. Pauses, time windows and the records of moves use the
+//! cluster's time. Leases never do, because they count on the boot clock.
 //!
 //! Every node estimates the cluster's time from the state and its own boot clock. It uses its wall
 //! clock while that agrees with the estimate. If the leader's wall clock keeps disagreeing, the
 //! leader corrects the cluster's time by a command, which also moves the running timers.
+//!
+//! A *proposal* is a command that the leader submits to the Raft log, stamped with the cluster's
+//! time. The controller adds the proposal to `effects`, which its caller carries out.
 
 use super::leader_term::Subject;
 use crate::controller::Controller;
@@ -155,6 +158,7 @@ impl Controller {
         state: &State,
         effects: &mut Vec<ControllerEffect>,
     ) {
+        // Only the leader has a term, with the nodes' reports and its pending proposals.
         let Some(leader_term) = &self.leader_term else {
             return;
         };
@@ -184,6 +188,7 @@ impl Controller {
             after: state.clock_corrections,
             to,
         };
+        // Nothing is proposed while an earlier proposal about the clock is pending or backing off.
         let is_proposed = self.propose_own(now, time, &Subject::Clock, vec![command], effects);
         if is_proposed {
             self.clock.is_correcting = true;

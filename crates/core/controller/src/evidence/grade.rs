@@ -4,6 +4,12 @@
 //! A *candidate* is a node that may own the address: the owner or a standby. A *routed* address is
 //! one whose packets the provider brings to one host. The *probe target* is a configured host
 //! beyond the router, to which the candidates connect. Grades and impacts sort the worst first.
+//!
+//! A *finding* is one reason why a candidate is not good. Its *grade* is `Dead` if the node can
+//! serve no client, and `Impaired` if the fault is partial or the evidence indirect. Either grade
+//! makes an owner yield to a better candidate. The finding's *impact* is the effect on clients if
+//! that node is the owner. The *carrier* is the signal on a network cable. `Outside` is the
+//! evidence from other nodes' probes and from the clients' traffic.
 
 pub(crate) mod finding;
 mod observer;
@@ -178,7 +184,7 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
         // Only a lost carrier at the address's own interface is certain. For a routed address, the
         // host checks the interface of its route instead.
         NoCarrier if !ip.provider.is_routed() => Grade::Dead,
-        // Traffic that arrives through the router refutes the host's own finding.
+        // A probe or a client that arrives through the router refutes the host's own finding.
         _ if is_owner && Outside::of(view, ip).passes_router() => return None,
         // A standby that lacks the router like the owner shares the owner's grade, or has no
         // finding if the owner has none. Only the owner has traffic that shows whether the fault
@@ -186,13 +192,15 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
         _ if !is_owner && lacks_router(node) && owner.is_some_and(lacks_router) => {
             own_path(view, ip, owner?)?.grade
         }
+        // Nothing refutes these faults, and each cuts the host off from clients beyond the router.
         NoCarrier | LostRoute => Grade::Dead,
         GatewaySilent if is_owner => Grade::Dead,
         // The remaining faults can be harmless: a closed network has no route, a probe target can
         // die, and a router may ignore a standby. So they count only if another candidate's path
         // works.
         _ if !another_path_works => return None,
-        // Load lowers no grade, because the clients would follow the address.
+        // Load lowers no grade, because the clients would follow the address. An exhausted node may
+        // fail to connect to a working target.
         TargetSilent if view.contact(node).heard().is_some_and(is_exhausted) => return None,
         NoRoute if is_owner => Grade::Dead,
         NoRoute | GatewaySilent | TargetSilent => Grade::Impaired,

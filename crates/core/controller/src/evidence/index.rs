@@ -1,5 +1,9 @@
 //! Lookup tables, so that no decision scans everything. They are rebuilt for a specification, and
 //! updated for a revision.
+//!
+//! The *specification* is the cluster's agreed configuration, and a *revision* is one version of
+//! the replicated state. An *upstream* is a server behind the proxy. Its *verdict* is the health
+//! that the nodes agree on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -54,10 +58,12 @@ impl SiteHealth {
 pub(crate) struct Index {
     /// The state of the last refresh.
     state: Arc<State>,
+    /// Position of each node in the specification.
     nodes: BTreeMap<NodeId, usize>,
+    /// Position of each floating IP in the specification.
     ips: BTreeMap<FloatingIpName, usize>,
     upstream_sites: Arc<BTreeMap<UpstreamName, SiteName>>,
-    /// They do not count for the health of a site.
+    /// The upstreams of TCP routes, as opposed to HTTP. They do not count for the health of a site.
     pub(crate) tcp_upstreams: Arc<BTreeSet<UpstreamName>>,
     health: BTreeMap<SiteName, SiteHealth>,
     owned: BTreeMap<SiteName, u32>,
@@ -127,11 +133,13 @@ impl Index {
         self.tcp_upstreams = Arc::new(of_tcp.map(|upstream| upstream.name.clone()).collect());
 
         // The nodes probe at different moments. `probe_round` bounds how much later than the first
-        // one the last one notices a change.
+        // one the last one notices a change. Many upstreams lengthen the interval, because the rate
+        // of probes is limited.
         let interval = spec.health.interval_for(spec.upstreams.len());
         self.probe_round = interval
             .saturating_mul(2)
             .saturating_add(spec.health.timeout.0);
+        // Each specified site gets counters, even without upstreams. No other site is counted.
         self.health = spec
             .sites
             .iter()

@@ -1,10 +1,13 @@
-//! Whether the clients of an address are served now. The headline, the record of outages and trials
-//! read this.
+//! Whether the clients of an address are served now. The status headline, the record of outages and
+//! the trial of a new specification read this.
 //!
 //! For a *routed* address, the provider brings the packets to one node, the *receiver*. That may
 //! still be a former owner. Any other address is served only while its owner *holds* it under the
 //! *token* of the current assignment. An *entrance* is one of two addresses that lead to the same
-//! service.
+//! service. The second entrance can be *closed*, and then refuses connections on purpose.
+//!
+//! A *finding* is a fault of a node, or a lack of evidence. Its *impact* is the effect on clients.
+//! An *observer* is another node that probes the address from outside.
 
 use super::contact::Contact;
 use super::grade::{self, Impact, Outside};
@@ -40,7 +43,7 @@ pub(crate) enum Failure {
 /// a fault that stops clients. The result `Served` needs positive evidence.
 pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
     // The entrance is closed, or has only just opened. The clients of a closed entrance take the
-    // first, which has its own judgement.
+    // first entrance, which has its own judgement.
     if view.refuses_probes(&ip.name) {
         return Service::Served(view.now);
     }
@@ -48,6 +51,8 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
         return Service::Down(Failure::Vacant(None));
     };
 
+    // A revoked owner gets no further lease. An owner is also gone after a release, after a
+    // restart, or when its lease has ended.
     let is_gone = owner.revoked || owner_state::of(view, ip, owner).is_gone();
     let receiver = provider_calls::receiver(view, ip).unwrap_or(owner.node);
     if ip.provider.is_routed() && (is_gone || receiver != owner.node) {
@@ -87,13 +92,16 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
     }
 
     // No fault is known. That proves no service before the owner holds the address and has probed
-    // its upstreams, or while nobody reaches it.
+    // its upstreams, or while nobody reaches it. `has_good_vote` is `None` while the leader has no
+    // results of those probes.
     let has_probed_upstreams =
         view.spec.upstreams.is_empty() || view.has_good_vote(owner.node).is_some();
     if !is_held || !has_probed_upstreams {
         return Service::Unknown;
     }
 
+    // `responds` reads each observer's one result for the whole address. `is_reached` also accepts
+    // a single working port, or recent traffic of clients.
     let is_unreached = responds(view, ip) == Some(false) && !Outside::of(view, ip).is_reached();
     if is_unreached {
         return Service::Unknown;

@@ -9,6 +9,11 @@
 //! A second *entrance* is a further address of the same service, at the other site. While it is
 //! *closed*, it refuses connections, so that clients take the first address. A *provider* is a
 //! hosting company whose API routes an address to a host.
+//!
+//! A *candidate* is a node that may own an address, and a *standby* is one that does not own it
+//! now. A candidate's *grade* says how well the node serves the address, or would. An *operation*
+//! is a move of an address. An *upstream* is a server behind the proxy, such as a meeting server
+//! (an *instance*). An *incarnation* is one run of a node.
 
 use super::notice::{Alarm, Drift, Obstacle};
 use crate::evidence::grade::{self, Evidence, Impact, Outside};
@@ -49,7 +54,7 @@ pub(crate) fn tolerated(heard: usize, voters: usize) -> u32 {
     heard.saturating_sub(voters / 2 + 1) as u32
 }
 
-/// Returns the alarm conditions that hold now.
+/// Returns the alarm conditions that hold now. `me` is the leader.
 pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     let mut alarms = BTreeSet::new();
     let (heard, missing) = voters(view, me);
@@ -61,6 +66,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         alarms.insert(Alarm::BreakerOpen { until });
     }
 
+    // `all_bad` means that the site has upstreams, and all of them are unhealthy.
     for site in view
         .spec
         .sites
@@ -88,8 +94,8 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     alarms.extend(redis::alarms(view));
     alarms.extend(lesser_faults(view).chain(probe_warnings(view)));
 
-    // Counts the meeting servers that announce a wrong media address, and those that announce an
-    // invalid one.
+    // Counts the meeting servers that announce another media address than the expected one, and
+    // those whose announced text is no valid address.
     let misannounced = (journal::misannounced(view).len() + invalid_announcements(view)) as u32;
     for ip in &view.spec.floating_ips {
         add_address_conditions(view, ip, misannounced, &mut alarms);
@@ -120,7 +126,8 @@ fn add_address_conditions(
 
     let is_moving = view.operation(&ip.name).is_some();
 
-    // A fixed address is a host's own and never moves, so it needs no standby.
+    // A fixed address is a host's own and never moves, so it needs no standby. `unfit` returns the
+    // reason why a node should not take the address now.
     let mut others = view.spec.nodes.iter().filter(|node| Some(node.id) != owner);
     if !ip.is_fixed() && others.all(|node| rules::unfit(view, ip, node).is_some()) {
         alarms.insert(Alarm::NoStandby {
@@ -152,6 +159,7 @@ fn add_address_conditions(
         ip: ip.name.clone(),
         node,
     }));
+    // These candidates have a fault of their own, such as a broken path to the clients.
     alarms.extend(
         view.spec
             .candidates(ip)
@@ -167,6 +175,7 @@ fn add_address_conditions(
         });
     }
 
+    // Probes of the media ports may fail while the address moves.
     let upstreams = without_media(view, ip);
     if !is_moving && !upstreams.is_empty() {
         alarms.insert(Alarm::MediaLost {
@@ -299,7 +308,7 @@ fn probe_warnings(view: &View<'_>) -> impl Iterator<Item = Alarm> {
     })
 }
 
-/// Returns an alarm for each lesser fault that a node reports.
+/// Returns an alarm for each fault that a node reports about itself rather than about one address.
 fn lesser_faults<'v>(view: &'v View<'_>) -> impl Iterator<Item = Alarm> + 'v {
     let reports = view.heard_reports();
     let is_owner = |node| {
@@ -384,13 +393,17 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
     if view.operation(&ip.name).is_some() || view.spec.policy.observe_only {
         return None;
     }
+    // `decide` changes nothing. `Blocked` means that a move is needed, but not possible.
     let PlacementDecision::Blocked(blocked) = placement::decide(view, ip) else {
         return None;
     };
+    // `unserved` is set if the move is needed because the address is unserved, or soon will be.
     if !blocked.cause.unserved {
         return None;
     }
 
+    // Each safety rule names a precondition of the move. `NotPaused` fails while automatic moves
+    // are paused.
     let forbids = |rule| {
         blocked
             .rules
@@ -440,7 +453,8 @@ fn without_media(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<UpstreamName> {
         .collect()
 }
 
-/// Returns the last move of an address if it ended unverified and no probe has confirmed it since.
+/// Returns the last move of an address if it ended without a confirming probe from outside. Returns
+/// `None` while a probe or a client reaches the owner.
 fn unverified(view: &View<'_>, ip: &FloatingIpSpec) -> Option<twinsite_model::OperationId> {
     let last = view
         .state
@@ -458,6 +472,7 @@ fn unverified(view: &View<'_>, ip: &FloatingIpSpec) -> Option<twinsite_model::Op
 /// the announcements. The caller must skip a moving address, for which differences are normal.
 /// `misannounced` counts the meeting servers with a wrong media address in the whole cluster.
 fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift> {
+    // Without an owner, the observations have nothing to differ from.
     let Some(owner) = view.owner(&ip.name) else {
         return Vec::new();
     };
@@ -479,6 +494,8 @@ fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift>
             });
         }
 
+        // `outside` is the reporting node's probe of the address. The response names the node that
+        // has answered, and its token.
         if let Some(OutsideView::Answered { node, token }) =
             seen.and_then(|seen| seen.outside.as_ref())
             && (*node, *token) != (owner.node, owner.token)

@@ -1,4 +1,12 @@
 //! The results of one node that probes an address from outside, in one form for all versions.
+//!
+//! That node is an *observer*, and a *far* one if its probes pass the router. A *candidate* is a
+//! node that may own the address. A *routed* address is one whose packets the hosting provider
+//! brings to one host. A *token* identifies one assignment of the address to an owner. The
+//! *carrier* is the signal on a network cable.
+//!
+//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
+//! returns its first argument.
 
 use crate::evidence::view::View;
 use crate::report::{NodeReport, ObserverView, OutsideView, PathFault, PathQuality, PathView};
@@ -32,10 +40,14 @@ pub(super) enum Probe {
 
 pub(super) struct Observer<'a> {
     pub(super) node: &'a NodeSpec,
+    /// The basic result for the floating IP: the node and token that responded, or the error.
     pub(super) outside: &'a OutsideView,
+    /// The detailed results: for each port, for large packets, and for the candidates' own
+    /// addresses.
     pub(super) results: &'a ObserverView,
     /// Whether its failures count: it has a carrier, and reaches the owner as a peer.
     pub(super) has_link_to_owner: bool,
+    /// Time since which a port of the floating IP has been silent, on the leader's clock.
     pub(super) silent_since: Option<BootTime>,
     ip: &'a FloatingIpSpec,
     owner: Option<&'a Owner>,
@@ -48,6 +60,8 @@ impl<'a> Observer<'a> {
     /// `has_link_to_owner` unset.
     pub(super) fn of(view: &View<'a>, ip: &'a FloatingIpSpec, node: &'a NodeSpec) -> Option<Self> {
         let owner = view.owner(&ip.name);
+        // `heard` returns only a fresh report. `peers_heard` has the nodes that this node reaches
+        // over the cluster's own connections, regardless of the floating IP.
         let NodeReport {
             floating_ips,
             peers_heard,
@@ -61,7 +75,9 @@ impl<'a> Observer<'a> {
         }
 
         let seen = floating_ips.get(&ip.name)?;
+        // The report gives a silence as a duration, which counts back from the report's receipt.
         let (reported_at, _) = view.leader_term.reports.latest(node.id)?;
+        // `path` is a candidate's check of its own connection towards the clients.
         let has_carrier = !matches!(
             seen.path,
             PathView::Broken {

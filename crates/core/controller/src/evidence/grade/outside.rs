@@ -7,7 +7,16 @@
 //! of the address. A *routed* address is one whose packets the provider brings to one host.
 //!
 //! A small probe tests one port, and a large probe reveals packet loss or a wrong MTU. A path is
-//! `Silent` if it has worked before, and `Unreached` if it never has. Grades sort the worst first.
+//! `Silent` if it has worked before, and `Unreached` if it never has. A *bad* path has worked
+//! before, and is now silent or loses large probes.
+//!
+//! A *finding* is one reason why a candidate is not good. Its *grade* is `Dead`, `Impaired` or
+//! `Unknown`, and sorts the worst first. The first two make an owner yield to a better candidate.
+//! Its *evidence* is the kind of observation, which sets the delay of that move. Its *impact* is
+//! the effect on clients, which alarms and the status headline report.
+//!
+//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
+//! returns its first argument.
 
 use super::finding::{Evidence, Finding, Grade, Impact};
 use super::observer::{Distance, Observer, Probe};
@@ -132,6 +141,7 @@ impl<'a> Outside<'a> {
             .filter_map(|probe| self.judge_owner_probe(probe))
             .collect();
         let all_ports_silent = silent.len() == self.graded_port_probes().count();
+        // Among equal grades, a silence that is located at the owner comes first.
         silent.sort_by_key(|finding| (finding.grade, finding.evidence));
 
         // The owner is dead only if all of its ports are silent. The address then counts as not
@@ -230,11 +240,14 @@ impl<'a> Outside<'a> {
 
         // Success at another host usually puts the blame on the owner. But a fault in a provider's
         // routing, or in the observer's own MTU, spares all hosts' own addresses. In these cases
-        // the probe of the owner's own address must fail too.
+        // the probe of the owner's own address must fail too. `reaches_a_host` means success at any
+        // candidate's own address.
         let owner_host_must_fail = is_routed || probe == Probe::Large;
         let other_host_works = failing.iter().any(|it| {
             it.reaches_a_host(probe) && (!owner_host_must_fail || it.at_host(owner, probe).is_bad())
         });
+        // An observer fails everywhere if the probe once worked at the candidates' own addresses,
+        // and now works at none.
         let is_everywhere = failing.iter().all(|it| it.fails_everywhere(probe));
         if is_alone && !self.credibility(first, probe, other_host_works).counts() {
             return None;
@@ -255,6 +268,8 @@ impl<'a> Outside<'a> {
         // unlocated silence.
         let may_lie_elsewhere = is_alone || is_everywhere || is_routed;
         let is_located = other_host_works || !may_lie_elsewhere;
+        // `outside` is the observer's one result for the whole address. Only a silent result has an
+        // error text.
         let detail = if let OutsideView::Silent { detail, .. } = first.outside {
             detail
         } else {
@@ -449,6 +464,7 @@ impl<'a> Outside<'a> {
     /// Such a failure moves no address, but an operator should know of it: some clients may be
     /// blocked too, and a blocked observer may miss a later fault.
     pub(crate) fn warnings(&self) -> Vec<(NodeId, String)> {
+        // Probes are expected to fail while no owner holds the address.
         let Some((owner, _)) = self.holder else {
             return Vec::new();
         };
@@ -471,12 +487,14 @@ impl<'a> Outside<'a> {
             }
         }
 
-        // No client is known to fail, so an observer that fails is probably at fault itself.
+        // No client is known to fail, so an observer that fails is probably at fault itself. A far
+        // observer is also suspect if its large probes get lost.
         for observer in &self.observers {
             let node = observer.node.id;
             let is_suspect = self.is_blocked(observer) || observer.loses_packets_through_router();
 
-            // A standby with a fault has an alarm already.
+            // `fault` returns a confirmed finding that makes the node itself impaired or dead. A
+            // standby with such a fault has an alarm already.
             if is_suspect && super::fault(&self.view, self.ip, node).is_none() {
                 let why = format!(
                     "its probes of {ip} fail; check its uplink, and exempt it from bans and \
