@@ -3,6 +3,15 @@
 //! After each input the controller re-evaluates everything that it may have affected: the journals
 //! and owners of the addresses ([`crate::decide`]), verdicts, records, alarms and leader placement.
 //! The logic is level-triggered, so a lost input delays a decision but never loses it.
+//!
+//! A *journal* records the steps of an address's move. A *verdict* is the agreed health of a server
+//! behind the proxy. A *proposal* is a command submitted to the Raft log, and its *ticket* matches
+//! it with its outcome. A *call* identifies a request that awaits an answer.
+//!
+//! An owner serves its address under a time-limited *lease*. Before the leader renews a lease, a
+//! *quorum round* confirms that a majority still follows this leader. A *release* gives an
+//! ownership up for good. It comes from the owner, or from its *guardian*, a second process that
+//! reports the end of the node's process.
 
 use crate::duties::drills;
 use crate::duties::leadership::TransferPlanner;
@@ -466,6 +475,7 @@ impl Controller {
                 EvaluationScope::Everything
             }
             Input::Tick => {
+                // A stuck quorum round would keep the renewals waiting.
                 self.abandon_overdue_round(now, effects);
                 EvaluationScope::Everything
             }
@@ -498,6 +508,8 @@ impl Controller {
         }
     }
 
+    /// Stores a node's periodic report. A change of the node's fitness as an owner can affect every
+    /// decision. Other news affects only the addresses in the report.
     fn take_report(
         &mut self,
         now: BootTime,
@@ -660,6 +672,8 @@ impl Controller {
         push_lease_effects(outcome, &self.timing, effects);
     }
 
+    /// Records a release. One from a guardian also shows that the node's process has ended, which
+    /// affects more than this address.
     fn released(&mut self, state: &State, release: &Release) -> EvaluationScope {
         let Some(leader_term) = &mut self.leader_term else {
             return EvaluationScope::Nothing;

@@ -1,10 +1,14 @@
 //! Derives decisions from the current evidence. The evaluation runs after every input, and
 //! schedules a wake-up for decisions that are not due yet.
 //!
-//! A *verdict* is the health of an upstream that the nodes' votes agree on. The *subject* of a
-//! proposal is the part of the state that it concerns: the controller proposes no more on a subject
-//! while an outcome is pending. A new leader has *settled* once every live node has had time to
-//! report.
+//! A *verdict* is the health of an upstream, a server behind the proxy, that the nodes' votes agree
+//! on. A *proposal* is a command submitted to the Raft log. Its *subject* is the part of the state
+//! that it concerns: the controller proposes no more on a subject while an outcome is pending. A
+//! new leader has *settled* once every live node has had time to report.
+//!
+//! An *operation* is a move of an address, and its *journal* records the steps. With a *release*,
+//! an owner gives its address up. A *notice* is a message for operators. A *pause* suspends
+//! automatic moves, and the *breaker* limits the number of automatic failovers.
 
 use crate::controller::{Controller, EvaluationScope};
 use crate::duties::leadership::TransferDecision;
@@ -52,7 +56,7 @@ impl Controller {
             wake: None,
         };
         if !matches!(affected, EvaluationScope::Nothing) {
-            // The end of an outage enters the log before the end of its move.
+            // This comes first, so that the state has the end of an outage when its move ends.
             pass.measure_outages();
         }
 
@@ -160,6 +164,8 @@ impl EvaluationPass<'_> {
         self.wake = earliest([self.wake, at.filter(|at| *at > self.now)]);
     }
 
+    /// Returns whether the commands were submitted. They are not while the subject is pending or
+    /// backs off, or while the cluster's time is being corrected.
     fn propose(&mut self, subject: &Subject, commands: Vec<Command>) -> bool {
         self.controller
             .propose_own(self.now, self.wall, subject, commands, self.effects)
@@ -185,7 +191,7 @@ impl EvaluationPass<'_> {
         self.apply_placement(ip, &subject, placement_decision);
     }
 
-    /// Reconciles the provider's routing of an address.
+    /// Has the hosting provider route an address to its owner, if that takes calls to an API.
     fn reconcile_routing(&mut self, ip: &FloatingIpSpec) {
         if !ip.provider.needs_calls() {
             return;
@@ -203,7 +209,7 @@ impl EvaluationPass<'_> {
         }
     }
 
-    /// Decides which server of the managed Redis is the primary.
+    /// Decides which of the Redis servers that the cluster manages is the primary.
     fn choose_redis_primary(&mut self) {
         let is_down = self
             .view()
@@ -260,6 +266,7 @@ impl EvaluationPass<'_> {
                     leader_term.placement.clear_notice(&ip.name);
                 }
             }
+            // A move is needed, but the leader waits, at most until this time.
             PlacementDecision::Wait { until, .. } => self.wake_at(Some(until)),
             PlacementDecision::Move(wanted) => {
                 let decision = wanted.decision(ip, owner);
@@ -278,8 +285,9 @@ impl EvaluationPass<'_> {
                 }
             }
             PlacementDecision::Blocked(blocked) => {
-                // Every evaluation finds the move blocked again. Operators get another notice only
-                // if this key changes.
+                // `rules` has the results of the safety rules for the best target. `unfit` says why
+                // the other nodes cannot be targets. Every evaluation finds the move blocked again,
+                // so operators get another notice only if this key changes.
                 let notice_key = format!(
                     "{:?} {:?} {:?}",
                     blocked.cause.reason,
@@ -316,8 +324,9 @@ impl EvaluationPass<'_> {
     fn propose_verdicts(&mut self) {
         let Some(view) = self.view() else { return };
 
-        // The site at which clients arrive decides a tie of the votes. A closed address refuses its
-        // clients, and so does not count.
+        // `receivers` are the nodes that get the clients' packets. `observers` are the nodes whose
+        // votes count. If all receivers are at one site, the observers there decide a tie. A closed
+        // address refuses its clients, and so does not count.
         let open = view
             .spec
             .floating_ips
@@ -325,11 +334,14 @@ impl EvaluationPass<'_> {
             .filter(|ip| view.state.closure(&ip.name).is_none());
         let receivers = open.filter_map(|ip| provider_calls::receiver(&view, ip));
         let observers = view.voting_observers(receivers);
+        // Only the nodes that serve clients probe the upstreams. Without this wait, the first of
+        // them to report would decide alone.
         if let Some(until) = view.awaits_first_reports(view.serving_nodes()) {
             self.wake_at(Some(until));
             return;
         }
 
+        // An earlier proposal of verdicts may be pending, or its retry may not be due yet.
         if !view
             .leader_term
             .proposals
@@ -486,8 +498,8 @@ impl EvaluationPass<'_> {
         conditions
     }
 
-    /// Stores how well each candidate could serve each address, and since when. `explain` shows
-    /// that age.
+    /// Stores the grades: how well each candidate could serve each address, and since when.
+    /// `explain` shows that age.
     fn sample_grades(&mut self) {
         let Some(view) = self.view() else { return };
         let candidates = view
@@ -529,7 +541,8 @@ impl EvaluationPass<'_> {
         }
     }
 
-    /// Closes and opens second entrances.
+    /// Closes and opens second entrances, which are further addresses of the same service. One that
+    /// is cut off from the first address's site refuses its clients, so that they use the first.
     fn judge_entrances(&mut self) {
         let has_any = self.spec.floating_ips.iter().any(|ip| ip.joins.is_some());
         if !has_any {
@@ -550,7 +563,7 @@ impl EvaluationPass<'_> {
         }
     }
 
-    /// Keeps or undoes the specification that is on trial.
+    /// Keeps or undoes a specification that is on trial, which means applied provisionally.
     fn judge_trial(&mut self) {
         let Some(view) = self
             .view()
@@ -570,6 +583,8 @@ impl EvaluationPass<'_> {
         }
     }
 
+    /// Transfers the Raft leadership if this node has a fault, or another voter is better placed.
+    /// With a leader outside the owners' site, the loss of that site needs no election.
     fn place_leadership(&mut self) {
         let mut planner = std::mem::take(&mut self.controller.transfer_planner);
         let next = self

@@ -3,6 +3,10 @@
 //! A *keeper* is a process that still has the sockets of connections after their address has moved.
 //! The *forwarder* at the address's owner exchanges their packets with the keeper over a *link*.
 //! The *window* limits the bytes that are sent and not yet acknowledged.
+//!
+//! A keeper's *list* names the connections that it keeps. A *small* packet has at most 512 bytes,
+//! such as a TCP acknowledgement. The queue treats it as *large* if its connection has large
+//! packets waiting, or too many small ones.
 
 mod queue;
 mod window;
@@ -145,6 +149,7 @@ pub(super) struct Outbox {
 
 #[derive(Default)]
 struct Outgoing {
+    /// The control fields of the next message, which the window never delays.
     message: RelayMessage,
     packets: PacketQueue,
     window: Window,
@@ -257,6 +262,7 @@ impl Outbox {
         // Unused credit is not saved, or a later download would flood the line. A debt remains if
         // the last packet was larger than the credit.
         *large_credit = (*large_credit).min(0);
+        // Records when these packets leave, so that the window can time their acknowledgement.
         window.end_message(now);
 
         if queue.has_small() || queue.has_large() {

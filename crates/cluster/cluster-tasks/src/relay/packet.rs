@@ -1,4 +1,6 @@
-//! Reads the header of a TCP packet.
+//! Reads the header of a TCP packet, so that the relay can find the packet's connection. The relay
+//! passes packets between the new owner of a floating IP and the process that still has the
+//! sockets.
 
 use std::net::{IpAddr, SocketAddr};
 use twinsite_floating_ip::Flow;
@@ -31,6 +33,7 @@ impl TcpHeader {
         let (source, destination, segment): (IpAddr, IpAddr, _) = match ip_version {
             4 => {
                 let header = packet.first_chunk::<20>()?;
+                // The header's length counts in 32-bit words. Byte 9 is the protocol.
                 let header_bytes = usize::from(packet[0] & 0x0f) * 4;
                 let is_fragment = u16::from_be_bytes([header[6], header[7]]) & FRAGMENT_BITS != 0;
                 if header[9] != TCP || is_fragment || header_bytes < 20 {
@@ -47,6 +50,7 @@ impl TcpHeader {
             }
             6 => {
                 let (header, segment) = packet.split_first_chunk::<40>()?;
+                // Byte 6 is the type of the next header.
                 if header[6] != TCP {
                     return None;
                 }
@@ -66,6 +70,7 @@ impl TcpHeader {
             sequence: u32::from_be_bytes([tcp[4], tcp[5], tcp[6], tcp[7]]),
             acknowledged: u32::from_be_bytes([tcp[8], tcp[9], tcp[10], tcp[11]]),
             window: u16::from_be_bytes([tcp[14], tcp[15]]),
+            // The upper half of byte 12 is the TCP header's length, in 32-bit words.
             data_bytes: segment.len().saturating_sub(usize::from(tcp[12] >> 4) * 4),
         })
     }

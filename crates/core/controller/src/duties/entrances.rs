@@ -5,6 +5,9 @@
 //! of the first entrance's owner. The *link* is the way from the second entrance's node to the
 //! upstreams and the Redis that this owner uses. A *closed* entrance refuses its clients, so that
 //! they take the first.
+//!
+//! An address's *receiver* is the node that gets its packets. An *operation* is a move of an
+//! address. `DisabledRule::hook` returns its first argument, unless a test switches that bug on.
 
 use crate::evidence::grade::Outside;
 use crate::evidence::service::{self, Service};
@@ -67,6 +70,7 @@ impl EntranceJudge {
         ip: &FloatingIpSpec,
         before: Option<LinkState>,
     ) -> Option<Command> {
+        // Only a second entrance names a first one in the specification.
         let first = view.spec.first_entrance(ip)?;
         let closure = view.state.closure(&ip.name);
         let open = |why| Command::OpenEntrance {
@@ -93,7 +97,8 @@ impl EntranceJudge {
             return reason_to_open(view, first, closure, working_for).map(open);
         }
 
-        // A closure makes clients reconnect, so a brief cut causes none.
+        // A closure makes clients reconnect, so a brief cut causes none. `detection_time` is also
+        // the time for which a running owner must be unreachable before its address moves.
         let why = cut?;
         let is_due = lasted >= view.timing.detection_time() && may_send_clients_to(view, first);
         is_due.then(|| Command::CloseEntrance {

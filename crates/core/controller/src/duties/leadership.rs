@@ -1,6 +1,11 @@
 //! Leader placement. The Raft leader should be outside the owner's site, so that the owner's
-//! failure needs no election. A leader with a faulty disk, a wrong clock or no descriptors steps
-//! down.
+//! failure needs no election. A leader with a faulty disk, a wrong clock or no free file
+//! descriptors steps down.
+//!
+//! An *owner* serves a floating IP under a time-limited *lease*, which it renews at the leader. A
+//! *site* is a datacentre. A *witness* is a voter that serves no traffic. A *proposal* is a command
+//! submitted to the Raft log. A *difference* means that another node would serve an address better
+//! than its owner. The leader times a difference before it moves the address.
 
 use crate::evidence::view::View;
 use crate::moves::difference;
@@ -82,6 +87,7 @@ pub(crate) struct Transfer {
 struct LeaderCost {
     /// Number of addresses whose failover would need an election if the node's site were lost.
     owned_at_site: u32,
+    /// Decides a tie in favour of a node that serves traffic.
     is_witness: bool,
 }
 
@@ -118,6 +124,8 @@ impl TransferPlanner {
 
         // A failed transfer leaves the cluster leaderless for up to two elections, which must fit
         // into a lease. Otherwise the owners could not renew in time, and would stop serving.
+        // `renew` is the interval between renewals, and `slack` allows for delays in stopping an
+        // owner.
         let leaderless_max = 2 * timing.election_max + timing.renew + timing.slack;
         if leaderless_max >= timing.lease {
             return TransferDecision::Stay { check_at: None };
@@ -155,6 +163,7 @@ impl TransferPlanner {
         me: NodeId,
         fault: Option<(FaultKind, &str)>,
     ) -> TransferDecision {
+        // A leader that the specification does not list has no site, and so no cost to compare.
         let Some(own_node) = view.node(me) else {
             return TransferDecision::Stay { check_at: None };
         };

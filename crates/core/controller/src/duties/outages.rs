@@ -6,6 +6,11 @@
 //! address, the provider brings the packets to one node, the *receiver*, which serves them without
 //! a lease. A *judgement* tells from the leader's evidence whether an address is served, down or
 //! unknown.
+//!
+//! A *lease* is the owner's time-limited right to serve, and its renewal needs a quorum. An
+//! *operation* is a move. A `View` has the replicated state and the leader's evidence at one
+//! instant. Evidence is dated by this host's `BootTime`. Records use `WallTime`, the *cluster's
+//! time*, which the leader corrects if its own wall clock keeps disagreeing.
 
 use crate::evidence::service::{self, Failure, Service};
 use crate::evidence::view::View;
@@ -125,7 +130,7 @@ impl OutageMeter {
             }
 
             let outage = meter.measure(view, ip);
-            // The state has a record of outages only from this format on.
+            // The format is the version of the cluster's stored data. Older ones have no outages.
             let can_be_stored = view.state.format >= Format::EXCLUSIONS;
             if can_be_stored {
                 self.unrecorded.extend(outage);
@@ -167,8 +172,8 @@ impl RunningOutage {
             return None;
         }
 
-        // The outage began before the fence, by the time that the leader took to detect the
-        // failure.
+        // A move that has not reached its fence has not stopped the owner yet. Otherwise the outage
+        // began before the fence, by the time that the leader took to detect the failure.
         let fence = operation.step(Step::Fence)?;
         let began = fence.started.minus(operation.detection);
         let last = view.state.outages.last(&ip.name);
@@ -191,9 +196,11 @@ impl RunningOutage {
                 began,
                 ended: None,
                 is_lower_bound: false,
+                // `Vacant` means that no running node has the address. `None` names no last holder.
                 cause: cause(view, ip, &Failure::Vacant(None)),
             },
             has_failover: !operation.is_planned(),
+            // This leader has not seen the address served before the move.
             is_gap_of_move: false,
             is_recorded: false,
         })

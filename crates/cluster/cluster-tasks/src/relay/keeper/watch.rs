@@ -3,6 +3,10 @@
 //! A *keeper* is a process that still has the sockets of connections after their address has moved.
 //! The *forwarder* at the address's owner exchanges their packets with the keeper over a *link*. A
 //! `Bound` connection is open and uses that way.
+//!
+//! The keeper has its connections in `flows`, and the way of each address's replies in `paths`.
+//! Each entry's `delivery` collects the evidence that packets arrive. A *probe* is a TCP segment
+//! that the client's kernel answers. A `RelayEnd` names one of the two hosts on the way.
 
 use super::{FlowState, Keeper};
 use crate::relay::delivery::{RelayEnd, SAMPLE, Verdict};
@@ -34,6 +38,7 @@ impl Keeper {
     /// Probes the clients of one address, and acts on the verdict about their packets. It tells the
     /// hosts on the way whether packets pass them, and aborts the connections if none do.
     fn watch_address(&mut self, address: IpAddr, now: BootTime) {
+        // An address without a path has no kept connections to watch.
         let Some(path) = self.paths.get_mut(&address) else {
             return;
         };
@@ -82,6 +87,7 @@ impl Keeper {
                     && self.has_open_connection(address)
                     && let Some(path) = self.paths.get_mut(&address)
                 {
+                    // With a fault, this path can no longer become `Proven` and clear the blame.
                     path.delivery.fault = Some(end);
                     self.report_delivery(address, end, false);
                 }
