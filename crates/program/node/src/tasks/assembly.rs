@@ -7,7 +7,14 @@
 //! one. In a *reload*, a new process (the *successor*) replaces the node, while the former one
 //! keeps serving its open connections. A *witness* is a node that votes, and has no proxy. A
 //! meeting instance *announces* the address to which its participants must send their media. The
-//! *endpoint* is the proxy through which a host's applications reach the primary Redis.
+//! *Redis endpoint* is the proxy through which a host's applications reach the primary Redis.
+//!
+//! At `announced.endpoint`, the instances fetch the address to announce. An *upstream* is a server
+//! behind the proxy, and `sessions` records which upstream hosts each meeting. A *lease* is the
+//! time-limited right to hold a floating IP. A *routed* address moves through the API of a hosting
+//! *provider*. The *local program* is another program that uses the floating IPs, configured in
+//! `[program]`. An *incarnation* is one run of a node. `dial` translates an agreed address to the
+//! one that this host must connect to.
 
 use super::address::connections;
 use super::address::guardian_handle::GuardianTimeouts;
@@ -92,6 +99,7 @@ pub(super) async fn run_until_stopped(
         announced,
         ..
     } = &mut assembly;
+    // These servers listen for peers, the public API, Prometheus and the local meeting instances.
     servers::start(
         tasks,
         listeners,
@@ -109,6 +117,8 @@ pub(super) async fn run_until_stopped(
         founding::wait_for_founding(loaded, &node.raft).await?;
     }
 
+    // The flag marks the start as complete, and systemd is told so. From now on, the monitor checks
+    // whether the node could serve, which `/ready` shows.
     shared.readiness.set(true);
     service_manager::ready(&readiness.about);
     tasks.optional("the check of readiness", readiness.run());
@@ -148,6 +158,7 @@ struct Assembly {
     shared: Arc<NodeShared>,
     tasks: TaskSet,
     announced: AnnouncementHandle,
+    /// Forwards the media that arrives at a floating IP to the instances, and probes that path.
     media: MediaForwarder,
     hub: WatchHub,
     /// Cancelled when the shutdown begins.
@@ -188,6 +199,8 @@ impl Assembly {
             incarnation: node.incarnation,
         };
 
+        // An incident is an unplanned failover. Its report draws on this node's probes of the
+        // floating IPs (`outside`), and on the controller's notices while this node leads.
         let (incidents, incident_writer) =
             IncidentSender::new(&loaded.node.data, incarnation, node.raft.state());
         let writing = incident_writer.run(
@@ -198,7 +211,8 @@ impl Assembly {
         tasks.optional("the writer of incident reports", writing);
 
         // `rejoining` and `moved_calls` reconnect participants after a new announcement or a move.
-        // `hub` passes changes to the watchers of the public API.
+        // `hub` passes changes to the watchers of the public API. `providers` reads and changes the
+        // routes of routed addresses.
         let components = NodeComponents {
             shared: Arc::clone(shared),
             config: loaded.node.clone(),
@@ -211,6 +225,8 @@ impl Assembly {
             providers: ProviderCallRunners::new(shared.provider_clients.clone()),
         };
 
+        // Through `traffic`, the reconciler drains, keeps or closes the clients' connections in a
+        // move. A witness has none.
         let traffic = shared.relay.as_ref().map(HostRelay::traffic);
         let reconciler = StateReconciler::new(
             Arc::clone(node),
@@ -245,7 +261,8 @@ impl Assembly {
         tasks.optional("the preflight checks", preflight.run());
 
         // The node's reports to the leader draw on these sources, on its paths to clients, and on
-        // its probes of the floating IPs (`outside`).
+        // its probes of the floating IPs (`outside`). A vote is this node's own probe result for an
+        // upstream. `traffic` has the time of the last traffic at each port of the floating IPs.
         let network = KernelNetwork::new(Arc::clone(shared), loaded.node.clone());
         let sources = ObservationSources {
             shared: Arc::clone(shared),
@@ -261,6 +278,7 @@ impl Assembly {
         let sender = Arc::new(KernelProbeSender::new(loaded.node.dial.clone()));
         let paths = PathMonitor::new(Arc::clone(&shared.node), network, sender);
         let findings = paths.findings();
+        // Each local instance reads the address to announce from its file.
         let files = loaded
             .node
             .instances
@@ -289,7 +307,9 @@ impl Assembly {
             ),
         };
 
-        // `twinsite-cluster-tasks` builds and supervises the tasks that use these inputs.
+        // `twinsite-cluster-tasks` builds and supervises the tasks that every node runs. They
+        // deliver announcements, send reports, ping peers, check the paths, and maintain the
+        // membership and the election timings.
         for task in shared.node.tasks(inputs) {
             tasks.running.spawn(task);
         }
@@ -317,6 +337,7 @@ impl Assembly {
         } = self;
         if loaded.me.kind.serves() {
             // This task probes the managed Redis, and makes this host's server primary or replica.
+            // Every node except a witness runs the task.
             let control = LocalRedisDriver::new(loaded.node.clone(), shared.redis.clone());
             tasks.running.spawn(
                 shared
@@ -333,6 +354,7 @@ impl Assembly {
         let issuer = permits.clone();
         let shared = Arc::clone(shared);
 
+        // The link is a Unix socket that carries permits to the endpoint, and its counters back.
         // The link is optional, because the endpoint's permits expire unless a node renews them.
         tasks.optional("the link to the Redis endpoint", async move {
             if let Err(error) = serve_endpoint(
@@ -364,6 +386,7 @@ impl Assembly {
         } = self;
         let node = &shared.node;
         let config = &loaded.node;
+        // This copy serves the next start, the guardian and the Redis endpoint.
         let storing =
             known_spec::keep_stored(config.clone(), node.raft.clone(), node.quorum.clone());
         tasks.optional("the copy of the specification", storing);
@@ -376,7 +399,10 @@ impl Assembly {
             let storing = last_activity::keep_stored(config.data.clone(), node.quorum.clone());
             tasks.optional("the record of the last quorum", storing);
         }
+        // These kernel rules forward media from a floating IP to the instance that owns the port.
         tasks.vital("the rules for media", self.media.clone().run());
+        // This task keeps the floating IPs' routes in place. It removes the routes and packet
+        // filter rules of an address that this node no longer manages.
         tasks.vital(
             "the rules and routes of this host",
             NetworkReconciler::new(config.clone()).run(Arc::clone(shared)),
@@ -384,6 +410,8 @@ impl Assembly {
 
         let sessions = shared.sessions.clone();
         let endpoint = self.announced.endpoint.clone();
+        // Some instances read their announced address only at start-up, so a change needs a
+        // restart.
         let restarter = InstanceRestarter::new(
             node.me,
             node.raft.clone(),
@@ -397,6 +425,7 @@ impl Assembly {
             restarter.run(node.stop.clone()),
         );
 
+        // The leader rotates the shared key with which every node reads TLS session tickets.
         tasks.vital(
             "the rotation of session ticket keys",
             ticket_keys::rotate(Arc::clone(shared)),
@@ -405,6 +434,7 @@ impl Assembly {
             "the report of other histories",
             founding::report_conflicts(Arc::clone(shared)),
         );
+        // The leader notifies the targets in `[notify]`. ACME obtains the certificates for HTTPS.
         notifications::start(&config.notify, shared, tasks);
         acme::start(shared, tasks);
     }
@@ -426,6 +456,7 @@ impl Assembly {
 
         let proxy = &host.proxy;
         let stop = &shared.node.stop;
+        // A dynamic upstream is a host name that stands for a server at each of its addresses.
         tasks.vital(
             "the resolver of dynamic upstreams",
             dynamic_upstreams::run(Arc::clone(shared)),
@@ -437,15 +468,20 @@ impl Assembly {
             "the replication of connections",
             replicator.run::<TokioRuntime>(stop.clone()),
         );
+        // This task reports failing requests, used-up ports and upstreams that the proxy has
+        // ejected.
         tasks.vital(
             "the review of real traffic",
             traffic_faults::run(Arc::clone(shared), proxy.clone()),
         );
+        // This task samples requests, errors and latency for the console's plots.
         tasks.optional(
             "the history of traffic",
             shared.traffic_history.clone().record(proxy.clone()),
         );
 
+        // A file root is a directory that a route serves. The cluster does not replicate it, so
+        // each node checks its own.
         tasks.vital(
             "the check of file roots",
             file_roots::run(Arc::clone(shared)),
@@ -454,11 +490,14 @@ impl Assembly {
             "the passive health check",
             passive::run(proxy.clone(), Arc::clone(shared)),
         );
+        // This task reports the relay's fault. It also closes kept connections at their time limit,
+        // or on an operator's order.
         tasks.optional(
             "the review of kept connections",
             host.clone().review(Arc::clone(shared)),
         );
 
+        // The commands check the program's health, and tell it whether this node owns an address.
         if loaded.me.kind.may_own()
             && let Some(program) = loaded.node.program.clone()
         {
@@ -468,6 +507,8 @@ impl Assembly {
             );
         }
 
+        // This task records the ICE checks of forwarded calls. After a planned move, the next owner
+        // repeats the checks to keep the media flowing.
         if loaded.me.kind.may_own() {
             tasks.optional(
                 "the relay's reader of connectivity checks",
@@ -510,6 +551,7 @@ impl Assembly {
             unguarded.clone(),
         );
         // The urgent runtime has reserved threads, so ordinary work cannot delay a reconnection.
+        // The task is transient, because it ends after cancelling `unguarded`.
         self.tasks.running.spawn_on(
             node.supervisor
                 .transient("the connection to the guardian", keeping),
@@ -565,8 +607,9 @@ impl Assembly {
 
         self.shared.node.stop.cancel();
 
-        // A reload keeps the forwarding rules and the local program's role for the successor. The
-        // media of a routed address keeps arriving meanwhile.
+        // A stopping node ends the forwarding of media, and tells the local program to stand by. A
+        // reload leaves both as they are for the successor, because the media of a routed address
+        // keeps arriving meanwhile.
         if cause != ShutdownCause::Reload {
             self.media.end().await;
             if let Some(program) = &self.loaded.node.program {

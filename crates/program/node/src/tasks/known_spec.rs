@@ -1,5 +1,10 @@
 //! Stores the agreed specification in the data directory: for the next start, the guardian and the
 //! Redis endpoint.
+//!
+//! The *specification* is the cluster's agreed copy of `cluster.toml`. The *guardian* kills a hung
+//! node, and the *endpoint* is the proxy through which applications reach the primary Redis. Both
+//! are separate processes without the replicated state. A *dynamic upstream* is one host name that
+//! stands for a server at each of its addresses.
 
 use super::Raft;
 use std::sync::Arc;
@@ -28,12 +33,14 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
         let state = raft.state();
 
         // Each revision of the specification is stored once, and only with a quorum. Before that, a
-        // starting node may have an older state than the files.
+        // starting node may have an older state than the files. `spec_changed` is the revision of
+        // the specification's last change.
         if stored_revision == Some(state.spec_changed())
             || !quorum.is_known::<TokioRuntime>(&timing(&raft))
         {
             continue;
         }
+        // A new cluster has no specification yet.
         let Some(spec) = state.spec_as_written().cloned() else {
             continue;
         };
@@ -53,11 +60,13 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
             std::io::Result::Ok(())
         });
 
+        // Only an I/O error is retried. A write that panics counts as done.
         if let Ok(Err(error)) = store.await {
             tracing::warn!(%error, "the agreed specification could not be stored");
             tokio::time::sleep(RETRY_PAUSE).await;
         } else {
             stored_revision = Some(state.spec_changed());
+            // The node's table of tasks shows the time of the last completed pass.
             record_task_progress();
         }
     }

@@ -2,7 +2,12 @@
 //!
 //! A meeting instance *announces* the address to which its participants must send their media. A
 //! *token* numbers one ownership of an address, and grows with each change of owner. A *stranger*
-//! is a host outside the cluster that answers at a floating IP.
+//! is a host outside the cluster that answers at a floating IP, and is named by its hardware
+//! address.
+//!
+//! Each node sends the leader a *report* of its own observations. The *summary* has the leader's
+//! conclusions from these reports. An *upstream* is a server behind the proxy, such as a meeting
+//! instance. A *provider* is a hosting company whose API routes an address to one host.
 
 use super::convert;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +24,8 @@ use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName};
 ///
 /// `primary` is the role that a server claims, and `behind_bytes` refers to the first such server.
 /// `linked` means that a replica is connected, or that a primary has a replica close behind.
-/// `impairments` lists the server's faults with their remedies.
+/// `impairments` lists the server's faults with their remedies. `silence_ms` bounds the time since
+/// a replica's last contact with its primary. An offset is a position in the replication stream.
 pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::RedisServer> {
     let seen = reports
         .iter()
@@ -107,6 +113,7 @@ pub(super) fn refresh_upstreams(
         .collect();
 
     for upstream in upstreams {
+        // The API type has the name as a string. An invalid name could match no report.
         let Ok(name) = UpstreamName::new(upstream.name.as_str()) else {
             continue;
         };
@@ -126,8 +133,9 @@ pub(super) fn refresh_upstreams(
             continue;
         };
 
-        // A missing announcement counts only if no node has seen one, because an instance without
-        // `/announced` reports only to the node of its own host.
+        // A missing announcement counts only if no node has seen one, because not every node can
+        // see it. An instance that does not serve the HTTP path `/announced` reports only to the
+        // node of its own host.
         let is_missing_everywhere = !announcing.contains(&name);
         if invalid_text.is_some() || is_missing_everywhere {
             // The committed announcement is outdated, so it is not shown.
@@ -162,6 +170,8 @@ fn media(state: &State, report: &NodeReport, media: &MediaView) -> v1::MediaProb
 /// Returns the observed facts about each address, which may differ from the committed state.
 ///
 /// They show which nodes hold it, which node responds to probes, and where its provider routes it.
+/// `outside` has the probes with which other nodes call the address as a client would. `media` has
+/// the probes of whether media sent to the address reaches the instances.
 ///
 /// Only the leader has `reports` and a `summary`. On a follower, each entry has only its name.
 pub(super) fn truths(
@@ -206,6 +216,8 @@ pub(super) fn truths(
 
         // Probes from the address's own segment do not show that clients beyond the router reach
         // it. The flag warns of that gap, unless a configured `probe_target` tests the way out.
+        // That target is a host beyond the router, to which the possible owners connect. `observer`
+        // has the details of a node's probes.
         let probers = || views().filter(|(_, view)| view.outside.is_some());
         let segment_only = ip_spec.is_none_or(|ip| ip.probe_target.is_none())
             && probers().next().is_some()

@@ -56,6 +56,7 @@ async fn wait_for_end(drills: &DrillRunner, drill: DrillId) -> Result<v1::Drill,
     loop {
         let (state, mut changes) = shared.node.raft.subscribe();
         if let Some(record) = state.drills.iter().find(|record| record.id == drill) {
+            // `true` includes the report.
             return Ok(drill_record_to_pb(&state, record, true));
         }
         if state
@@ -69,6 +70,7 @@ async fn wait_for_end(drills: &DrillRunner, drill: DrillId) -> Result<v1::Drill,
             ));
         }
 
+        // A quorum is known while this node has recent evidence of a majority of the voters.
         if !shared
             .node
             .quorum
@@ -80,7 +82,8 @@ async fn wait_for_end(drills: &DrillRunner, drill: DrillId) -> Result<v1::Drill,
             ));
         }
 
-        // A lost quorum changes no state, so the wait for a change has a timeout.
+        // A lost quorum changes no state, so the wait for a change has a timeout. A closed
+        // subscription fails at once, so the sleep prevents a busy loop.
         if let Ok(Err(_)) = tokio::time::timeout(RETRY_INTERVAL, changes.next()).await {
             tokio::time::sleep(RETRY_INTERVAL).await; // the node is stopping
         }
@@ -90,6 +93,7 @@ async fn wait_for_end(drills: &DrillRunner, drill: DrillId) -> Result<v1::Drill,
 /// Sends the drill's progress to the caller, and reconnects to the runner after any failure. It
 /// never returns: [`follow`] drops it when the drill ends.
 async fn send_progress(drills: &DrillRunner, drill: DrillId, sender: &Sender) {
+    // A send fails only if the caller has gone, which `follow` notices itself.
     let send = async |progress| {
         drop(
             sender
@@ -107,7 +111,8 @@ async fn send_progress(drills: &DrillRunner, drill: DrillId, sender: &Sender) {
             .as_ref()
             .and_then(|running| state.spec.as_ref()?.node(running.runner));
 
-        // Only the node that runs the drill has its progress, so any other relays from there.
+        // Only the node that runs the drill has its progress, so any other relays from there. The
+        // relaying node calls the runner's public API with its own certificate, from `access`.
         if node.is_some_and(|node| node.id == drills.shared.node.me) {
             // The caller gets the present progress at once, unless that is of an earlier drill.
             let mut newest = drills.progress.subscribe();

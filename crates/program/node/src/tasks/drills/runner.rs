@@ -3,7 +3,9 @@
 //! its access.
 //!
 //! A *drill* rehearses a scenario, such as a switchover, on the live cluster. A *guard* is one of
-//! its preconditions. The *preview* lists its steps, its guards and the expected outage.
+//! its preconditions. The *preview* lists its steps, its guards and the expected outage. A drill
+//! acts through the cluster's public API, as a client with this node's certificate. `pb` stands for
+//! that API's Protocol Buffers types.
 
 use super::coordinator::{DrillCoordinator, DrillLeaderClient};
 use crate::peer::{DrillStartRequest, EndedDrill};
@@ -55,7 +57,7 @@ pub(crate) struct ClusterAccess {
     pub cluster: ClusterName,
     /// The node's certificates.
     pub credentials: LiveCredentials,
-    /// Address translations.
+    /// Translations from an agreed address to the one that this host must dial.
     pub dial: DialMap,
 }
 
@@ -119,6 +121,8 @@ impl DrillRunner {
         access: CallerAccess,
         call: DrillCall,
     ) -> Result<DrillMessages, ApiError> {
+        // `mutation` has the options that all changing calls share. These two make a call depend on
+        // a revision of the whole state, or of single objects.
         if call.mutation.expected_revision.is_some() || !call.mutation.preconditions.is_empty() {
             let problem = "mutation: expected revisions are not supported, because a drill \
                            starts at any revision at which its guards hold";
@@ -127,6 +131,8 @@ impl DrillRunner {
 
         let mut prepared = self.prepare(&call).await?;
         let to_leader = self.to_leader();
+        // The incarnation identifies this run of the node, so that the leader notices a restart of
+        // the runner. The request id lets the leader recognise a retry.
         let start = DrillStartRequest {
             name: prepared.scenario.name().to_owned(),
             person: caller.to_owned(),
@@ -215,6 +221,7 @@ impl DrillRunner {
             ),
         };
         let scenario = Scenario::parse(file, text).map_err(invalid)?;
+        // Some parts may run only in a lab, such as breaking Redis or rebuilding the cluster.
         let forbidden_parts = admissible(file, text, &scenario);
         if !forbidden_parts.is_empty() {
             return Err(invalid(forbidden_parts));
@@ -289,8 +296,9 @@ impl DrillRunner {
     /// Converts the preview, which shows the caller the drill's steps, guards and expected outage.
     ///
     /// The outage is the sum over all moves. `rooms` and `tunnels` count the meetings and
-    /// long-lived connections that each move affects. `not_measured` names the scenario's limits
-    /// that a live drill does not check.
+    /// long-lived connections that each move affects. `keeps_connections` says whether those
+    /// connections stay open. `owner` is the node that has the floating IP before the drill.
+    /// `not_measured` names the scenario's limits that a live drill does not check.
     fn preview_to_pb(&self, prepared: &PreparedDrill) -> v1::DrillPreview {
         let preview = &prepared.preview;
         let steps = preview.steps.iter().map(|step| v1::DrillStep {
@@ -418,7 +426,8 @@ async fn execute_drill(
     } = prepared;
 
     // These probes measure the outage that clients see during the drill. They use the address's
-    // first port without TLS.
+    // first port without TLS. A valid address with any ports has such a port, so 80 is only a
+    // fallback.
     let port = ip.probe_port().unwrap_or(80);
     let probes = HttpProbes::start(dial.resolve(SocketAddr::new(ip.address, port)));
     let drill_context = DrillContext {
@@ -441,6 +450,7 @@ async fn execute_drill(
     let finished = live::run(&scenario, &drill_context, &api, &probes, &mut listen).await;
     drop(probes);
 
+    // A failed drill has a result too. `broken` lists its failures, one line each.
     let LiveDrillResult { outcome, report } = finished;
     tracing::info!(
         %drill,
@@ -449,6 +459,7 @@ async fn execute_drill(
         "drill has ended"
     );
 
+    // `end` retries, and the request id lets the leader recognise those retries.
     let ended = match random_request() {
         Ok(request) => EndedDrill {
             drill,

@@ -5,6 +5,9 @@
 //! upstream is the health that the nodes agree on. *Carried* connections are those that this host
 //! still serves from before a move or a reload. The *endpoint* is the proxy through which a host's
 //! applications reach the primary Redis.
+//!
+//! An *upstream* is a server behind the proxy. A *proxy* node votes and serves clients, a *witness*
+//! only votes, and an *edge* node only serves at its own addresses.
 
 use crate::tasks::address::relay::HostRelay;
 use crate::tasks::shared::NodeShared;
@@ -88,10 +91,13 @@ fn write_node(
         }
     }
 
+    // The relay passes the packets of carried connections. A witness has no relay.
     page.gauge(
         "twinsite_carried_connections",
         u64::from(shared.relay.as_ref().map_or(0, HostRelay::carried)),
     );
+    // A pause suspends automatic moves. The revision is the version of this node's replicated
+    // state.
     page.gauge("twinsite_paused", u64::from(state.pause.is_some()));
     page.gauge("twinsite_revision", state.revision.0);
 }
@@ -156,6 +162,7 @@ fn write_upstreams(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
         }
     }
 
+    // The opinions are this node's own probe results, which may differ from the verdicts.
     page.begin("twinsite_upstream_probe_healthy", "gauge");
     let statuses = shared.probes.opinions().borrow().clone();
     for (upstream, status) in &statuses {
@@ -219,11 +226,14 @@ fn write_redis(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
         page.gauge("twinsite_redis_server_replicas", replicas);
         page.gauge("twinsite_redis_server_offset_bytes", server.offset);
         page.gauge("twinsite_redis_server_keys", server.keys);
+        // This is the time since a replica's last contact with its primary.
         if let Some(silence) = server.silence {
             page.gauge("twinsite_redis_server_silence_seconds", silence.as_secs());
         }
     }
 
+    // The endpoint is a separate process, which sends its counts to this node. `waiting` counts the
+    // commands without a reply yet. `away_ms` is the time for which no server has been available.
     if let Some(counts) = shared.redis.endpoint() {
         page.gauge("twinsite_redis_endpoint_clients", counts.clients);
         page.gauge("twinsite_redis_endpoint_waiting", counts.waiting);
@@ -236,6 +246,9 @@ fn write_redis(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
             counts.away_ms / 1_000,
         );
 
+        // These metrics count commands. An unanswered command got no server's reply in time. A lost
+        // connection leaves a command's outcome unknown, or has the command repeated. A stale reply
+        // came from the cache while no server was available.
         page.counter("twinsite_redis_endpoint_answered_total", counts.answered);
         page.counter(
             "twinsite_redis_endpoint_unanswered_total",
