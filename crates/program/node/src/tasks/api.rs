@@ -1,8 +1,13 @@
 //! This node's implementation of the public API, backed by its state, its controller and its
 //! consensus.
 //!
-//! The *controller* makes the cluster's decisions, and acts only on the leader. A *room* is a
-//! meeting, and its *pin* records the upstream that hosts it. A room with a pin is *placed*.
+//! The *controller* makes the cluster's decisions from the nodes' periodic *reports*, and acts only
+//! on the leader. A *revision* numbers a version of the replicated state. The *lease* is the time
+//! for which an owner may serve a floating IP without a renewal.
+//!
+//! An *upstream* is a server behind the proxy, and its *verdict* is the health that the nodes agree
+//! on. A *room* is a meeting, and its *pin* records the upstream that hosts it. A room with a pin
+//! is *placed*. The *session store* holds the pins, in the replicated state or in Redis.
 
 pub(crate) mod callers;
 mod certificates;
@@ -142,8 +147,8 @@ impl NodeBackend {
     /// Passes an operator's action to the controller, and waits for its commit. A dry run only
     /// checks it.
     ///
-    /// `mutation` has the caller's conditions, and the id by which the controller recognises a
-    /// retry.
+    /// `mutation` has the id by which the controller recognises a retry. It may also require a
+    /// revision of the whole state (`expected_revision`), or of single objects (`preconditions`).
     ///
     /// Fails on a follower. After the error `OutcomeUnknown`, the action may still take effect.
     async fn submit_action(
@@ -196,6 +201,8 @@ impl NodeBackend {
             ));
         };
 
+        // The outer error means that the controller's task gave no answer. The inner one is the
+        // controller's refusal.
         let verdict =
             delivery.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
         verdict.map_err(|refusal| self.refusal_error(&refusal))
@@ -410,6 +417,7 @@ impl ApiBackend for NodeBackend {
             )
         };
 
+        // Unlike `query`, `inspect` does not wait for a new leader's first reports.
         let explained = self.shared.node.controller_task.inspect(read).await;
         let explained =
             explained.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
@@ -469,6 +477,7 @@ impl ApiBackend for NodeBackend {
             // This is a retry. The original request started a move, and a move's id is the revision
             // at which it began.
             OperatorAnswer::Repeated { revision } => (Some(OperationId(revision.0)), revision),
+            // All kinds of action share the type of the answer. These two name no move.
             OperatorAnswer::Done { revision } | OperatorAnswer::Unchanged { revision } => {
                 (None, revision)
             }
@@ -562,8 +571,9 @@ impl ApiBackend for NodeBackend {
     /// Makes another voter the leader. Only the present leader can do that, and naming itself
     /// succeeds without a change.
     ///
-    /// The target must have caught up with the log, and must respond to a large ping. A dry run
-    /// checks neither condition.
+    /// The target must have caught up with the log, and must respond to a large ping. Small
+    /// heartbeats would also pass a path that drops log entries. A dry run checks neither
+    /// condition.
     async fn transfer_leadership(
         &self,
         caller: &str,
@@ -656,6 +666,7 @@ impl ApiBackend for NodeBackend {
             ));
         }
 
+        // Without this check, `place` would create a pin for an unknown room.
         let is_placed = self.shared.sessions.is_placed(room).await;
         if !is_placed.map_err(|why| ApiError::new(ErrorReason::Busy, why.to_string()))? {
             let problem = format!("room {room} is not placed: ListPins lists the rooms");

@@ -4,7 +4,7 @@
 //!
 //! A *provider* is the hosting company whose API routes an address to one server. A *runner* reads
 //! that route, and makes the calls that move it. The *request budget* keeps the cluster within the
-//! API's rate limit.
+//! API's rate limit. The *specification* is the cluster's agreed configuration.
 
 use super::provider_clients::ProviderClients;
 use crate::tasks::shared::Context;
@@ -47,7 +47,7 @@ pub fn destination(spec: &ClusterSpec, ip: &FloatingIpSpec) -> RouteTargets {
     }
 }
 
-/// The provider call runners of this node: one per address, for the whole incarnation.
+/// The provider call runners of this node: one per address, until the process ends.
 #[derive(Default)]
 pub(crate) struct ProviderCallRunners {
     provider_clients: ProviderClients,
@@ -76,6 +76,7 @@ impl ProviderCallRunners {
                 .is_none_or(|ip| !ip.provider.needs_calls())
             {
                 provider_api.retarget(None, |_| None);
+                // Drops the known route, errors and findings, which describe the former provider.
                 node.provider_statuses.forget(name);
             }
         }
@@ -134,7 +135,8 @@ async fn check_periodically(
     statuses: ProviderStatusMap,
     report_soon: Arc<Notify>,
 ) {
-    // A finding is a problem that a check has found. The node's report takes it to the leader.
+    // A finding is a problem that a check has found. With any finding, the node reports to the
+    // leader that it is unable to move the address.
     let publish = |findings: Vec<String>| {
         let has_changed = statuses.set_findings(&ip, findings);
         if has_changed {
@@ -154,6 +156,8 @@ async fn check_periodically(
             publish(Vec::new());
         }
 
+        // The address needs no calls any more, or this host lacks its new provider's credentials. A
+        // later specification may bring an API back.
         let Some(api) = provider_api.api() else {
             continue;
         };

@@ -1,5 +1,5 @@
 //! This process's relay of kept connections. It has its own thread, which outlives the node after a
-//! reload.
+//! reload. A *reload* starts a successor process, while this one keeps its open connections.
 //!
 //! A *kept* connection stays in this process, its *keeper*, after its floating IP has moved. The
 //! address's new owner passes the packets to and from the keeper over a *link*, a TLS connection
@@ -58,7 +58,7 @@ const HOLD_MAX: Duration = Duration::from_secs(15);
 pub(crate) struct HostRelay {
     pub(crate) relay: Relay,
     pub(crate) proxy: Proxy,
-    /// `keep_connections` of `node.toml`.
+    /// Time for which connections are kept: `keep_connections` of `node.toml`. Zero keeps none.
     pub(crate) limit: Duration,
     /// Why this host cannot relay, with the remedy.
     pub(crate) obstacle: Option<Arc<str>>,
@@ -117,7 +117,7 @@ impl HostRelay {
         let kernel = Arc::new(HostKernel::new(runtime.clone()));
 
         // A trial for each address family shows now, and not during a move, whether the kernel can
-        // relay. `release` undoes the trial.
+        // relay. `prepare` adds the kernel rules that an address needs, and `release` undoes that.
         let of_each_family =
             [IpAddr::is_ipv4, IpAddr::is_ipv6].map(|is| relayed_addresses(loaded).find(is));
         let tried = of_each_family
@@ -143,13 +143,16 @@ impl HostRelay {
             sockets,
         );
 
-        // The specification loaded at the start applies until `configure` replaces it.
+        // The dialer opens links to the nodes of the specification, the cluster's configuration.
+        // The copy loaded at the start applies until `Self::configure` replaces it. `dial` has this
+        // host's address translations for reaching other sites.
         let spec = Arc::new(ArcSwap::from_pointee(loaded.spec.clone()));
         let dialer = PeerDialer {
             spec: Arc::clone(&spec),
             credentials: credentials.clone(),
             dial: loaded.node.dial.clone(),
         };
+        // Tells the relay which nodes may relay for each address, and at which ports.
         relay.configure(&loaded.spec);
 
         // A link keeps the certificate of its handshake, so a new certificate needs new links.
@@ -159,6 +162,7 @@ impl HostRelay {
             supervisor.optional("the relay's renewal of links", async move {
                 while renewals.changed().await.is_ok() {
                     renewing.renew_links(boot_now());
+                    // Shows in the node's table of tasks that this task has completed a pass.
                     record_task_progress();
                 }
             }),

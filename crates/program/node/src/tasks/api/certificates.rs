@@ -1,5 +1,8 @@
 //! Certificate calls of the public API: lists those in use or withdrawn, and installs a new one on
 //! this node.
+//!
+//! The cluster refuses a *withdrawn* certificate. The *authority* is the CA that signs the nodes'
+//! certificates. The *relay* keeps clients' connections open through a planned move of an address.
 
 use super::NodeBackend;
 use twinsite_api::{ApiError, ErrorReason, v1};
@@ -67,11 +70,14 @@ impl NodeBackend {
         })
         .await;
 
+        // The outer error is a failure of the blocking task. The inner one means that the
+        // credentials were rejected, or could not be stored.
         let status = installed
             .map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?
             .map_err(|error| ApiError::new(ErrorReason::Refused, error.to_string()))?;
         if !dry_run {
             tracing::info!(by = caller, serial = %status.serial, "certificate installed");
+            // The leader lists certificates from the nodes' reports, so the next report goes early.
             self.shared.node.report_soon.notify_one();
 
             // The caller may withdraw the former certificate next, which closes every connection

@@ -4,6 +4,10 @@
 //! *candidate* is a node that may own the address. Its *grade* says how well it serves the address,
 //! or would. A *keeper* still carries connections from before a move. A *stranded* tunnel is a
 //! WebSocket whose participant's media would not follow a move.
+//!
+//! The *controller* makes the cluster's decisions on the leader. An *operation* is one move of an
+//! address, and the *safety rules* are the conditions for beginning it. An *upstream*, or
+//! *instance*, is a server behind the proxy. A *drill* is a rehearsed failure.
 
 use std::time::Duration;
 use twinsite_api::convert::{kind_to_pb, owner_to_pb, reason_to_pb, step_to_pb};
@@ -19,6 +23,8 @@ use twinsite_model::{NodeId, Refusal, State};
 ///
 /// The best candidate has `rank` zero. An ineligible one has no rank, and `unfit` gives the reason.
 /// `tolerated_failures` is the number of further voters that the quorum can lose.
+/// `by_leader` is false on a follower, which lacks the nodes' reports. `grade_age` is the time for
+/// which this leader has seen the grade.
 pub fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
     v1::Explanation {
         floating_ip: explained.ip.to_string(),
@@ -130,6 +136,7 @@ fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
                 &[],
             )
         }
+        // The meeting servers depend on this Redis.
         NoMoveReason::RedisOutage => (
             "redis-outage",
             "the upstreams fail their probes during or just after a Redis outage; a move would \
@@ -169,6 +176,7 @@ fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
             ),
             &[],
         ),
+        // The new owner is committed, but the hosting provider has not changed its route yet.
         NoMoveReason::FailoverPending { why } => (
             "failover-pending",
             format!("FailoverPending: the address is not routed to its owner: {why}"),
@@ -255,10 +263,13 @@ fn forecast(state: &State, forecast: &Forecast) -> v1::Forecast {
 /// The predicted outage is the median of `predicted_from_moves` past moves; with none, the
 /// configured timings give it. `failed_relays` names the nodes at which kept connections have
 /// failed before.
+///
+/// `rooms`, `tunnels` and `streams` count the owner's meetings, long-lived connections and running
+/// requests. The move interrupts them, unless `keeps_connections` is set.
 pub fn plan(state: &State, plan: &Plan) -> v1::Plan {
     let name = |node: Option<NodeId>| node.map(|node| state.node_name(node)).unwrap_or_default();
 
-    // Media moves too if the instances of a site must announce this address to participants.
+    // Media moves too if a site's instances tell participants to send it to this address.
     let moves_media = state.spec.as_ref().is_some_and(|spec| {
         let address = spec.floating_ip(&plan.ip).map(|ip| ip.address);
         spec.sites
@@ -325,6 +336,9 @@ pub(crate) fn refusal(state: &State, refusal: &OperatorRefusal) -> ApiError {
 }
 
 /// Returns the category of a refusal, by which API clients decide what to do.
+///
+/// `Refused` wraps a refusal of the replicated state machine. The other variants are the
+/// controller's own.
 const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
     match refusal {
         OperatorRefusal::NotLeader => ErrorReason::NotLeader,
@@ -334,6 +348,7 @@ const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
             ErrorReason::UnknownNode
         }
         OperatorRefusal::UnknownSite(_) => ErrorReason::UnknownSite,
+        // `Deciding` means that a decision about the address awaits its commit.
         OperatorRefusal::OperationRunning(_) | OperatorRefusal::Deciding(_) => {
             ErrorReason::AlreadyMoving
         }
@@ -358,6 +373,10 @@ const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
         ) => ErrorReason::RevisionMismatch,
         OperatorRefusal::Refused(Refusal::RequestIdReused(_)) => ErrorReason::RequestIdReused,
         OperatorRefusal::Refused(Refusal::UnknownUpstream(_)) => ErrorReason::UnknownUpstream,
+        // These have no category of their own, so only the message tells them apart. A withdrawal
+        // concerns a node's certificate. A `Fixed` address is a host's own, and never moves.
+        // `NotRecovered` is a forced move without a preceding forced recovery of the cluster.
+        // `AttestedNodeHeard` means that a node declared as powered off still reports.
         OperatorRefusal::Refused(_)
         | OperatorRefusal::RedisNotReady { .. }
         | OperatorRefusal::LastVoter(_)

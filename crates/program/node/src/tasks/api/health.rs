@@ -3,6 +3,10 @@
 //! The leader's *contact* with a node is `Heard` with a fresh report, `Awaited` just after an
 //! election, and otherwise `Silent`. The *headline* is the leader's one-line verdict on whether
 //! clients are served.
+//!
+//! The *controller* makes the leader's decisions. An *alarm* is one lasting bad condition. A
+//! *problem* is a cause, with the alarms that it explains. The *summary* has the headline and the
+//! problems.
 
 use super::NodeBackend;
 use super::{headline, reported};
@@ -29,6 +33,8 @@ impl NodeBackend {
     /// `matched`, each member's last log index. `hears`, `links` and `diagnosis` describe this
     /// node: the peers that it reaches, their round-trip times, and its own faults.
     pub(crate) async fn cluster_health(&self) -> v1::ClusterHealth {
+        // A follower, or a controller that does not answer, gives empty findings. The rest of the
+        // response is still useful then.
         let contacts = self.contacts().await.unwrap_or_default();
         let alarms = self
             .shared
@@ -50,6 +56,7 @@ impl NodeBackend {
             votes: member.role == MemberRole::Voter,
             leads: status.leader == Some(*node),
             heard: self.is_heard(&contacts, *node),
+            // The connections that the host still serves from before a move or a reload.
             carried_connections: fresh_report(&contacts, *node).map(|report| report.load.carried),
             matched: member.matched.map(|index| index.0),
         });
@@ -73,7 +80,7 @@ impl NodeBackend {
         };
 
         // Without a quorum, no leader can tell why the others refuse this node. So the node adds
-        // its own reason for not being ready.
+        // the problem that its own readiness check has found.
         let isolation = match self.shared.readiness.get() {
             ReadinessState::NotReady(why) if !self.has_quorum() => Some(why),
             _ => None,
@@ -191,6 +198,7 @@ pub fn reported_health(
             .iter()
             .map(|alarm| alarm_to_pb(alarm, &|node| state.node_name(node)))
             .collect(),
+        // The observed facts about each address, which may differ from the committed state.
         truths: reported::truths(state, &reports, summary),
         redis_problems: reported::redis_problems(state, contacts),
         redis: reported::redis_servers(state, &reports),

@@ -1,7 +1,8 @@
 //! Checks this host, and asks the other nodes about theirs.
 //!
 //! An *obstacle* is a reason why a host could not serve a floating IP. A *witness* is a node that
-//! votes, and has no proxy.
+//! votes, and has no proxy. The *specification* is the cluster's agreed configuration. The *relay*
+//! keeps clients' connections open through a planned move of an address.
 
 use super::NodeBackend;
 use crate::tasks::address::preflight::{eligible_ips, taken_ports};
@@ -40,7 +41,8 @@ impl NodeBackend {
         request: v1::CheckHostsRequest,
         wanted: Option<ClusterSpec>,
     ) -> Vec<v1::HostCheck> {
-        // The written form leaves dynamic upstreams unresolved, so it is comparable with `wanted`.
+        // A dynamic upstream is a host name that the cluster expands to one server for each
+        // address. The written form leaves it unexpanded, and so is comparable with `wanted`.
         let Some(spec) = self.shared.node.raft.state().spec_as_written().cloned() else {
             return Vec::new();
         };
@@ -51,6 +53,7 @@ impl NodeBackend {
             REPORT_TIMEOUT
         };
 
+        // A node that missed its last ping is not asked, which saves the wait for its timeout.
         let reachable = self.shared.node.reachable_nodes();
         let wanted = wanted.map(Arc::new);
 
@@ -204,11 +207,13 @@ fn inspect(
     new_obstacles.retain(|ip, why| present_obstacles.get(ip) != Some(why));
 
     // The digests let the caller find hosts whose static files differ. A witness serves none.
+    // The check of a `wanted` specification does not use the digests.
     let compares_files = shared.proxy.is_some() && wanted.is_none();
     let routes: &[_] = if compares_files { &spec.routes } else { &[] };
     let roots = routes
         .iter()
         .filter_map(|route| Some((route.name.as_str(), &*route.files.as_ref()?.root)));
+    // An external monitor that gets this node's heartbeats counts as a notification target.
     let heartbeat = config
         .notify
         .heartbeat
@@ -237,6 +242,7 @@ fn inspect(
             .chain(missing_vote(shared, spec))
             .chain(no_relay)
             .collect(),
+        // The node's other tasks record further faults, such as a failing disk.
         faults: unable
             .chain(shared.node.faults.all().into_values())
             .collect(),
@@ -249,6 +255,8 @@ fn inspect(
     }
 }
 
+/// Returns the measured delays of lease renewals, and the round trip to the farthest voter. They
+/// show how much of its configured timings this host needs.
 fn margins(shared: &NodeShared, spec: &ClusterSpec) -> v1::TimingMargins {
     let measured = shared.node.margins.measured(boot_now());
     let farthest = measured
@@ -269,6 +277,7 @@ fn margins(shared: &NodeShared, spec: &ClusterSpec) -> v1::TimingMargins {
     }
 }
 
+/// Returns the names of the credentials that this host has, without their secrets.
 fn credentials(shared: &NodeShared, config: &NodeConfig) -> Vec<String> {
     let clients = &shared.provider_clients;
     let sessions = &config.sessions;
@@ -346,9 +355,13 @@ fn obstacles(config: &NodeConfig, spec: &ClusterSpec, me: NodeId) -> BTreeMap<St
     let lacks_certificate = spec.acme.is_none() && unusable.len() == spec.certificates.len();
 
     let found = eligible_ips(spec, me).filter_map(|ip| {
+        // Only an address that the node adds through netlink has an interface. That must exist and
+        // be up, and the host's network configuration must not assign the address.
         let interface = config
             .interface(ip)
             .and_then(|interface| obstacle(ip.address, &interface));
+        // `HostListener::program` identifies a listener's process, so that the node's own listeners
+        // do not count.
         let port = || {
             taken_ports(ip, &listeners, HostListener::program)
                 .into_iter()

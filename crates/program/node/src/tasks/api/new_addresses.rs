@@ -1,5 +1,8 @@
 //! Probes the upstreams and the peer addresses that a specification would bring, before it is
-//! applied.
+//! applied. A wrong address thus shows before it can do harm.
+//!
+//! The *specification* is the cluster's configuration. An *upstream* is a server behind the proxy.
+//! A *peer address* is where a node listens for the other nodes.
 
 use crate::tasks::shared::NodeShared;
 use futures_util::future::{join, join_all};
@@ -10,7 +13,7 @@ use twinsite_health::{UpstreamTarget, probe_port};
 use twinsite_model::ClusterSpec;
 use twinsite_model::dial::DialMap;
 
-/// Time for one probe. It fits into the time for a node's report.
+/// Time for one probe. It fits into the second in which a node must answer a check of its host.
 const TIMEOUT: Duration = Duration::from_millis(700);
 /// Maximum number of upstreams that are probed. The others count as working.
 const UPSTREAMS_MAX: usize = 256;
@@ -22,7 +25,8 @@ type Results = HashMap<String, String>;
 /// upstreams, and for the nodes.
 ///
 /// All probes run at once, without a retry. An upstream gets the health check of `wanted`, whereas
-/// a peer address need only accept a TCP connection.
+/// a peer address need only accept a TCP connection. `dial` has this host's address translations
+/// for reaching other sites.
 pub(super) async fn probe(
     shared: &NodeShared,
     dial: &DialMap,

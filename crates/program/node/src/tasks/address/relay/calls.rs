@@ -4,6 +4,9 @@
 //! has the port. A meeting instance *announces* the address to which its participants must send
 //! their media. A *tunnel* is a client's long-lived connection through the proxy, such as a
 //! WebSocket. It is *stranded* if it survives a move, and its participant's media does not.
+//!
+//! The proxy knows a meeting as a *room*, and a meeting instance as an *upstream*. A *call* is a
+//! participant's media. The *relay* keeps connections open through a planned move.
 
 use super::HostRelay;
 use std::collections::BTreeMap;
@@ -30,9 +33,9 @@ impl HostRelay {
             return Vec::new();
         };
 
-        // Browsers repeat their ICE connectivity checks, and the relay records them. A call follows
-        // a move only if its check nominates the path, that is, selects it for media. Firefox's
-        // check does not.
+        // Browsers repeat their ICE connectivity checks, and the relay records them. The next owner
+        // replays the newest ones, so that the calls continue through that owner. This works only
+        // if a check nominates the path, that is, selects it for media. Firefox's check does not.
         let mut checks = self.relay.ice_checks(boot_now());
         checks.retain(|check| moves(check.flow.address));
 
