@@ -1,5 +1,12 @@
 //! An in-memory cluster, for `twinsite shadow` and for tests. Proposals commit immediately, and
 //! quorum rounds always succeed.
+//!
+//! `twinsite shadow` observes an existing setup, and reports how a cluster would have acted.
+//!
+//! The *controller* makes the leader's decisions without I/O. It takes inputs and returns
+//! *effects*, which are actions for its caller. A *proposal* is a command for the replicated log.
+//! In a *quorum round*, a majority confirms the leader, which may then grant leases. `now` is the
+//! monotonic time, and `wall` the calendar time.
 
 use crate::controller::Controller;
 use crate::input::{CallId, ControllerEffect, Input};
@@ -100,6 +107,7 @@ impl InMemoryCluster {
                     } => {
                         let applied = self.commit(&proposal);
                         outputs.push(Output::Commit(proposal.command, applied.events.clone()));
+                        // The controller matches the result to its proposal by the ticket.
                         inputs.push_back(Input::ProposalDone {
                             ticket,
                             outcome: Ok(applied),

@@ -1,10 +1,14 @@
 //! The owner's side of the lease protocol: a pure state machine that decides when a node may serve
 //! a floating IP and when it must stop. See `docs/explanation/how-it-works.md`.
 //!
-//! A *token* identifies one assignment of the address to an *incarnation*, which is one run of a
-//! node. Later assignments have higher tokens. A *release* tells the leader that this node has
-//! stopped for good, so that a move need not wait for the lease to end. `DisabledRule` seeds bugs
-//! for the simulation; otherwise its `hook` returns the first argument.
+//! A *lease* is the owner's time-limited right to serve. The owner requests and extends the lease
+//! by *renewals*, which the leader grants. A *token* identifies one assignment of the address to an
+//! *incarnation*, which is one run of a node. Later assignments have higher tokens. A move
+//! *revokes* the token, and the leader then grants no further lease. A *release* tells the leader
+//! that this node has stopped for good, so that a move need not wait for the lease to end.
+//!
+//! `DisabledRule` seeds bugs for the simulation. Its `hook` returns the second argument if the bug
+//! is seeded, and otherwise the first.
 
 pub(crate) mod manager;
 pub(crate) mod messages;
@@ -198,7 +202,7 @@ impl LeaseClient {
     pub fn step(&mut self, now: BootTime, input: LeaseClientInput) -> Vec<LeaseClientAction> {
         let mut actions = Vec::new();
         // The lease may have ended while the process was suspended, so every input checks for
-        // expiry first.
+        // expiry first. With the seeded bug, only a tick does.
         let is_tick = matches!(input, LeaseClientInput::Tick);
         let checks_expiry = DisabledRule::IgnoreSuspend.hook(true, is_tick);
         if checks_expiry {
@@ -232,7 +236,8 @@ impl LeaseClient {
         actions
     }
 
-    /// Measures a stall that has cost the lease. It ends with the first news from the cluster.
+    /// Measures a stall that has cost the lease. The stall ends with the first news from the
+    /// cluster. The caller records such delays, which show how much margin the timing leaves.
     fn measure_lapse(&mut self, now: BootTime, input: &LeaseClientInput) {
         use LeaseClientInput::{NewLeader, Refused, State};
 
@@ -270,7 +275,9 @@ impl LeaseClient {
     }
 
     /// Follows the committed owner: acquires a new token of this incarnation, and gives up a token
-    /// that is revoked or replaced.
+    /// that is revoked or replaced. A revoked token stops gracefully, because the move waits for
+    /// the release or the lease's end. A replaced token stops immediately, because another owner
+    /// may already serve.
     fn follow_owner(&mut self, owner: Option<&Owner>, actions: &mut Vec<LeaseClientAction>) {
         let newest = owner.map(|owner| owner.token);
         if let Some(held) = self.token()
@@ -471,6 +478,7 @@ impl LeaseClient {
 
         match self.phase {
             Phase::Acquiring { token, .. } | Phase::Holding { token, .. } => {
+                // The response repeats this sequence number.
                 self.seq += 1;
                 // A granted lease counts from this time.
                 self.sent.insert(self.seq, now);
@@ -484,7 +492,8 @@ impl LeaseClient {
                     incarnation: self.incarnation,
                     token,
                     seq: self.seq,
-                    // If this stays false, the leader learns that its grants do not arrive.
+                    // If this stays false despite grants, the grants do not arrive. After the time
+                    // of two leases, the leader treats this owner as failed.
                     holding: matches!(self.phase, Phase::Holding { .. }),
                 }));
             }
@@ -495,6 +504,7 @@ impl LeaseClient {
                     node: self.node,
                     incarnation: self.incarnation,
                     token,
+                    // The owner itself releases here. After a crash, its guardian process does.
                     by: ReleaseSource::Holder,
                 }));
             }

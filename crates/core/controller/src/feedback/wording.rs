@@ -3,6 +3,16 @@
 //! The *headline* is the most important fact about the whole cluster. A *problem* is one cause with
 //! the alarms that it explains. An *entrance* is one of two addresses that lead to the same
 //! service. A change on *trial* is undone automatically if it makes the service fail.
+//!
+//! A `Summary` is the leader's headline with all problems, the most important first. A problem's
+//! `conditions` are its alarms, in the same order. A problem is *critical* if users notice it. A
+//! change of the specification is *blamed* for faults that follow it and concern a changed part.
+//! `later_changes` counts the changes since the blamed one.
+//!
+//! The *owner* is the node to which a floating IP is assigned, and an *operation* is a move to
+//! another owner. A *provider* is a hosting company whose API routes an address to a host. An
+//! *upstream* is a server behind the proxy. A *drift* is a difference between the replicated state
+//! and an observation.
 
 mod alarms;
 mod no_quorum;
@@ -53,6 +63,7 @@ impl Summary {
             }
             Headline::NoCertificate => "HTTPS is not served: every handshake fails".to_owned(),
             Headline::Moving(ip, to) => format!("{ip} is moving to {}", state.node_name(*to)),
+            // The general text of `consequence` would name neither the port nor the address.
             Headline::Alarm(Alarm::Drift {
                 ip,
                 what: Drift::PortSilent { port },
@@ -73,7 +84,8 @@ impl Summary {
         }
     }
 
-    /// Names the entrance that is left to the clients of an unserved address.
+    /// Names the entrance that is left to the clients of an unserved address. The text continues a
+    /// sentence that ends in "not served".
     fn other_entrance(&self, state: &State, ip: &FloatingIpName) -> Option<String> {
         let spec = state.spec.as_ref()?;
         let mut others = spec.other_entrances(spec.floating_ip(ip)?);
@@ -91,9 +103,9 @@ impl Summary {
         let is_first = self.problems.first() == Some(problem);
         let is_down = !problem.unserved.is_empty();
 
-        // The headline serves as the effect of the leading outage. It also does for a missing or
-        // faulty node that users do not notice, because it tells whether a failover is still
-        // possible.
+        // If the most important problem is an outage, the headline is its effect. The same holds
+        // for a missing or faulty node that users do not notice. There the headline tells whether a
+        // failover is still possible.
         let effect = match (problem.cause.direct(), problem.conditions.first()) {
             _ if is_first && is_down && self.headline.severity() == Severity::Critical => {
                 self.headline_text(state) + "."
@@ -114,8 +126,8 @@ impl Summary {
             (_, None) => "An unhealthy upstream gets no new clients.".to_owned(),
         };
 
-        // The causes that a change has led to are listed as its consequences. Any other cause is
-        // the title already.
+        // A change's `effects` are the faults that the change has led to, and are listed as its
+        // consequences. Any other cause is the title already.
         let causes = match &problem.cause {
             Cause::Change { effects, .. } => &effects[..],
             cause => std::slice::from_ref(cause),
@@ -156,7 +168,8 @@ impl Summary {
 }
 
 impl Cause {
-    /// Words the cause. The text stays the same while the cause does.
+    /// Words the cause, as a problem's title or as the reason for which a trial has failed. The
+    /// text stays the same while the cause does.
     pub(crate) fn title(&self, state: &State) -> String {
         let names = |nodes: &[NodeId]| list(nodes.iter().map(|node| state.node_name(*node)));
         match self {
@@ -175,7 +188,8 @@ impl Cause {
                     pause.until.to_minute()
                 )
             }),
-            // None of these nodes votes, and the state has never recorded a start of one.
+            // `tolerated` is the number of further voters that may fail, or `None` if no voter is
+            // missing. `state.nodes` has only the nodes that have ever started.
             Self::Missing {
                 nodes,
                 tolerated: None,
@@ -213,6 +227,7 @@ impl Cause {
             Self::NodeFault { nodes, why } => {
                 format!("{} cannot serve clients: {why}", names(nodes))
             }
+            // No running node has the address, but a move may have begun.
             Self::Vacant(ip) => match state
                 .floating_ips
                 .get(ip)
@@ -226,12 +241,14 @@ impl Cause {
                 }
                 None => format!("No running node has {ip}"),
             },
+            // `describe_alarm` returns the alarm's summary and its remedy.
             Self::Alarm(alarm) => describe_alarm(alarm, &|node| state.node_name(node)).0,
         }
     }
 }
 
-/// Words the operator's next step for a problem.
+/// Words the operator's next step for a problem. `problem.repair` is an action that would work now
+/// and help, if the leader has found one.
 fn remedy(state: &State, problem: &Problem) -> String {
     let text = match &problem.cause {
         // No rollback is offered if it would change the cluster's members.
@@ -270,6 +287,7 @@ fn remedy(state: &State, problem: &Problem) -> String {
         {
             return format!("`twinsite failover --ip {ip}` moves the address.");
         }
+        // Nodes report the reason as a sentence, which `NodeFaultSubject::of` classifies.
         Cause::NodeFault { why, .. } if NodeFaultSubject::of(why).is_certificate() => {
             "`twinsite certificate list` shows each host's certificates."
         }

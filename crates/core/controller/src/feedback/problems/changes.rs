@@ -1,7 +1,11 @@
 //! Finds the problems that a recent change of the specification can have caused.
 //!
-//! A change on *trial* is undone automatically if a critical problem is blamed on it. The `until`
-//! of an earlier specification is the time of the change that replaced it.
+//! A *symptom* is one fact that is wrong now, and a *cause* explains a group of symptoms. An
+//! *upstream* is a server behind the proxy. A change on *trial* is undone automatically if a
+//! critical problem is blamed on it. A trial's `until` is its planned end.
+//!
+//! `earlier_specs` holds the replaced specifications, the oldest first. The `until` of each is the
+//! time of the change that replaced it, and `replaced_by` is the author of that change.
 
 use super::Cause;
 use super::symptoms::Symptom;
@@ -18,6 +22,7 @@ use twinsite_model::{ClusterSpec, WallTime};
 /// Time by which the last evidence of service may precede the change that ended it.
 const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(2);
 
+/// A cause, with the symptoms that it explains.
 type Group = (Cause, Vec<Symptom>);
 
 /// Merges the causes that began shortly after a change, and concern a part that it changed.
@@ -47,10 +52,12 @@ pub(super) fn blame(view: &View<'_>, groups: Vec<Group>) -> Vec<Group> {
 /// Finds the newest change that explains a cause and is still in force. Returns the number of
 /// changes after it.
 fn culprit(view: &View<'_>, (cause, symptoms): &Group) -> Option<usize> {
-    // This is the last applied specification, including any part that is still pending.
+    // This is the last applied specification. Its changes to a floating IP may not be in force yet,
+    // because they wait until no node can still hold the address.
     let current = view.state.wanted_spec()?;
     let start = start(view, symptoms);
 
+    // Each iteration examines the change from `former.spec` to `new`.
     let mut new = current;
     for (later_changes, former) in view.state.earlier_specs.iter().rev().enumerate() {
         // Only the newest change can be on trial.
@@ -60,8 +67,9 @@ fn culprit(view: &View<'_>, (cause, symptoms): &Group) -> Option<usize> {
             None
         };
 
-        // The probes soon find an upstream that a change has broken, so a later failure has another
-        // cause.
+        // `suspect_time` is the time after a change in which a new failure is blamed on the change.
+        // The probes find a broken upstream within `probing_time`, so a later failure of an
+        // upstream has another cause.
         let suspect_time = || match cause {
             Cause::Upstreams(_) => {
                 alarms::suspect_time(view, later_changes).min(alarms::probing_time(view))
@@ -156,17 +164,21 @@ fn concerns(
 
     let routes_changed = || old.routes != new.routes || old.tcp_routes != new.tcp_routes;
     match cause {
+        // These nodes do not report. `peer` is the address at which the other nodes reach a node.
         Cause::Missing { nodes, .. } => nodes.iter().any(|node| {
             old.node(*node)
                 .zip(new.node(*node))
                 .is_some_and(|(old, new)| old.peer != new.peer)
         }),
+        // Nodes cannot move an address through the hosting provider's API. A node's entry names its
+        // server at that provider.
         Cause::Provider { .. } => addresses_changed() || old.nodes != new.nodes,
+        // By default, automatic HTTPS (`acme`) orders certificates for the routes' host names.
         Cause::NoCertificate { .. } => {
             certificates_changed() || addresses_changed() || routes_changed()
         }
-        // A health page may need Redis. A removal counts if it may have taken the last healthy
-        // upstream.
+        // The page that the health probes request may need Redis. The removal of an upstream counts
+        // if it may have taken the last healthy one.
         Cause::Upstreams(names) => {
             // `stands_for` matches an upstream's own name, and the names of a dynamic upstream's
             // replicas.
@@ -180,11 +192,17 @@ fn concerns(
                 || names.iter().any(is_changed)
                 || (old.upstreams.len() > new.upstreams.len() && !super::has_healthy_upstream(view))
         }
+        // Nodes cannot serve clients. The evidence is the kind of check that has found the fault.
         Cause::NodeFault { .. } => match symptoms.iter().find_map(|it| it.evidence(view)) {
+            // Upstreams fail the node's own probes, or the cluster finds those of its site
+            // unhealthy.
             Some(Evidence::Upstreams | Evidence::Site) => probes_changed(),
             // The node has found a fault in the files that its routes serve.
             Some(Evidence::Files) => routes_changed(),
+            // The host has found a fault in its network path to the clients.
             Some(Evidence::Path(_)) => addresses_changed(),
+            // This includes failed probes by other nodes, and the node's checks of its ports and
+            // certificates.
             _ => addresses_changed() || certificates_changed() || old.proxy != new.proxy,
         },
         Cause::Alarm(alarm) => match alarm {
@@ -212,15 +230,20 @@ fn concerns(
             Alarm::RedisMissing | Alarm::RedisAlone { .. } | Alarm::RedisImpaired { .. } => {
                 old.redis != new.redis
             }
+            // A site's entry sets the address that its meeting servers announce for audio and
+            // video.
             Alarm::MediaLost { .. }
             | Alarm::Drift {
                 what: Drift::AnnouncedDiffers { .. },
                 ..
             } => old.media != new.media || old.sites != new.sites,
             Alarm::CertificateNotRenewed { .. } => certificates_changed(),
+            // An operator or a cut between the sites has closed the service's second address.
             Alarm::EntranceClosed { .. } => false,
             _ => alarm.ip().is_some() && addresses_changed(),
         },
+        // Only `blame` forms a `Change`, and an operator sets a pause. `Vacant` only says that no
+        // running node has an address.
         Cause::Change { .. } | Cause::Paused | Cause::Vacant(_) => false,
     }
 }

@@ -1,4 +1,9 @@
 //! Everything that is wrong now, in the order in which one fact can explain another.
+//!
+//! The `View` is the leader's knowledge: the replicated state and the nodes' reports. A *condition*
+//! is an `Alarm` that holds now. The leader *raises* the alarm if the condition persists. An
+//! *upstream* is a server behind the proxy, and its *verdict* is the health that the nodes agree
+//! on.
 
 use crate::evidence::grade::{self, Evidence};
 use crate::evidence::service::{self, Failure, Service};
@@ -11,16 +16,21 @@ use twinsite_model::{FloatingIpName, NodeId, SiteName, UpstreamName, Verdict};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Symptom {
+    /// An operator has paused automatic moves.
     Paused,
+    /// These nodes are silent: the leader gets no reports from them.
     Missing(Vec<NodeId>),
+    /// The TLS ports have no certificate.
     NoCertificate,
     /// This site has unhealthy upstreams.
     Unhealthy(SiteName),
+    /// This floating IP is not served, for the given reason.
     Down(FloatingIpName, Failure),
     Alarm(Alarm),
 }
 
-/// Returns the present symptoms, with possible causes before their effects.
+/// Returns the present symptoms, with possible causes before their effects. The caller relies on
+/// that order to group the symptoms by cause. `me` is the leader.
 pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
     let mut conditions = view.leader_term.alarms.raised.clone();
     let mut found = Vec::new();
@@ -53,7 +63,9 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
         found.push(Symptom::NoCertificate);
     }
 
-    // The counts of a site omit TCP upstreams. A database replica fails its probe on purpose.
+    // `view.health` does not count the upstreams of TCP routes, so `of_tcp` lists the sites at
+    // which one has failed. A possible database replica is omitted, because only the primary passes
+    // the probe.
     let has_failed = |name: &&UpstreamName| {
         view.state.verdict(name) == Verdict::Unhealthy && !view.spec.may_be_replica(name)
     };

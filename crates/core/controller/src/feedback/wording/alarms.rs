@@ -1,4 +1,15 @@
 //! The wording of alarms, for notifications and the API.
+//!
+//! The *owner* is the node to which a floating IP is assigned. A *candidate* may own the address,
+//! and a *standby* is any candidate but the owner. A *provider* is a hosting company whose API
+//! routes an address to a host. The *breaker* is the limit on automatic failovers, and is open once
+//! the limit is reached. A *drift* is a difference between the replicated state and an observation,
+//! such as another node's probe from *outside*.
+//!
+//! An *upstream* is a server behind the proxy, such as a meeting server (an *instance*). The
+//! instances keep their sessions in Redis. An *entrance* is one of two addresses of the same
+//! service. A *closed* second entrance refuses its clients. A node's *program* is the local service
+//! that the node controls through the commands in `[program]`.
 
 use crate::{Alarm, Drift, FaultKind, Obstacle};
 use twinsite_model::{FloatingIpName, NodeId};
@@ -6,7 +17,8 @@ use twinsite_model::{FloatingIpName, NodeId};
 /// Returns the name of a node.
 pub type NodeNameLookup<'a> = &'a dyn Fn(NodeId) -> String;
 
-/// Returns what an alarm means for users. Only the headline may say that they are served.
+/// Returns what an alarm means for users. No text says that users are served, because one alarm
+/// cannot show that. Only the headline, which summarises the whole cluster, may say so.
 pub const fn consequence(alarm: &Alarm) -> &'static str {
     match alarm {
         Alarm::RedundancyLost { .. } => "Without a majority of the voters, no node takes over.",
@@ -34,6 +46,7 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
         }
         Alarm::NodeUnable { .. } => "That node is no standby for the address.",
         Alarm::NodeDegraded {
+            // Probes of a floating IP fail, but clients are not known to fail.
             kind: FaultKind::Probes,
             ..
         } => "Some users may be blocked too, and the cluster may miss a fault.",
@@ -42,6 +55,8 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
             ..
         } => "The clients that use the most are rejected first.",
         Alarm::NodeDegraded {
+            // After a planned move, the former owner keeps its connections, and the new owner
+            // relays their packets. Such packets did not pass this host.
             kind: FaultKind::Relay,
             ..
         } => {
@@ -99,6 +114,7 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
             drift(ip, what, name),
             "See the `DIFFERS` lines in `twinsite status`.",
         ),
+        // `hardware` is the MAC address of that host.
         Alarm::AddressConflict { ip, hardware } => (
             format!("A host that is no node answers for {ip}: {hardware}"),
             "Remove the address from that host.",
@@ -135,6 +151,7 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
             ),
             "The line `media` in `twinsite status` lists them.",
         ),
+        // `is_manual` means that an operator has closed the entrance.
         Alarm::EntranceClosed { ip, why, is_manual } => (
             format!("The entrance {ip} is closed: {why}"),
             if *is_manual {

@@ -1,4 +1,9 @@
 //! What follows from a lost quorum for each address, as far as one node can tell.
+//!
+//! A *quorum* is a majority of the voting nodes that reach each other. The *owner* is the node to
+//! which an address is assigned. Its *lease* is its time-limited right to serve, which only a
+//! quorum renews. The network brings the packets of a *routed* address to one host only. Such an
+//! address therefore needs no lease, and by default is served without a quorum.
 
 use super::{ProblemText, address, list, runbooks};
 use crate::report::OutsideView;
@@ -31,8 +36,10 @@ pub struct QuorumLossText {
     pub is_only_cut_off: bool,
 }
 
+/// The effect of the lost quorum on one address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
+    /// The probe gets no response, or there is no probe and no reason to assume service.
     Down,
     /// This node cannot probe the address, and its owner does not respond.
     OwnerMissing(NodeId),
@@ -65,8 +72,8 @@ impl QuorumLoss {
         }
     }
 
-    /// Words the lost quorum. Without a leader's summary, this node infers the fate of each address
-    /// from its own probes.
+    /// Words the lost quorum. Normally the leader judges which addresses are served. Without a
+    /// leader, this node infers the fate of each address from its own probes.
     pub fn text(&self, state: &State) -> QuorumLossText {
         let name = |node: NodeId| state.node_name(node);
         let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
@@ -85,6 +92,7 @@ impl QuorumLoss {
         let is_only_cut_off = fates
             .iter()
             .any(|(_, fate)| matches!(fate, Fate::Leased(_)));
+        // The addresses that are down get no line here, because the headline lists them.
         let mut consequences: Vec<_> = fates
             .iter()
             .filter_map(|(ip, fate)| match fate {
@@ -151,6 +159,7 @@ impl QuorumLoss {
             effect: format!("{headline}."),
             remedy: remedy.to_owned(),
             consequences,
+            // This links to the section of the manual that explains the repair.
             runbook: runbooks::named("no-quorum"),
         };
 
