@@ -1,7 +1,18 @@
 //! `explain`: the current state of an address, with structured reasons.
 //!
-//! A *grade* says how well a candidate serves the address, or would. A *drawback* is a fault that
-//! another candidate does not share. An *incarnation* is one run of a node.
+//! A *candidate* is a node that may own the address: the owner or a *standby*. Its *grade* says how
+//! well it serves the address, or would. A *finding* is one reason for a lower grade.
+//! `grade::fault` returns the worst fault of the node itself, and ignores the health of its site. A
+//! *drawback* is such a fault that another candidate does not share.
+//!
+//! Each node sends *reports* of its observations to the leader. An *absent* node can take no
+//! address. An *unprepared* node is not ready or lags behind the replicated state. An *unfit* node
+//! is either, or has a drawback. The *rules* are the safety checks before a move.
+//!
+//! A *token* identifies one assignment of the address to an *incarnation*, which is one run of a
+//! node. The owner's *lease* is its right to serve for a limited time, and each *grant* of the
+//! leader renews that lease. A *provider* is a hosting company whose API routes the address to a
+//! host.
 
 use super::explanation::{
     CandidateExplanation, Explanation, Forecast, MoveExplanation, NoMoveReason, OwnerExplanation,
@@ -99,7 +110,11 @@ fn moving(view: &View<'_>, ip: &FloatingIpSpec) -> Option<MoveExplanation> {
     })
 }
 
-/// Returns the reasons why the address is not being moved.
+/// Returns the reasons why the address is not being moved. Only the leader decides on moves, so
+/// only the leader knows the reasons.
+///
+/// A *proposal* is a command that awaits its commit to the replicated log. `Subject::Journal`
+/// covers the commands of an address's moves. While one is pending, the leader decides nothing new.
 fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     if !leads {
         return vec![NoMoveReason::NotLeader];
@@ -114,6 +129,7 @@ fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoM
 
     match placement::decide(view, ip) {
         PlacementDecision::Stay { .. } => reasons_to_stay(view, ip),
+        // A move is needed, but the leader first waits, for example for the owner's restart.
         PlacementDecision::Wait { reason, until } => vec![NoMoveReason::Waiting {
             reason,
             remaining: until.since(view.now),
@@ -131,6 +147,8 @@ fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoM
             } = *blocked;
 
             // `rules` has the results for the best candidate, and is empty if there is none.
+            // `cause` is why the move is needed, and `unfit` has the reasons against the skipped
+            // nodes.
             vec![if rules.is_empty() {
                 NoMoveReason::NoCandidate {
                     reason: cause.reason,
@@ -148,6 +166,7 @@ fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoM
 
 /// Describes an owner that has no reason to move yet: its faults, and the state of its lease.
 fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
+    // An address without an owner always needs a move, so the caller never passes one.
     let Some(owner) = view.owner(&ip.name) else {
         return Vec::new();
     };
@@ -158,6 +177,7 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     let mut reasons: Vec<_> = pending.into_iter().collect();
 
     // A fault for which a better candidate exists moves the address after a delay.
+    // `difference::current` lists the faults that can do so, including an unhealthy site.
     let owner_faults = difference::current(view, ip);
     let fault_with_better_candidate = owner_faults
         .into_iter()
@@ -165,6 +185,8 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
         .map(|found| found.finding);
 
     // An operator expects a move from a site without a healthy upstream, so say why none is coming.
+    // `reason_to_stay` names a Redis outage, which affects all sites, or clients whose connections
+    // a move would break.
     if fault_with_better_candidate.is_none()
         && view
             .site_of(owner.node)
@@ -174,6 +196,7 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
             .push(site_health::reason_to_stay(view, owner).unwrap_or(NoMoveReason::NoSiteBetter));
     }
 
+    // A fault that moves nothing is still shown.
     let has_better = fault_with_better_candidate.is_some();
     let fault = fault_with_better_candidate.or_else(|| grade::fault(view, ip, owner.node));
     reasons.extend(fault.map(|fault| NoMoveReason::OwnerBroken {
@@ -187,7 +210,7 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
         .last_grant(&ip.name, owner.token);
 
     // An owner that has missed several renewals may be lost, but keeps the address until its lease
-    // has ended.
+    // has ended. From `silent_at` on, the leader counts the owner as gone.
     let renews = last.is_some_and(|last| view.now.since(last) < 4 * view.timing.renew);
     if !renews {
         let remaining = view
@@ -210,7 +233,9 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
         return Forecast::Unknown;
     }
 
-    // Rank and check the nodes as the automatic failover from a silent owner would.
+    // Rank and check the nodes as the automatic failover from a silent owner would. Among equally
+    // able nodes, those at the site `near` come first. For an `unserved` address, the rules that
+    // are only precautions forbid nothing.
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));
     let ranked = placement::ranked(
@@ -231,13 +256,14 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
     let mut why = obstacles_to_any_failover(view, me, ip);
     let can_move = why.is_empty();
 
-    // The first standby that passes is the target. The loop collects the reasons against the
-    // others.
+    // The first standby that passes the rules is the target. Even without `can_move`, the loop
+    // collects the reasons against the standbys.
     let mut best_rule_results = Vec::new();
     let mut nodes_by_fault = BTreeMap::<_, Vec<_>>::new();
     for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
         // A real failover takes an unready or faulty node as a last resort. The forecast promises
-        // service, so it rejects such a node, even for a fault that all candidates share.
+        // service, so it rejects such a node, even for a fault that all candidates share. A shared
+        // fault with `Impact::Served`, such as an unreadable directory, is no outage.
         let broken =
             || grade::fault(view, ip, node.id).filter(|fault| fault.impact != Impact::Served);
         if let Some(unfit) = rules::absent(view, node).or_else(|| rules::unprepared(view, node)) {
@@ -264,6 +290,7 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
                     best_rule_results = candidate.rules;
                 }
             }
+            // A move must name an incarnation that the replicated state knows.
             None => why.push(format!(
                 "the incarnation of {} is not recorded yet",
                 node.name
@@ -338,7 +365,7 @@ fn lost_quorum(view: &View<'_>, me: NodeId, owner: Option<NodeId>) -> Option<Str
 }
 
 /// Returns all nodes that may own the address, best first. Ranks count from 0. The owner precedes
-/// the standbys that are equally able.
+/// the standbys that are equally able. Among those standbys, the owner's site (`near`) comes first.
 fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation> {
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));
@@ -358,6 +385,7 @@ fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation>
         let unfit = rules::unfit(view, ip, node);
         let own_rank = unfit.is_none().then_some(rank);
         rank += u32::from(unfit.is_none());
+        // `since` is the time at which the node got this grade.
         let (grade, since) = grade::of(view, ip, node.id);
         // The worst finding comes first.
         let grade_cause = grade::findings(view, ip, node.id)

@@ -1,5 +1,13 @@
 //! The most important fact about the cluster. Every display shows this one, so that they cannot
 //! disagree.
+//!
+//! An *operation* is a move of a floating IP to a new owner. Other nodes *probe* the address by
+//! connecting to it from outside. The address's *impact* is the worst effect on clients, judged
+//! from those probes and the owner's own checks. An alarm is *raised* once its condition has
+//! persisted. A *drift* is a difference between the agreed state and an observation.
+//!
+//! Two addresses that lead to the same service are its *entrances*. The second *joins* the first,
+//! and refuses connections while it is *closed*.
 
 use super::explanation::Forecast;
 use super::notice::{Alarm, Drift};
@@ -116,8 +124,9 @@ fn served_entrances(view: &View<'_>) -> Vec<FloatingIpName> {
 fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     let ips = &view.spec.floating_ips;
 
-    // A missing certificate has a headline of its own. If a change of the specification is blamed,
-    // `direct` gives the first effect of that change.
+    // `down` also finds outages that the impact may miss, such as that of a lost owner. A missing
+    // certificate is left out, because it has a headline of its own. `direct` finds that cause even
+    // if the problem attributes it to a change of the specification.
     let down = problems.iter().find(|it| {
         !matches!(it.cause.direct(), Cause::NoCertificate { .. }) && !it.unserved.is_empty()
     });
@@ -131,6 +140,7 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     match (worst, ips.iter().find_map(|ip| view.operation(&ip.name))) {
         (Some((Impact::NotServed, ip)), _) => return Headline::NotServed(ip.clone()),
         _ if certificates::are_missing(view) => return Headline::NoCertificate,
+        // The probes get no response at one port. The headline does not wait for the raised alarm.
         (Some((Impact::PortSilent(port), ip)), _) => {
             return Headline::Alarm(Alarm::Drift {
                 ip: ip.clone(),
@@ -157,7 +167,7 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     {
         return Headline::Alarm(alarm.clone());
     }
-    // A new leader confirms nothing until every node has had time to report.
+    // A new leader confirms nothing until every node has had time to report (`View::settled`).
     if !view.settled() || matches!(worst, Some((Impact::Unconfirmed, _))) {
         return Headline::Unconfirmed;
     }

@@ -4,6 +4,16 @@
 //! number of its assignment. In a planned move the old owner first *drains*: it finishes its
 //! requests, or *keeps* its connections. The new owner then *relays* their packets to that
 //! *keeper*.
+//!
+//! The owner's *lease* is its right to serve for a limited time, which the leader renews. An owner
+//! *releases* its token by declaring that it has stopped serving. Its *guardian*, a second process
+//! on the host, does so if the owner exits. An owner is *gone* after a release, after a restart, or
+//! when its lease has ended.
+//!
+//! A node is *heard* while the leader has a fresh report from it. The report's *load* counts
+//! *rooms* (meetings) and *tunnels* (`WebSocket` and TCP connections). The *rules* are the safety
+//! checks before a move. An *operation* is a move, and a *command* is an entry of the replicated
+//! log.
 
 use super::prediction::{self, Prediction};
 use crate::evidence::view::View;
@@ -63,11 +73,13 @@ pub struct MovePlanStep {
     pub at_most: Duration,
 }
 
-/// Plans a move. Fails if the request names an invalid address or target. A move that the rules or
-/// a running move forbid still gets a plan, which names the refusal.
+/// Plans a move. Fails if the request names an invalid address or target, or if a new leader still
+/// awaits reports. A move that the rules or a running move forbid still gets a plan, which names
+/// the refusal.
 pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, OperatorRefusal> {
     let ip = view.ip(&request.ip);
     let ip = ip.ok_or_else(|| OperatorRefusal::UnknownFloatingIp(request.ip.clone()))?;
+    // The real move makes the same choice of kind, target and refusal.
     let choice = manual_moves::choose(view, ip, request)?;
     let running = view
         .operation(&ip.name)
@@ -88,7 +100,7 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         .filter_map(|node| Some((node.id, view.contact(node.id).heard()?.load)));
 
     // The plan promises to keep connections only if the relay has failed at neither end of the
-    // move.
+    // move. `FaultKind::Relay` means that the packets of kept connections did not pass a host.
     let tries_to_keep =
         keeps_connections(choice.kind, manual_moves::reason(request)) && can_keep(view, ip, target);
     let has_failed = |node: &NodeId| {
@@ -215,6 +227,8 @@ fn fence(
     let responds =
         !owner_state::of(view, ip, owner).is_gone() && view.contact(owner.node).is_heard();
     if responds {
+        // A move without a drain revokes the right to renew at its start. `slack` is the allowance
+        // for delays on the owner's host.
         let what = if kind.drains() {
             "releases"
         } else {
@@ -226,8 +240,8 @@ fn fence(
         );
     }
 
-    // An owner that is gone may have released its token, itself or through the guardian process
-    // that saw it exit.
+    // A released token needs no wait. Otherwise every lease has ended at `fence_at`, even on a slow
+    // clock.
     let leases = &view.leader_term.lease_manager;
     let wait = if leases.is_released(&ip.name, owner) {
         Duration::ZERO
@@ -237,8 +251,8 @@ fn fence(
     step(format!("every lease of {name} has ended"), wait)
 }
 
-/// Lists the steps that `moves::journal` would run, each with its time limit. `commit` is the time
-/// that one command takes.
+/// Lists the steps of the real move, which `moves::journal` runs, each with its time limit.
+/// `commit` is the time that one command takes.
 fn steps(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -246,7 +260,7 @@ fn steps(
     fence: &MovePlanStep,
     commit: Duration,
 ) -> Vec<MovePlanStep> {
-    // The limit also covers the calls to a provider's API, if the address needs any.
+    // The limit also covers the API calls that make a hosting provider reroute the address, if any.
     let observe = journal::observe_limit(view, ip.provider.needs_calls());
     let step = |step, what: &str, at_most| MovePlanStep {
         step,
@@ -266,6 +280,7 @@ fn steps(
             .and_then(|owner| view.contact(owner.node).heard());
         let mut what =
             "the owner hands its connections to the relay, or finishes their requests".to_owned();
+        // Another program on the owner's host uses the address too.
         if owner.is_some_and(|report| report.load.has_program) {
             what += "; the traffic of its local program is not kept";
         }
@@ -284,6 +299,8 @@ fn steps(
         observe,
     ));
 
+    // A meeting instance is a server behind the proxy. It announces to its clients where to send
+    // their media, and that address can depend on the owner's site.
     if view.spec.media.enabled {
         steps.push(step(
             Step::Announce,

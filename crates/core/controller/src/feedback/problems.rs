@@ -3,6 +3,14 @@
 //! A *symptom* is one fact that is wrong now. Its `unserved` address is down. Its `unreached`
 //! address is down too, or may not lead to its owner. Its `node_fault` is a node that cannot serve
 //! clients, with the reason. Nodes with the same reason share one problem.
+//!
+//! An `Alarm` value describes a *condition* that needs an operator. The leader *raises* the alarm
+//! only once that condition has persisted. An operator's *pause* suspends automatic moves. The
+//! *breaker* limits automatic failovers, and is *open* once the limit is reached.
+//!
+//! A *candidate* is a node that may own an address: the owner or a *standby*. A *voter* counts
+//! towards the quorum. A *provider* is a hosting company whose API routes an address to a host. An
+//! *upstream* is a server behind the proxy, and its *verdict* is its agreed health.
 
 mod changes;
 mod symptoms;
@@ -153,7 +161,7 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
             });
             let upstreams =
                 sites.flat_map(|site| view.state.upstreams_at(site, Verdict::Unhealthy));
-            // A database replica fails its probe on purpose.
+            // On a route to a database's primary, the replicas fail the health probe on purpose.
             let upstreams = upstreams.filter(|upstream| !view.spec.may_be_replica(&upstream.name));
             Cause::Upstreams(upstreams.map(|upstream| upstream.name.clone()).collect())
         }
@@ -166,9 +174,12 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
                 has_failed: left.iter().any(is_order),
             }
         }
-        // A broken node and a missing certificate were handled before, so the address lacks a node.
+        // `node_fault` has caught a broken node above. `Symptom::NoCertificate` sorts earlier, and
+        // has taken its outages. The only failure left is an address without a node.
         Symptom::Down(ip, _) => Cause::Vacant(ip.clone()),
         Symptom::Alarm(alarm @ Alarm::ProviderUnable { ip, node }) => {
+            // The alarm lacks the error, so look it up in the nodes' fresh reports. Nodes with the
+            // same error share the cause. Without a reported error, only the alarm can be named.
             let unable: Vec<_> = provider_calls::unable(view, ip).collect();
             let Some((_, why)) = unable.iter().find(|(other, _)| other == node) else {
                 return Cause::Alarm(alarm.clone());
@@ -195,6 +206,7 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
     match cause {
         // `changes::blame` forms this cause only later, from complete groups.
         Cause::Change { .. } => false,
+        // The pause explains an outage only if it blocks the move that the address needs.
         Cause::Paused => symptom
             .unserved()
             .is_some_and(|ip| symptoms::waits_for_resume(view, ip)),
@@ -214,6 +226,8 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
                     && view.ip(ip).is_some_and(is_stuck)
             }
         },
+        // A failed order belongs to the same problem. So do the lack of a usable standby, the
+        // clients' failing requests, and a node's fault whose text concerns a certificate.
         Cause::NoCertificate { .. } => {
             matches!(symptom, Symptom::Down(_, Failure::NoCertificate))
                 || matches!(
@@ -230,6 +244,7 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
         }
         // This cause covers the unhealthy upstreams of all sites, so the filter accepts every site.
         Cause::Upstreams(_) => follows_from_upstreams(view, symptom, |_| true),
+        // No server of the Redis that the cluster manages is usable.
         Cause::Alarm(Alarm::RedisMissing) => {
             // An upstream whose health page needs the session store fails with Redis. All upstreams
             // share that store, so Redis is blamed only if none is healthy.
@@ -240,12 +255,14 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
         }
         Cause::NodeFault { nodes, why } => follows_from_node_fault(view, nodes, why, symptom),
         // Failed TCP upstreams make a node count as faulty only if there are no HTTP upstreams.
+        // `Evidence::Upstreams` marks the fault of a node whose probes find no working upstream.
         Cause::Alarm(Alarm::TcpRouteDown { .. }) if !view.index.has_http_upstreams() => {
             symptom.evidence(view) == Some(Evidence::Upstreams)
         }
         Cause::Vacant(ip) => symptom.unreached() == Some(ip),
         Cause::Alarm(alarm) => {
-            // Lost media is critical, but keeps no client from reaching the address.
+            // A critical alarm about an address explains why that address is unreached. Lost audio
+            // or video is critical too, but keeps no client from reaching the address.
             let blocks_clients = alarm.is_critical() && !matches!(alarm, Alarm::MediaLost { .. });
             blocks_clients && alarm.ip().is_some() && symptom.unreached() == alarm.ip()
         }
@@ -284,6 +301,9 @@ fn follows_from_node_fault(
 }
 
 /// Whether the loss of these nodes, together with their hosts, explains a symptom.
+///
+/// Any loss explains a lack of voters (`RedundancyLost`) and a faulty link between nodes
+/// (`PeerLink`). The loss of a candidate explains why no node can take its address.
 fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> bool {
     let has_redis = |node: &NodeId| view.spec.redis_server(*node).is_some();
 
@@ -296,6 +316,7 @@ fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> boo
             .iter()
             .filter(|node| node.site == *site)
             .peekable();
+        // `peer` is the address at which the other nodes reach a node, and so identifies its host.
         let hosts: Vec<_> = lost
             .iter()
             .filter_map(|node| Some(view.node(*node)?.peer.ip()))
@@ -336,13 +357,16 @@ fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> boo
                 obstacle: Obstacle::NoCandidate,
             },
         ) => has_candidate(view, ip, lost),
+        // The primary Redis has no replica.
         Symptom::Alarm(Alarm::RedisAlone { .. }) => lost.iter().any(has_redis),
+        // No Redis is usable.
         Symptom::Alarm(Alarm::RedisMissing) => view
             .state
             .redis
             .primary
             .as_ref()
             .is_some_and(|it| lost.contains(&it.node)),
+        // No running node has the address, and `node` had it last.
         Symptom::Down(_, Failure::Vacant(Some(node))) if lost.contains(node) => true,
         _ => {
             symptom.unreached().is_some_and(gets_packets)
@@ -448,7 +472,8 @@ fn problem(view: &View<'_>, cause: Cause, symptoms: &[Symptom]) -> Problem {
     }
 }
 
-/// The first condition is worth a short wait, because it would get a second notification.
+/// Returns the raised alarm whose notification covers the problem. A lesser alarm waits briefly for
+/// the first condition to be raised, which would otherwise cause a second notification.
 fn lead(view: &View<'_>, conditions: &[Alarm]) -> Option<Alarm> {
     let raised = conditions
         .iter()
@@ -467,10 +492,11 @@ fn repair(view: &View<'_>, cause: &Cause, unserved: Option<&FloatingIpName>) -> 
         Cause::Paused => Some(Repair::Resume),
         Cause::Alarm(Alarm::BreakerOpen { .. }) => Some(Repair::ResetBreaker),
         Cause::Change { later_changes, .. } => {
-            // This is the specification that the blamed change has replaced.
+            // This is the specification that the blamed change has replaced. The newest comes last.
             let former = view.state.earlier_specs.iter().nth_back(*later_changes)?;
 
-            // A rollback is offered only if it keeps the members.
+            // A rollback restores the whole specification, including its list of nodes. It is
+            // offered only if it would neither add nor remove a node.
             let has_all = view
                 .spec
                 .nodes
@@ -480,6 +506,7 @@ fn repair(view: &View<'_>, cause: &Cause, unserved: Option<&FloatingIpName>) -> 
                 .then_some(Repair::Rollback(former.revision))
         }
         _ => {
+            // The leader would refuse a failover while a move (`operation`) is running.
             let ip = view
                 .ip(unserved?)
                 .filter(|ip| view.operation(&ip.name).is_none())?;
@@ -488,6 +515,8 @@ fn repair(view: &View<'_>, cause: &Cause, unserved: Option<&FloatingIpName>) -> 
                 .spec
                 .candidates(ip)
                 .filter(|node| Some(node.id) != owner);
+            // `unfit` rejects a node that is silent, unready or worse than another candidate.
+            // `fault` also rejects one whose fault all candidates share.
             let can_serve = others.any(|node| {
                 rules::unfit(view, ip, node).is_none() && grade::fault(view, ip, node.id).is_none()
             });
