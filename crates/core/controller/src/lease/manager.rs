@@ -5,6 +5,12 @@
 //! identifies one assignment of an address. A move *revokes* the token, and an owner that has
 //! stopped *releases* it. `DisabledRule` seeds bugs for the simulation; otherwise `is_seeded` is
 //! false, and `hook` returns its first argument.
+//!
+//! A *lease* is the owner's right to serve for a limited time. The owner asks for it with a
+//! *renewal*, whose `CallId` identifies the request to answer. A token belongs to one
+//! *incarnation*, which is one run of a node. The *guardian* is a second process on the host, which
+//! releases the token when the owner exits. A *proposed* command awaits its commit to the
+//! replicated log.
 
 use super::messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 use crate::input::{CallId, ProposalId, QuorumRoundError, RoundId};
@@ -63,7 +69,9 @@ struct AddressLeases {
 struct Grant {
     token: Token,
     at: BootTime,
+    /// Time at which the grants have expired by this leader's clock.
     ended: BootTime,
+    /// Time at which the grants have expired on every clock within the drift bound.
     fenced: BootTime,
 }
 
@@ -268,6 +276,8 @@ impl LeaseManager {
             .last_grant(&renewal.ip, renewal.token)
             .map(|last| now.since(last));
         self.note_grant(now, timing, &renewal);
+        // The lease counts from the time at which the owner sent the renewal. The owner looks that
+        // time up by `seq`.
         grant_outcome.answers.push((
             call,
             RenewalAnswer::Granted {
@@ -315,6 +325,7 @@ impl LeaseManager {
             return Err(RenewalRefusal::Revoked);
         }
 
+        // After a release, a move does not wait for leases. A delayed renewal must not get one.
         let is_released = self.is_released(&renewal.ip, owner);
         let is_released = DisabledRule::ReleasedGrantedAgain.hook(is_released, false);
         if is_released {
@@ -322,7 +333,7 @@ impl LeaseManager {
         }
 
         // A proposed revocation may already be committed, although the local state does not show
-        // it.
+        // it. The seeded bug `GrantAfterRevoke` ignores revocations at both stages.
         let leases = self.addresses.get(&renewal.ip);
         let is_proposed = leases.is_some_and(|leases| !leases.proposed.is_empty());
         let is_proposed = DisabledRule::GrantAfterProposedRevoke.hook(is_proposed, false);

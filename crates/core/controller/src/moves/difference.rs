@@ -1,10 +1,18 @@
 //! The one rule that moves an address from a running owner: an impaired or dead owner yields to a
 //! candidate with a better grade, after a delay and the back-off.
 //!
-//! A *finding* is one reason for a candidate's grade, and a greater grade is better.
-//! `Evidence::Site` concerns the upstreams of a node's site, and all other evidence the node
-//! itself. The *back-off* keeps an address from returning soon to a node that has lost it for a
-//! fault.
+//! A *candidate* is a node that may own the address. Its *grade* says how well it serves the
+//! address, or would, and a greater grade is better. A *finding* is one reason for that grade, and
+//! `Evidence` is the finding's source. `Evidence::Site` concerns the upstreams of a node's site,
+//! and all other evidence the node itself. The *back-off* keeps an address from returning soon to a
+//! node that has lost it for a fault.
+//!
+//! An *observer* is another node that probes the address from outside. The *carrier* is the signal
+//! on a network cable. A *routed* address is one whose packets the hosting provider brings to one
+//! host. A *token* identifies one assignment of the address.
+//!
+//! `DisabledRule` seeds bugs for the simulation. Otherwise `is_seeded` is false, and `hook` returns
+//! its first argument.
 
 use crate::evidence::grade::{self, Evidence, Finding, Outside};
 use crate::evidence::leader_term::DifferenceTimers;
@@ -41,12 +49,13 @@ pub(crate) struct Difference {
 /// Returns the owner's faults that can cause a move, each with the candidates that have a better
 /// grade. A fault without such a candidate is returned too, with an empty `better`.
 pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
+    // A revoked owner is already losing the address.
     let Some(owner) = view.owner(&ip.name).filter(|owner| !owner.revoked) else {
         return Vec::new();
     };
 
-    // A fault of the node counts only while the node holds the address. Older formats cannot store
-    // such a move.
+    // A fault of the node counts only while the node reports that it holds the address. The format
+    // is the version of the replicated state's encoding, and older ones cannot store such a move.
     let is_held = view
         .observed(owner.node, &ip.name)
         .is_some_and(|seen| seen.held == Some(owner.token));
@@ -72,6 +81,7 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
                 DisabledRule::MovesWithoutDifference.hook(is_better, true)
             };
             Difference {
+                // `others` omits the candidates without a fresh report.
                 better: grade::others(view, ip, owner.node)
                     .filter(is_better)
                     .collect(),
@@ -221,7 +231,7 @@ impl Difference {
 
         // A move that rests only on failing probes is an attempt, and may not help. It is made only
         // once in `BACK_OFF_RESET_TIME` if it costs calls to a provider, or breaks connections that
-        // work.
+        // work. `has_traffic_despite` tells whether clients still get data where the probes fail.
         let is_costly = evidence.is_from_observers()
             && (ip.provider.is_routed()
                 || Outside::of(view, ip).has_traffic_despite(&self.finding));
@@ -241,6 +251,7 @@ impl Difference {
 struct FaultMove<'a> {
     from: NodeId,
     ended_at: WallTime,
+    /// The lines of text that justify the move in the history.
     evidence: &'a [String],
 }
 

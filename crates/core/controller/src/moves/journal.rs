@@ -9,6 +9,21 @@
 //! An *absent* node can take no address at all. An *unprepared* node is not ready or lags behind
 //! the state. An *unready* node is unprepared, or has a fault that another candidate does not
 //! share.
+//!
+//! An *operation* is the record of a move in the replicated state. The leader changes that record
+//! by *proposing* commands to the replicated log. Each node sends *reports* to the leader, and
+//! `View::observed` returns what a fresh report says about an address. A node's *grade* says how
+//! well the node would serve the address. The hosting provider brings a *routed* address to one
+//! host.
+//!
+//! A token identifies one assignment to an *incarnation*, which is one run of a node. The owner's
+//! *lease* is its right to serve for a limited time. A *release* declares that the owner has
+//! stopped serving. An owner is *gone* after a release, after a restart, or when its lease has
+//! ended.
+//!
+//! The *rules* are the safety checks before a move, and `overrides` names those that an operator
+//! has waived. Two rules restrict automatic moves: an operator's *pause*, and the *breaker*, which
+//! limits the number of failovers.
 
 use super::next::NextAction;
 use super::owner_state::{self, OwnerState};
@@ -108,9 +123,11 @@ impl Journal<'_> {
         }
 
         match self.operation.current() {
+            // `Command::Assign` has started this step.
             Some(Step::Observe) => self.observe(),
             Some(Step::Announce) => self.announce(),
             Some(Step::Verify) => self.verify(),
+            // Not expected: the other steps end before or with the assignment.
             Some(step) => NextAction::propose([self.finish(
                 step,
                 StepResult::Skipped,
@@ -152,7 +169,8 @@ impl Journal<'_> {
         };
 
         // Once the owner is fenced, a move to a lost target can no longer be aborted without an
-        // outage.
+        // outage. So wait until the target can be judged. For `Gone`, the caller has aborted the
+        // move.
         if let Fitness::Unknown { until } = target {
             return NextAction::wait(Some(silent_at.min(*until)), FIRST_REPORTS);
         }
@@ -321,6 +339,7 @@ impl Journal<'_> {
             return Fitness::Gone("the target is not in the specification any more".to_owned());
         };
 
+        // The state rejects an assignment to any incarnation but the node's current one.
         let recorded = self
             .view
             .state
@@ -331,6 +350,7 @@ impl Journal<'_> {
             return Fitness::Gone(format!("{} has restarted", node.name));
         }
 
+        // The guardian, a second process on the target's host, reports such an exit.
         let has_exited = self
             .view
             .leader_term
@@ -428,6 +448,7 @@ impl Journal<'_> {
         let must_leave_site =
             self.operation.reason == Reason::SiteUnhealthy && old_site == OldSite::Excluded;
         let owner_site = old.and_then(|old| view.site_of(old.node));
+        // Among equally able nodes, prefer the lost target's site, and try the old owner last.
         let preference = Preference {
             near: view.site_of(self.operation.target),
             first: None,
@@ -450,6 +471,7 @@ impl Journal<'_> {
                 rules::absent(view, node).is_none() && !wrong_site
             });
 
+        // Evaluate the rules for each node. A node without a recorded incarnation drops out.
         let candidates = present.filter_map(|node| {
             placement::candidate(
                 view,
@@ -593,11 +615,14 @@ pub(crate) fn fenced(view: &View<'_>, ip: &FloatingIpName, operation: &Operation
         let detail = format!("token {} was released", from.token);
         return FenceProgress::Complete(Fence::Released, detail);
     }
+    // With a forced move, the operator can attest that the old owner's host is off. Only the leader
+    // that took the request knows this.
     if view.leader_term.placement.attested.get(ip) == Some(&operation.id) {
         let detail = format!("{} attested that the machine is off", operation.by);
         return FenceProgress::Complete(Fence::Attested, detail);
     }
 
+    // By this time, the leases from this and all earlier leaders have ended, even on a slow clock.
     let leases_end = lease_manager.fence_at(ip);
     if view.now < leases_end {
         let awaited = format!(
@@ -608,7 +633,8 @@ pub(crate) fn fenced(view: &View<'_>, ip: &FloatingIpName, operation: &Operation
         return FenceProgress::Waiting(NextAction::wait(Some(leases_end), awaited));
     }
 
-    // An entry that is not applied yet may have allowed a longer lease.
+    // A log entry that is not applied yet may have allowed a longer lease. `leases_end` has passed,
+    // so this wait sets no timer.
     if !view.leader_term.caught_up {
         let awaited = "this leader to apply the entries committed before its election";
         return FenceProgress::Waiting(NextAction::wait(Some(leases_end), awaited));

@@ -1,4 +1,15 @@
 //! Moves requested by an operator: target selection and the reasons for a rejection.
+//!
+//! In a *switchover*, the owner finishes its requests before it gives up the address. In a
+//! *failover*, the owner at once loses the right to renew its lease. A *forced* move replaces an
+//! owner from before a forced recovery of the cluster. Each such recovery begins a new
+//! *generation*.
+//!
+//! An owner is *gone* once it has given up the address, has restarted, or has let its lease end. A
+//! node is *heard* while the leader has a fresh *report* of its observations. An *absent* node can
+//! take no address. An *unfit* node is absent, is not ready, or has a fault that another candidate
+//! does not share. The *rules* are the safety checks before a move, and `overrides` names those
+//! that the operator waives.
 
 use super::owner_state;
 use super::placement::{self, Candidate, Preference};
@@ -98,8 +109,10 @@ pub(crate) fn choose(
     };
 
     // A refusal of this kind of move comes before any reason against a target. The search still
-    // runs, because a plan shows the target of a refused move too.
+    // runs, because a dry run (`--plan`) shows the target of a refused move too.
     let kind_refusal = forbidden(view, owner, request.kind);
+    // The limits on automatic moves do not apply. For an unserved address, neither do the rules
+    // that are only precautions.
     let urgency = MoveUrgency {
         automatic: false,
         unserved: is_unserved,
@@ -123,6 +136,7 @@ pub(crate) fn choose(
             continue;
         }
 
+        // Evaluate the rules. The result is `None` if the state has recorded no run of this node.
         let candidate = placement::candidate(view, ip, node, kind, urgency, &request.overrides);
         let Some(candidate) = candidate else {
             unfit.push(format!("{} has never reported", node.name));
@@ -174,6 +188,7 @@ fn matching_nodes<'a>(
 
     let sites = view.spec.owner_sites(ip);
     let owner = owner.map(|owner| owner.node);
+    // `last` only lowers the owner's rank, so the owner must still be filtered out.
     let ranked = placement::ranked(
         view,
         ip,
@@ -193,6 +208,7 @@ fn matching_nodes<'a>(
             if !sites.contains(&&node.site) {
                 return Err(OperatorRefusal::UnknownSite(node.site.clone()));
             }
+            // `choose` checks whether this node can take an address.
             Ok(vec![node])
         }
         MoveTarget::Site(site) if sites.contains(&site) => {

@@ -4,6 +4,10 @@
 //! node. A restarted node therefore cannot use its former token. The *holder* is the process that
 //! serves under the token. Its *guardian* is a second process on the host, which releases the token
 //! when the holder exits.
+//!
+//! A *release* tells the leader that serving under the token has stopped for good. A *lease* is the
+//! right to serve for a limited time, and each *grant* of the leader renews that lease. In a
+//! *reload*, a node replaces its process on purpose.
 
 use crate::evidence::view::View;
 use crate::lease::messages::ReleaseSource;
@@ -39,6 +43,8 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> OwnerSt
     let released_by = view.leader_term.lease_manager.released_by(&ip.name, owner);
     let silent_at = view.silent_at(&ip.name, owner);
 
+    // The reason affects the next move. For example, an operator's pause of automatic moves does
+    // not apply after `OwnerStopped`, and `OwnerRestarted` prefers the same node.
     let (reason, evidence) = match released_by {
         Some(ReleaseSource::Holder) => (
             Reason::OwnerStopped,
@@ -48,6 +54,8 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> OwnerSt
             Reason::OwnerStopped,
             format!("{name} has replaced its process in a reload"),
         ),
+        // The holder has exited without a release of its own, so `OwnerReleased` stands for a
+        // crash.
         Some(ReleaseSource::Guardian) => (
             Reason::OwnerReleased,
             format!("the guardian of {name} saw the holder of token {token} end"),

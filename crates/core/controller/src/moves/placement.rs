@@ -5,6 +5,16 @@
 //! fault that another candidate does not share. An *absent* node can take no address, and an
 //! *unprepared* one is not ready or lags behind the state. An *unfit* node is either, or has a
 //! drawback.
+//!
+//! A node's *grade* says how well the node serves the address, or would. Each node sends *reports*
+//! of its observations to the leader. A *voter* counts towards the quorum. An *upstream* is a
+//! server behind the proxy, and its *verdict* is its agreed health. A *token* identifies one
+//! assignment of the address. In a *reload*, a node replaces its process on purpose.
+//!
+//! The *safety rules* check the target's readiness, its site's health, and access to the session
+//! store and the provider. Two more restrict automatic moves: an operator's *pause*, and the
+//! *breaker*, which limits the number of failovers. `DisabledRule::hook` returns its first
+//! argument, unless the simulation seeds that bug.
 
 use super::crash_loop;
 use super::difference::{self, Difference};
@@ -165,8 +175,11 @@ struct Rank {
     is_unprepared: bool,
     runs_fatal_version: bool,
     is_last_choice: bool,
+    /// Its site has fewer healthy upstreams than the policy demands.
     is_at_unhealthy_site: bool,
+    /// It does not reach the session store, although another node does.
     lacks_store: bool,
+    /// It reports a lesser fault, such as a failing disk or a wrong clock.
     is_degraded: bool,
     is_not_first_choice: bool,
     /// After a failure the other site is next, because the fault may affect the whole site.
@@ -217,6 +230,7 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
     }
 
     // A restart needs no call to the provider, so it is quicker than the move of a routed address.
+    // `OwnerReleased` means that the guardian, a second process on the host, saw the owner exit.
     let has_crashed = cause.reason == Reason::OwnerReleased;
     if has_crashed
         && ip.provider.is_routed()
@@ -224,6 +238,7 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
     {
         if has_successor(view, owner) {
             let line = format!("{} runs again after a crash", view.name(owner.node));
+            // With this reason, `preference_for` prefers the owner's node instead of avoiding it.
             cause = Cause::unserved(Reason::OwnerRestarted, line);
         } else if let Some(until) = restart_deadline(view, ip, owner) {
             return wait(WaitReason::OwnerRestart, until);
@@ -233,6 +248,7 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
     let target = match choose(view, ip, owner, &cause) {
         TargetChoice::Found(target) => target,
         TargetChoice::Missing { rules, unfit } => {
+            // During a reload, no target is expected until the successor is prepared.
             if let Some(until) = owner.and_then(|owner| reload_deadline(view, ip, owner)) {
                 return wait(WaitReason::OwnerReload, until);
             }
@@ -248,7 +264,8 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
     if let Some(until) = retry_at(view, owner, &cause, target.node) {
         return wait(WaitReason::RetryDelay, until);
     }
-    // Nodes that have just started get time to probe their upstreams.
+    // Nodes that have just started get time to probe their upstreams. That time counts from the
+    // leader's election, and ends at `ready_at`.
     if awaits_probes(view, ip, &target) {
         return wait(WaitReason::FirstProbes, view.ready_at());
     }
@@ -413,6 +430,7 @@ fn failback(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause
         return None;
     }
 
+    // `changed` is the time of the site's newest verdict. Only proxy nodes `may_own` an address.
     let health = view.health(preferred);
     let well = health.healthy == health.upstreams && long_ago(health.changed);
     let mut nodes = view
@@ -557,6 +575,7 @@ fn choose(
             Reason::OwnerIneligible => Some(node.id) != owner_node,
             _ => true,
         };
+        // A move for a fault of the owner needs a target with a better grade.
         let is_better = cause
             .difference
             .as_ref()
@@ -574,11 +593,14 @@ fn choose(
         }
 
         let kind = kind_of(cause.reason, owner_node == Some(node.id));
+        // In an outage, the rules that are only precautions forbid nothing.
         let urgency = MoveUrgency {
             automatic: true,
             unserved: cause.is_outage(),
             reason: cause.reason,
         };
+        // An automatic move overrides no rule. The node is not absent, so its incarnation is
+        // recorded, and `None` is not expected.
         let Some(candidate) = candidate(view, ip, node, kind, urgency, &[]) else {
             continue;
         };
