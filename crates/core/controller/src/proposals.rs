@@ -4,6 +4,11 @@
 //! A *ticket* numbers a proposal, and its *subject* is the part of the state that it concerns. A
 //! *revocation* ends an owner's right to renew its lease. An operator *attests* that an old owner
 //! is powered off, so that the move need not wait for that lease.
+//!
+//! A *proposal* is a command for the replicated log. `leader_term` is the leader's memory for one
+//! Raft term, and is `None` on any other node. A `View` joins that memory with the state. The
+//! *journal* is the record of an address's move. The controller proposes nothing of its own on a
+//! subject that has a pending proposal.
 
 use crate::controller::Controller;
 use crate::duties::{drills, records};
@@ -85,6 +90,7 @@ impl Controller {
         outcome: Result<ApplyResult, ProposalFailure>,
         effects: &mut Vec<ControllerEffect>,
     ) {
+        // `self.tickets` is the last ticket that was issued.
         let next_ticket = ProposalId(self.tickets + 1);
         let Some(leader_term) = &mut self.leader_term else {
             return;
@@ -209,7 +215,8 @@ impl Controller {
             return Err(OperatorRefusal::NoSpec);
         };
 
-        // A client repeats a request whose response was lost.
+        // A client repeats a request whose response was lost. `request.request` is the client's ID,
+        // under which the state remembers the first execution.
         if let Some(id) = &request.request
             && let Some(revision) = state.earlier_call(id)?
         {
@@ -218,7 +225,8 @@ impl Controller {
             }));
         }
 
-        // The proposal's time would be wrong after the pending correction of the clock.
+        // The leader is correcting the cluster's time, after which this proposal's time would be
+        // wrong. `NotDone` lets the client retry.
         if self.clock.is_correcting() {
             return Err(OperatorRefusal::NotDone);
         }
@@ -235,6 +243,9 @@ impl Controller {
         };
 
         let plain = |command| propose(pending.clone(), command);
+        // A removed node or a withdrawn certificate can cost a voter. `quorum_guard` checks that a
+        // quorum remains. The shared subject lets it refuse a second such request while one is
+        // pending.
         let exclude = |command| {
             let pending = PendingProposal {
                 subject: Subject::Exclusion,
@@ -294,6 +305,7 @@ impl Controller {
                     reason: reason.clone(),
                 })
             }
+            // A draining upstream, which is a server behind the proxy, gets no new work.
             OperatorAction::SetDrain {
                 upstream,
                 draining,
@@ -306,6 +318,7 @@ impl Controller {
                     deadline,
                 })
             }
+            // In older formats, the state machine would replace another member that has this ID.
             OperatorAction::PutNode(node) => match apply::id_in_use(spec, node) {
                 Some(refusal) => Err(refusal.into()),
                 None => plain(Command::PutNode { node: node.clone() }),
@@ -334,6 +347,7 @@ impl Controller {
                 })),
             },
             OperatorAction::SwitchRedis { to, why } => {
+                // There is no command if the server at `to` already is the primary.
                 match redis::switch_command(&view, *to, why)? {
                     Some(command) => plain(Command::Redis(command)),
                     None => Ok(PreparedRequest::Known(OperatorAnswer::Unchanged {
@@ -341,6 +355,8 @@ impl Controller {
                     })),
                 }
             }
+            // A drill is a rehearsal, such as a move and its return. `runner` is the node that runs
+            // the drill, and `incarnation` identifies that node's present process.
             OperatorAction::BeginDrill {
                 name,
                 person,

@@ -1,4 +1,6 @@
-//! Selects the primary of the managed Redis.
+//! Selects the primary of the managed Redis, whose servers run on the hosts of some nodes. Each of
+//! these nodes gives its server the role that the replicated state assigns, and reports the
+//! server's actual role as `part`.
 //!
 //! Revoking a primary is cheap, because commands wait at the endpoints. It is therefore revoked as
 //! soon as it is not seen, and appointed again if it turns out to be healthy. Another server is
@@ -214,6 +216,7 @@ fn appoint_first(view: &View<'_>) -> NextAction {
 /// Records whether the primary has a replica. Begins a switch if the primary is lost, is stopping,
 /// is impaired, or should follow the floating IP.
 fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
+    // The policy `observe_only` and an operator's pause both forbid automatic switches.
     let is_automatic = !view.spec.policy.observe_only && view.state.pause.is_none();
 
     // A restarted server may have lost writes, so it is no longer the appointed primary.
@@ -237,10 +240,13 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         return begin(primary, None, lost(view, primary));
     };
 
+    // The server's node may not have carried out the appointment yet.
     let RedisRole::Primary { replicas } = seen.part else {
         return NextAction::wait(None, "the server to become primary");
     };
 
+    // A paired primary accepts writes only while a replica is in sync. So the mode must become solo
+    // when the last replica is lost.
     let mode = if replicas > 0 {
         RedisMode::Paired
     } else {
@@ -265,6 +271,7 @@ fn switch_from_running(
     seen: RedisServerView,
     is_automatic: bool,
 ) -> NextAction {
+    // A node reports `draining` when it wants no new work, as during its shutdown.
     let is_stopping = view
         .contact(primary.node)
         .heard()
@@ -284,7 +291,8 @@ fn switch_from_running(
     if let Contact::Awaited { until } = impairment::owner_contact(view) {
         return NextAction::wait(Some(until), "the owner to be heard");
     }
-    // `takeover` names a replica only for an impaired primary, and pauses between takeovers.
+    // A takeover replaces an impaired primary by a replica. `takeover` names none if the primary is
+    // not impaired, if no replica is suitable, or soon after the last takeover.
     if is_automatic && let Some((to, why)) = impairment::takeover(view, primary, seen) {
         return begin(primary, Some(to), why);
     }
@@ -373,10 +381,11 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         // endpoint may still run with permits from other nodes.
         Some(EndpointView::None) | None => node.kind.serves(),
     };
+    // `permit` is the duration of a permit. `outlast` adds the possible drift of the clocks.
     let wait = view.timing.outlast(primary.permit);
 
     // Every permit stems from a request made before the primary was revoked. This leader saw the
-    // revocation by `redis_changed_at`, and `outlast` has added the drift of the clocks.
+    // revocation by `redis_changed_at`.
     let ended = view.leader_term.timeline.redis_changed_at() + wait;
     let permits_may_hold = view.now < ended;
     let permits_may_hold = DisabledRule::RedisNotWaitedFor.hook(permits_may_hold, false);
@@ -409,18 +418,21 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
 /// Appoints the next primary, once the last primary is fenced. The switch's target comes first.
 /// Without a hand-over to that target, the server with the best copy is chosen.
 fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAction {
-    // A leader that was elected during the switch must not mistake a late report for a lost server.
+    // Wait while any server's node is awaited. A leader that was elected during the switch must not
+    // mistake a late report for a lost server.
     if let Some(until) = awaits_hosts(view) {
         return NextAction::wait(Some(until), "everybody to be heard");
     }
 
-    // The last change that this leader saw is the fence. Clients' commands wait for a primary
-    // meanwhile, so the swap and the restart share one deadline.
+    // Two waits may follow: for the last primary to swap roles with the target, and for a solo
+    // primary to restart. Both share one deadline, because clients' commands wait meanwhile. The
+    // deadline counts from the fence, which is the last change that this leader saw.
     let deadline = view.leader_term.timeline.redis_changed_at() + ROLE_SWAP_TIMEOUT;
     if let Some(action) = hand_over_to_target(view, last, switch, deadline) {
         return action;
     }
 
+    // The state machine rejects the appointment if this is no longer the newest token.
     let after = Some(last.token);
     if let Some(silent) = copies::silent_host_to_await(view) {
         // The silent server may have the only good copy, which only an operator may give up.

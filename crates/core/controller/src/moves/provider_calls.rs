@@ -1,7 +1,8 @@
-//! Reconciles the provider's routing of an address with its committed owner, through provider calls
-//! (see `twinsite_model::state::provider_call`). The logic is level-triggered: it compares the
-//! observed routing with the owner, regardless of the cause of a difference. A new leader resumes
-//! from the journal.
+//! Reconciles the provider's routing of an address with its committed owner. A *provider* is a
+//! hosting company, and a *call* is one request to its API that routes the address to a host (see
+//! `twinsite_model::state::provider_call`). The logic is level-triggered: it compares the observed
+//! routing with the owner, regardless of the cause of a difference. The replicated state records
+//! each call, so that a new leader can resume.
 //!
 //! At most one call is in flight. The next call is assigned once the last one has ended and a node
 //! has queried the provider since. The provider may still be busy with that call, or with one made
@@ -11,6 +12,11 @@
 //! The leader assigns a call to one *incarnation* (run) of a node, for the owner's *token*, which
 //! identifies that assignment of the address. To *recall* a call is to cancel it. Calls are
 //! numbered from 1.
+//!
+//! An owner is *revoked* once a move has ended its right to the address. A node is *silent* if the
+//! leader gets no reports from it. A `NextAction` has commands for the replicated log, or says what
+//! the leader waits for and until when. `DisabledRule::hook` returns its first argument, unless the
+//! simulation seeds that bug.
 
 use super::next::NextAction;
 use crate::evidence::view::View;
@@ -55,8 +61,9 @@ pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec) -> NextAction {
     }
 }
 
-/// Ends a call whose outcome is reported. A call that is obsolete, or whose node is lost, is first
-/// cancelled and then waited out, because its request may still reach the provider.
+/// Ends a call whose outcome is reported. A call that is obsolete or overdue, or whose node is
+/// lost, is first cancelled and then waited out. Its request may still reach the provider, and
+/// would override the next call.
 fn track_call(view: &View<'_>, ip: &FloatingIpName, call: &ProviderCall) -> NextAction {
     let end = |end| {
         NextAction::propose([Command::EndProviderCall {
@@ -69,6 +76,8 @@ fn track_call(view: &View<'_>, ip: &FloatingIpName, call: &ProviderCall) -> Next
         return end(outcome);
     }
 
+    // This leader counts from the time at which it first saw the change, or else from now. A new
+    // leader thus waits for the whole timeout again.
     let assigned_or_recalled_at = view
         .leader_term
         .timeline
@@ -362,15 +371,17 @@ fn assign_call(
     }
 
     // The call's number selects the node in rotation, so that a failing node is not chosen every
-    // time. The owner is first in that order, but a move may begin anywhere in it.
+    // time. The numbers continue across moves, so a move's first call need not go to the owner.
     callers.sort_by_key(|node| (*node != owner.node, *node));
     let Some(by) = callers.get(last.0 as usize % callers.len().max(1)).copied() else {
         return NextAction::default();
     };
+    // The call must name an incarnation, and the state may not have recorded one for this node yet.
     let Some(recorded) = view.state.nodes.get(&by) else {
         return NextAction::default();
     };
 
+    // The chosen node finds the call in the state, sends the request, and reports the outcome.
     NextAction::propose([Command::SendProviderCall {
         ip: ip.clone(),
         by,

@@ -3,6 +3,9 @@
 //! The function of each rule returns whether the move may begin, and a reason for operators. The
 //! *breaker* is the limit on automatic failovers, and is *open* once that is reached.
 //! `DisabledRule::hook` returns its first argument, unless the simulation seeds that bug.
+//!
+//! The *owner* is the node to which an address is assigned. A *failover* moves the address away
+//! from a failed owner. A *failback* returns the address to its preferred site.
 
 use super::rule_result::RuleResult;
 use super::{breaker, provider_calls};
@@ -245,6 +248,8 @@ fn breaker_closed(
     urgency: MoveUrgency,
 ) -> (bool, String) {
     let policy = &view.spec.policy;
+    // The state has the failovers within `failover_window`. Those under way are proposed, and may
+    // not be in the state yet.
     let counted = breaker::counted(view.state, policy, view.wall())
         + view.leader_term.proposals.failovers_under_way();
     let detail = format!(
@@ -258,12 +263,13 @@ fn breaker_closed(
         return (true, detail);
     }
 
-    // A limit of zero is an operator's decision, so it blocks every automatic failover. So do older
-    // formats.
+    // A limit of zero is an operator's decision, so it blocks every automatic failover. Before the
+    // format `AVAILABILITY`, the state machine would itself reject a failover beyond the limit.
     let blocks_all = policy.failovers_max == 0
         || (view.state.format < Format::AVAILABILITY && kind == OperationKind::Failover);
 
-    // The move is a precaution, or is for a fault that still lets some clients through.
+    // `leaves_living_owner` holds for a precaution: the owner works, but its site is unhealthy or
+    // not the preferred one. An `Unreachable` owner may still let some clients through.
     let owner_still_serves = urgency.reason.leaves_living_owner()
         || (urgency.reason == Reason::Unreachable && !urgency.unserved);
     let can_wait = blocks_all || owner_still_serves;

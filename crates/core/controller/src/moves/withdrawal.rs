@@ -4,6 +4,11 @@
 //!
 //! A *token* identifies one assignment of an address. To *fence* it is to make sure that its owner
 //! no longer serves, by its release or by the end of its lease.
+//!
+//! An *operation* is the record of a running move in the replicated state. Its steps decide the
+//! move, drain the old owner if planned, fence that owner, and issue the target's token. The later
+//! steps confirm the result. `operation.fence` and `operation.token` are set once their steps are
+//! done. A `NextAction` has commands for the replicated log, or says what the leader waits for.
 
 use super::journal::{self, FenceProgress};
 use super::next::NextAction;
@@ -162,8 +167,8 @@ fn end(
         detail: why.to_owned(),
     };
     if operation.token.is_some() {
-        // The target already has the address. End this move, then withdraw the address from the
-        // target.
+        // The target already has the address. End this move as `Unverified`, which means that no
+        // external probe has confirmed it. `begin` then withdraws the address from the target.
         let close = Command::CloseOperation {
             ip: ip.clone(),
             operation: id,
@@ -186,6 +191,8 @@ fn end(
     }
 
     match operation.current() {
+        // `journal::fenced` checks whether the old owner has certainly stopped, and returns the
+        // kind of proof.
         Some(Step::Fence) => match journal::fenced(view, ip, operation) {
             FenceProgress::Complete(fence, detail) => {
                 // Propose only the fence: an earlier abort would keep the owner, and restart the
@@ -200,6 +207,7 @@ fn end(
             }
             FenceProgress::Waiting(wait) => wait,
         },
+        // The move has not reached the fence. Skip the running step, if there is one.
         step => {
             let start = Command::StartStep {
                 ip: ip.clone(),

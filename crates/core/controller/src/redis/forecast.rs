@@ -1,4 +1,8 @@
 //! Predicts whether the managed Redis would survive the loss of a host.
+//!
+//! The *managed Redis* is a primary and its replicas on the hosts of some nodes. The leader chooses
+//! the primary. A node reports its own host's Redis as `server`, and its probes of the servers as
+//! `access`.
 
 use crate::evidence::view::View;
 use crate::report::redis_faults::{DISK_FAILS, access_fault};
@@ -33,6 +37,7 @@ fn obstacle<'r>(
     is_good: impl Fn((NodeId, RedisServerView)) -> bool,
 ) -> Option<String> {
     let survivors = || spec.nodes.iter().filter(|node| node.id != lost);
+    // Returns why the server on this node's host could not become the primary.
     let fault = |node: &NodeSpec| {
         let Some(own) = seen(node.id) else {
             return Some("its node does not report".to_owned());

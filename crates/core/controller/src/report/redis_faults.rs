@@ -1,11 +1,15 @@
 //! Describes the faults of the managed Redis that the reports show.
+//!
+//! The *managed Redis* is a primary and its replicas on the hosts of some nodes. A node reports its
+//! own host's Redis to the leader as `server`, and its probes of the servers as `access`.
 
 use super::{NodeReport, RedisAccess, RedisAccessFailure, RedisMemory, RedisView};
 use twinsite_model::{NodeId, State};
 
 /// Describes the faults of a node's Redis server, the worst first, each with its remedy. Alarms and
 /// the API show the texts, in which "it" is the server. A text stays the same while its fault
-/// lasts. The result is empty for a server that does not respond to its own node.
+/// lasts, because another text would be another alarm. The result is empty for a server that does
+/// not respond to its own node.
 pub fn redis_impairments(state: &State, reports: &[&NodeReport], node: NodeId) -> Vec<String> {
     let own = reports.iter().find(|report| report.node == node);
     let (Some(spec), Some(server)) = (&state.spec, own.and_then(|report| report.redis.server))
@@ -13,6 +17,7 @@ pub fn redis_impairments(state: &State, reports: &[&NodeReport], node: NodeId) -
         return Vec::new();
     };
 
+    // No primary is usable during a switch of the primary.
     let is_primary = state
         .redis
         .usable()

@@ -5,6 +5,10 @@
 //! *routed* address stays bound at all its possible owners, and the network brings its packets to
 //! one of them. The *guardian* is a second process on the host, which kills a hung node and reports
 //! a crashed one.
+//!
+//! The *driver* of an address starts and stops serving that address on this node. `HostRelay` has
+//! this host's proxy, and the relay that keeps connections open after a move. A *quorum* is a
+//! majority of the voting nodes that reach each other.
 
 use super::connections;
 use super::guardian_handle::GuardianHandle;
@@ -59,6 +63,7 @@ pub(crate) fn leased_deps(
             // `earlier` looks up the connections that were open at earlier owners, and are lost
             // now. The provider makes their clients reconnect when it takes the address.
             let earlier = connections::inherited_connections(spec, shared);
+            // `Netlink` adds the address to the interface through the kernel's netlink API.
             Arc::new(Netlink::new(
                 &spec.name,
                 spec.address,
@@ -84,7 +89,7 @@ pub(crate) fn leased_deps(
 /// listeners. The node serves arriving traffic as far as `admission` allows, whether or not it is
 /// the owner.
 ///
-/// The address is added to `interface` if the host lacks it.
+/// If `interface` is given and the host lacks the address, the address is added there.
 pub(crate) fn routed_deps(
     spec: &FloatingIpSpec,
     interface: Option<InterfaceName>,
@@ -94,6 +99,7 @@ pub(crate) fn routed_deps(
 ) -> FloatingIpDeps {
     let ip = spec.name.clone();
     let acceptor = host.proxy.clone();
+    // `serving` takes the place of a lease. This permit holds while the host serves at the address.
     let new_acceptor = move |serving| {
         Arc::new(ProxyAcceptor {
             proxy: acceptor,
@@ -106,14 +112,16 @@ pub(crate) fn routed_deps(
     let view = shared.node.quorum.view();
     let closing = host.closing.clone();
 
-    // No lease guards a routed address, so the quorum and the address's policy decide. The
-    // listeners poll this closure. `NothingNew` serves only open connections, and `Closed` none.
+    // No lease guards a routed address. While this node knows of no quorum, the address's setting
+    // `on_quorum_unknown` decides. The listeners poll this closure. `NothingNew` serves only open
+    // connections, and `Closed` none.
     let admission = move || {
         // The node is stopping or reloading.
         if closing.is_cancelled() {
             return Admission::NothingNew;
         }
         let state = raft.state();
+        // The policy is `None` if the specification no longer has the address.
         let policy = state
             .spec
             .as_ref()

@@ -58,7 +58,8 @@ impl GuardianHandle {
         })))
     }
 
-    /// Reconnects after guardian restarts. Both `timeouts` count from the loss of the connection.
+    /// Reconnects after guardian restarts. `data` is the node's data directory, which determines
+    /// the guardian's socket. Both `timeouts` count from the loss of the connection.
     ///
     /// Calls `set_unfit(true)` after `fit`, and `set_unfit(false)` after every reconnection.
     /// Cancels `gone` and returns after `alive`. The caller must then release the addresses and
@@ -72,6 +73,7 @@ impl GuardianHandle {
         gone: CancellationToken,
     ) {
         loop {
+            // The node's table of tasks shows the time of the last completed pass.
             record_task_progress();
             self.0.client.load_full().lost().await;
             tracing::warn!("guardian is gone; reconnecting");
@@ -81,6 +83,8 @@ impl GuardianHandle {
                 .reconnect(&data, incarnation, lost_at + timeouts.fit)
                 .await;
             if reconnected.is_err() {
+                // This task releases nothing itself. `holding` fails without a guardian, and its
+                // caller gives up the address if that failure lasts.
                 tracing::error!("guardian still missing; releasing floating IPs");
                 set_unfit(true);
                 reconnected = self

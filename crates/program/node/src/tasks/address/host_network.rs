@@ -3,6 +3,9 @@
 //!
 //! The kernel does not show which node has created a rule, and several clusters may share a host.
 //! So the node records its addresses in its data directory, and removes only their rules.
+//!
+//! The owner of a `netlink` address adds that address to an interface itself. A *routed* address
+//! stays on all its possible owners, and the network brings its packets to one of them.
 
 use super::preflight::eligible_ips;
 use crate::tasks::exclusions::is_removed;
@@ -79,6 +82,7 @@ impl NetworkReconciler {
             let state = shared.node.raft.state();
             let is_removed = is_removed(&shared);
             if let Some(spec) = &state.spec {
+                // This is the revision at which the specification in force last changed.
                 let spec_revision = state.spec_changed();
                 let inputs = Some((spec_revision, is_removed));
                 let inputs_changed = last_inputs != inputs;
@@ -111,6 +115,7 @@ impl NetworkReconciler {
                     self = this;
                 }
             }
+            // The node's table of tasks shows the time of the last completed pass.
             record_task_progress();
             tokio::time::sleep(RECONCILE_INTERVAL).await;
         }

@@ -34,7 +34,8 @@ const FAILURES_MAX: u32 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Role {
     is_owner: bool,
-    /// The newest token that this node knows.
+    /// The newest token that this node knows. A token identifies one assignment of the address, and
+    /// later assignments have higher tokens.
     token: Option<Token>,
 }
 
@@ -84,8 +85,9 @@ impl Streak {
 
 /// Runs whichever of the two commands are configured. Never returns.
 ///
-/// A command that keeps failing sets the fault `Program`, which the node reports to the leader. If
-/// both fail, the fault has the text of `check`.
+/// A command that keeps failing sets the fault `Program`, which the node reports to the leader. The
+/// leader may then move an address to a node whose program works. If both commands fail, the fault
+/// has the text of `check`.
 pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
     let checks = Mutex::<Streak>::default();
     let changes = Mutex::<Streak>::default();
@@ -118,6 +120,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
 
     let reporting = async {
         loop {
+            // The node's table of tasks shows the time of the last completed pass.
             record_task_progress();
             let fault = checks
                 .lock()

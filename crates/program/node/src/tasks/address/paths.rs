@@ -1,5 +1,8 @@
 //! Reads this host's network from the kernel. `twinsite-cluster-tasks` chooses the probes, and
 //! judges the paths.
+//!
+//! A *path* is the way between a host and the clients of a floating IP. The nodes send *probes* to
+//! test whether an address is reachable.
 
 mod host_load;
 mod sender;
@@ -69,8 +72,9 @@ impl HostNetwork for KernelNetwork {
 
     /// Reads this host's addresses and load, and tells the proxy which addresses are no clients.
     ///
-    /// Without `has_remote_address`, nothing is read from the kernel and the result has no
-    /// addresses. `is_busy` means that the load may delay or drop probes.
+    /// `has_remote_address` tells whether any floating IP is reached at an address other than
+    /// loopback. If not, nothing is read from the kernel and the result has no addresses. `is_busy`
+    /// means that the load may delay or drop probes.
     fn survey(&mut self, spec: &ClusterSpec, has_remote_address: bool) -> HostSurvey {
         let nodes_addresses = self.shared.node.peers.public_addresses();
         let mut networks = Vec::new();
@@ -85,13 +89,15 @@ impl HostNetwork for KernelNetwork {
 
         let addresses: BTreeSet<_> = networks.iter().map(|(address, _)| *address).collect();
         // Clients' connections show that an address is reachable, and the cluster's own probes must
-        // not count as such. A segment is a network that this host reaches without a router.
+        // not count as such. A node that only votes has no proxy, and so no clients.
         if let Some(proxy) = &self.shared.proxy {
             let mut cluster = self.cluster_addresses(spec);
+            // A segment is a network that this host reaches without a router.
             let segments: Vec<_> = networks.iter().map(|(_, network)| *network).collect();
 
             // A segment without any address of the cluster is internal to this host, like that of
-            // its containers. This host's own addresses are added only afterwards, because each
+            // its containers. No other host reaches a client there, so its connections cannot be
+            // kept after a move. This host's own addresses are added only afterwards, because each
             // segment has one.
             let inner = segments
                 .iter()
@@ -99,6 +105,8 @@ impl HostNetwork for KernelNetwork {
                 .copied()
                 .collect();
             cluster.extend(&addresses);
+            // The traffic meter needs the networks too, because it counts only clients beyond the
+            // router.
             self.traffic.networks = OwnNetworks {
                 cluster,
                 segments,
