@@ -5,6 +5,11 @@
 //! is *open* until its end has been reported. The *headline* is the leader's one-line verdict on
 //! whether clients are served. A *trial* watches a new specification, and undoes it if the service
 //! fails.
+//!
+//! A *target* is a recipient of messages, such as a webhook. The *controller* raises the alarms,
+//! and decides on each *move*, or *operation*, which gives a floating IP a new owner. A *lease* is
+//! the time for which an owner may serve without a renewal. An alarm's *subject* is a key that
+//! stays the same when its details change.
 
 mod alarm_tracker;
 mod begun_moves;
@@ -109,7 +114,8 @@ impl Notifier {
     /// Turns notices and committed events into messages, until the channel of notices closes.
     ///
     /// Alarms are only collected as they arrive. Each tick reports the changed alarms, and the loss
-    /// or the return of the quorum.
+    /// or the return of the quorum. `record_task_progress` notes the time of each pass in the
+    /// node's table of tasks.
     async fn run(&self, mut notices: broadcast::Receiver<Notice>) {
         let raft = &self.shared.node.raft;
         let (_, mut changes) = raft.subscribe();
@@ -128,6 +134,7 @@ impl Notifier {
 
         loop {
             record_task_progress();
+            // The tick comes first, so that many notices or changes cannot starve it.
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
@@ -153,7 +160,8 @@ impl Notifier {
                             self.event(event, &change.state, &mut moves, &mut held).await;
                         }
                     }
-                    // The subscription has ended, so follow the changes from the present state on.
+                    // The subscription has lagged or closed. Follow the changes from the present
+                    // state on; the missed events get no message.
                     Err(_) => changes = raft.subscribe().1,
                 },
             }
@@ -185,6 +193,7 @@ impl Notifier {
         } = &*self.shared.node;
         let alarm_tracker = &self.shared.alarm_tracker;
         let read = |controller: &Controller| (controller.term(), controller.alarms());
+        // Without the controller's answer, an active alarm cannot be told from an ended one.
         let Ok((leader_term, still_raised)) = controller_task.inspect(read).await else {
             return;
         };
@@ -219,6 +228,7 @@ impl Notifier {
         }
 
         let mut active = problem_messages::of_alarms(&state, summary.as_ref(), &alarms);
+        // These facts tell whether an alarm about a move's former owner is still to come.
         let hosts = Hosts {
             state: &state,
             summary: summary.as_ref(),
@@ -328,6 +338,7 @@ impl Notifier {
             let Some(leader) = leader else {
                 continue;
             };
+            // Only a follower needs a copy. Without a target, no alarm's end can be reported.
             if leader == *me || self.dispatcher.is_idle() {
                 continue;
             }
@@ -396,6 +407,7 @@ impl Notifier {
                 operation, outcome, ..
             } => {
                 // The event has only the move's id. The history of finished moves has the details.
+                // That history is bounded, and a move that it lacks cannot be described.
                 let Some(ended) = state
                     .history
                     .iter()

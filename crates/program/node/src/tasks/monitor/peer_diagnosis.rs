@@ -6,7 +6,8 @@
 //! * the consensus handshake checks that its disk is the one that the peers know.
 //!
 //! A *history* is the log that began with one founding of the cluster. A forced recovery starts a
-//! new *generation*.
+//! new *generation*. Each data directory has a random *disk* ID, which the peers remember. Another
+//! ID shows that a node has lost its Raft state.
 
 use super::tls_probe::{TlsProbe, TlsProbeError};
 use crate::peer::PeerError;
@@ -49,8 +50,9 @@ pub(crate) enum PeerProbeResult {
 /// one peer accepts it and none rejects it, or that it has no peers.
 ///
 /// Reloads the certificate on each call, because it may have been the cause and may have been
-/// replaced since.
+/// replaced since. `loaded` is the configuration from this host's files.
 pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<String> {
+    // A renewal may have stored a newer certificate than the configured one.
     let credentials = match CredentialFiles::of(&loaded.node).newest(TokioRuntime::wall_now()) {
         Ok(credentials) => credentials,
         Err(error) => return Some(error.to_string()),
@@ -58,7 +60,8 @@ pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
 
     let cluster = &loaded.spec.cluster;
     let dial = &loaded.node.dial;
-    // Like the consensus connections, the probes reject a peer that the cluster has excluded.
+    // Like the consensus connections, the probes reject a removed node or a withdrawn certificate.
+    // Unusable credentials give `None`, and the transport then connects without TLS.
     let tls = credentials
         .peer_tls()
         .ok()
@@ -136,6 +139,7 @@ impl PeerProber<'_> {
             address: node.peer.to_string(),
         };
 
+        // `Urgent` is the class of small messages, such as heartbeats and votes.
         match self
             .transport
             .exchange(&to, RaftTrafficClass::Urgent, greeting, TIMEOUT)

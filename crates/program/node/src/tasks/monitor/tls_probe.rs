@@ -114,10 +114,11 @@ impl TlsProbe {
                 .with_safe_default_protocol_versions()?
                 .with_root_certificates(roots.clone())
                 .with_client_auth_cert(chain.clone(), key.clone_key())?;
+            // The nodes speak gRPC, and the probe sends the HTTP/2 `PREFACE` to get a response.
             config.alpn_protocols = vec![b"h2".to_vec()];
 
             // The probe must judge certificates as the consensus connections do. So it uses the
-            // voters' time if they contradict this host's clock.
+            // time of the cluster's voting nodes if they contradict this host's clock.
             config.time_provider = Arc::new(CertificateClock);
             Ok(TlsConnector::from(Arc::new(config)))
         };

@@ -5,7 +5,8 @@
 //! on and ends with the node.
 //!
 //! In a *reload*, a new process (the *successor*) replaces the node, while the former one keeps
-//! serving its open connections.
+//! serving its open connections. The *control socket* is the Unix socket on which the running node
+//! takes requests, such as that for a reload.
 
 use super::protocol::{ControlStream, Response};
 use crate::error::NodeError;
@@ -92,6 +93,7 @@ pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(
         source,
     };
 
+    // One listener serves all rounds, so a SIGHUP between two nodes reaches the next one.
     let mut hangups = signal(SignalKind::hangup()).map_err(failed)?;
     // The process that last listened on the control socket. Each further reload replaces it.
     let mut node = None;

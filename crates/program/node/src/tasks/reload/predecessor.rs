@@ -1,9 +1,13 @@
 //! The remainder of a node after a reload: the proxy and the relay, until their last connection has
 //! ended.
 //!
-//! In a *reload*, a new process (the *successor*) replaces the node, while the former one keeps
+//! In a *reload*, a new process (the *successor*) replaces the node, while the former one *keeps*
 //! serving its open connections. A *tunnel* is a client's long-lived connection through the proxy,
-//! such as a WebSocket. Its *place* is its upstream and its room.
+//! such as a WebSocket. Its *place* is its *upstream*, the server behind the proxy, and its *room*,
+//! a meeting there. An unhealthy upstream is *lost* once the node gives up its connections.
+//!
+//! The *relay* passes the packets of kept connections between hosts after a floating IP has moved.
+//! The *guardian* is a second process on the host, which watches the node.
 
 use super::protocol::{ControlStream, Request, Response};
 use super::server::ReloadOrder;
@@ -125,6 +129,8 @@ impl Predecessor {
     /// `caller` is the waiting `twinsite reload`, which gets its response before any retry.
     async fn start_successor(&self, mut caller: Option<ControlStream>) -> Result<(), NodeError> {
         let start = async |program: &Path| {
+            // A start succeeds once the successor listens on the control socket. A stand-in passes
+            // its PID along, so that later processes do not become stand-ins too.
             let started = successor::start(program, &self.data, self.is_stand_in).await;
             match &started {
                 // The successor becomes the service's main process.
@@ -168,6 +174,7 @@ impl Predecessor {
             };
 
             if let Some(mut caller) = caller.take() {
+                // The reload continues even if the caller has gone.
                 drop(caller.send(&response).await);
             }
 
@@ -242,7 +249,7 @@ impl Predecessor {
             .collect();
 
         // A silence is the time since a tunnel last got data from an upstream. A short one shows
-        // the node that the upstream does not hang.
+        // the node that the upstream does not hang. Only older versions send `None`.
         let silences = Some(host.proxy.upstream_silences());
         let request = Request::Carrying {
             connections: self.connections(),
@@ -258,15 +265,17 @@ impl Predecessor {
                 lost,
                 closed,
             } => {
-                // The quiet streams of the `lost` upstreams end. So do all connections to the
-                // `closed` floating IPs, such as one that `switchover --close` has moved. `close`
-                // names the places whose tunnels end.
+                // A quiet stream, such as gRPC or server-sent events, may be silent for any time.
+                // Those of the `lost` upstreams end. So do all connections to the `closed` floating
+                // IPs, such as one that `switchover --close` has moved. `close` names the places
+                // whose tunnels end.
                 host.proxy.set_lost(&lost);
                 host.proxy
                     .close_kept(|ip, _| ip.is_some_and(|ip| closed.contains(ip)))
                     .await;
                 close
             }
+            // The other responses name nothing to close.
             _ => Vec::new(),
         };
 

@@ -1,7 +1,8 @@
 //! Connects session placement to this node's store, peers and proxy.
 //!
-//! A *room* is a meeting, and its *pin* records the upstream that hosts it. The *embedded* session
-//! store keeps the pins in the cluster's replicated state.
+//! A *room* is a meeting, and its *pin* records the *upstream*, the server that hosts it. The
+//! *embedded* session store keeps the pins in the cluster's replicated state. A *proposal* is an
+//! entry for the Raft log: a command that changes this state, with its time and its author.
 
 use crate::error::NodeError;
 use crate::peer::PeerClient;
@@ -91,7 +92,9 @@ impl Proposer for LogProposer {
                 .leader
                 .ok_or(PinProposalError::NoLeader)?;
 
-            // Only commands from the API have a request id. This one also requires no revision.
+            // The author is this node. Only commands from the API have a caller's request id.
+            // `expected_revision` and `preconditions` would demand a certain version of the state
+            // or of its objects, and this command demands none.
             let proposal = Proposal {
                 at: TokioRuntime::wall_now(),
                 by: node_as_author(&self.name),
@@ -108,6 +111,7 @@ impl Proposer for LogProposer {
                     .map_err(|_| PinProposalError::NoLeader);
             }
 
+            // Only the leader appends to the log, so a follower forwards the proposal.
             let result = self
                 .peers
                 .propose_session(leader, &proposal, CALL_TIMEOUT)

@@ -4,10 +4,12 @@
 //! the alarms whose end is not reported yet, and hand that copy to each new leader. A former leader
 //! hands over its own list.
 //!
-//! A message whose `part_of` is set goes only to programs. People get the message that it names,
-//! which covers it.
+//! A message whose `part_of` is set goes only to programs, such as a JSON webhook. People get the
+//! message that it names, which covers it.
 //!
-//! A *subject* identifies one problem, while the title of its alarm may change with the details.
+//! A *subject* identifies one problem, while the title of its alarm may change with the details. An
+//! alarm's *name* is its kind, which several subjects can share. `about` and `part_of` hold names.
+//! The *controller* is the part of the leader that raises and clears alarms.
 
 #[cfg(test)]
 mod tests;
@@ -309,6 +311,7 @@ impl AlarmRecord {
             {
                 self.last
             }
+            // The flapping has stopped with the alarm active, which the recipients must learn.
             LastMessage::Flapping if is_steady => LastMessage::Raised,
             // While the alarm flaps, only a title that was not sent before is worth a message.
             LastMessage::Flapping if may_update && sent_with_same_title().count() == 0 => {
@@ -317,7 +320,9 @@ impl AlarmRecord {
             LastMessage::Flapping => return None,
             // A raised alarm gets an update only for a new title, and not too often.
             LastMessage::Raised if !may_update || self.title == alarm.title => return None,
+            // The alarm has a new title, or has returned after its end.
             LastMessage::Raised | LastMessage::Over { .. } if flaps => LastMessage::Flapping,
+            // A new or inherited alarm is always sent, as is a change that does not flap.
             LastMessage::Unknown | LastMessage::Raised | LastMessage::Over { .. } => {
                 LastMessage::Raised
             }

@@ -1,7 +1,9 @@
 //! Merges the message about a move into that about its lost owner. Programs still get both.
 //!
-//! A message that is `part_of` another goes only to programs, and not to people. A problem's `lead`
-//! is the alarm whose message describes the whole problem.
+//! A *move*, or `Operation`, gives a floating IP a new owner. A message that is `part_of` another
+//! goes only to programs, such as a JSON webhook, and not to people. `part_of` holds the name of
+//! the covering alarm (`Alarm::as_str`). A problem's `lead` is the alarm whose message describes
+//! the whole problem.
 
 use super::notification_text::{self, Notification};
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,12 +54,16 @@ impl HeldMoves {
     ///
     /// A move waits until an alarm reports its former owner as missing, or until a timeout. If that
     /// alarm is not sent yet, its message in `active` gets the move's title, and covers the move.
+    /// `active` has the messages of the present alarms, by `notification_text::subject`. The caller
+    /// sends those afterwards.
     pub(super) fn take_due(
         &mut self,
         active: &mut BTreeMap<String, Notification>,
         hosts: &Hosts<'_>,
         now: BootTime,
     ) -> Vec<Notification> {
+        // All missing nodes share one problem. That problem has no `lead` until its alarm is
+        // raised.
         let mut problems = hosts.summary.iter().flat_map(|summary| &summary.problems);
         let loss = problems.find_map(|problem| match &problem.cause {
             Cause::Missing { nodes, .. } => Some((nodes, problem.lead.as_ref()?)),

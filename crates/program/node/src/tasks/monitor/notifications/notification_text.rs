@@ -2,6 +2,13 @@
 //!
 //! A *notice* tells of a decision or an alarm of the leader. A move is *verified* once a probe from
 //! outside has reached the new owner.
+//!
+//! A *move*, or `Operation`, gives a floating IP a new owner. Its `evidence` has the observations
+//! that caused it, as lines of text. A *failback* is the automatic return to the preferred site. A
+//! *forced* move replaces an owner from before an operator's recovery of the cluster.
+//!
+//! The urgency `Alarm` asks an operator to act. `Note` only informs, and `Over` reports that a
+//! problem is resolved.
 
 use twinsite_api::convert::outage_to_pb;
 use twinsite_api::view::outage_length;
@@ -86,6 +93,7 @@ pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notificati
             )
             .part_of(Some("failover-ended")),
         ),
+        // With `observe_only`, the leader only reports the move that it would have begun.
         Notice::WouldHave(decision) => Some(Notification::new(
             NotificationUrgency::Note,
             "would-have-moved",
@@ -109,7 +117,7 @@ pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notificati
             unfit,
         } => {
             // `rules` has the results of the safety rules for the best candidate. `unfit` has one
-            // line for each node that is no candidate.
+            // line for each node that is no candidate. An operator has waived an `overridden` rule.
             let failed = rules
                 .iter()
                 .filter(|rule| !rule.satisfied && !rule.overridden);
@@ -130,6 +138,7 @@ pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notificati
         }
         Notice::AlarmRaised(alarm) => Some(raised(alarm, name)),
         Notice::AlarmCleared(alarm) => {
+            // `as_str` gives the alarm's name, and `describe_alarm` its title and remedy.
             Some(cleared(alarm.as_str(), &describe_alarm(alarm, name).0))
         }
         Notice::Decided(_) | Notice::NearlyMoved { .. } | Notice::LeadershipMoves { .. } => None,
@@ -209,8 +218,9 @@ pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<N
         .as_ref()
         .map_or_else(|| "no node".to_owned(), |owner| name(owner.node));
 
-    // The title names the outage only if one was recorded and has ended. With zero as the present
-    // time, `length_ms` gives zero for a running outage.
+    // The title names the outage only if one was recorded and has ended. `outage_to_pb` converts to
+    // the API's type, which has `length_ms`. With zero as the present time, that method gives zero
+    // for a running outage.
     let outage = match state
         .outage_of(operation)
         .map(|outage| outage_to_pb(&outage))

@@ -1,4 +1,9 @@
 //! Makes one message for people out of each problem. Programs also get each of its alarms.
+//!
+//! *Programs* are the recipients that process messages, such as a JSON webhook. A *problem* is one
+//! cause with all its consequences. The leader's controller *raises* an alarm once its condition
+//! has persisted, so a problem can list alarms that are not raised yet. `Alarm::as_str` gives an
+//! alarm's name, which is the topic of its message.
 
 use super::notification_text::{self, Notification};
 use std::collections::BTreeMap;
@@ -16,7 +21,7 @@ pub(super) const NO_QUORUM: &str = "no-quorum";
 /// `summary` groups the alarms into problems. A problem's `conditions` are the alarms that it
 /// explains, and `unserved` the floating IPs that it keeps from being served. People get one
 /// message for each problem, and the messages that are `part_of` it go only to programs. Without a
-/// summary, people get a message for each alarm.
+/// summary, people get a message for each alarm. Only the leader has a summary.
 pub fn of_alarms(
     state: &State,
     summary: Option<&Summary>,

@@ -23,7 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// stays bounded.
 const EDGES_PER_INTERVAL: usize = 4;
 
-/// Keeps this node's `PeerLink` fault current. The fault leaves the node ready. Never returns.
+/// Keeps this node's `PeerLink` fault current. The node's reports carry that fault to the leader,
+/// which raises an alarm. The node stays ready. Never returns.
 ///
 /// A round probes one port of one voter. It probes all voters after a timeout, while the fault
 /// lasts, or without a quorum. `dial` translates their addresses into those that this host connects
@@ -35,6 +36,7 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         round = round.wrapping_add(1);
+        // Until the replicated state has a specification, it names no voters to probe.
         let Some(spec) = shared.node.raft.state().spec.clone() else {
             continue;
         };
@@ -44,12 +46,14 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
         }
 
         let targets = targets(&spec, shared.node.me, dial);
+        // This fails for unusable credentials, which say nothing about the links.
         let Ok(probe) = TlsProbe::new(&shared.credentials.now(), &spec.cluster) else {
             continue;
         };
 
         // The turn counts only the rounds that this node runs. It is `None` without targets.
         let turn = (round / period(&spec, shared.node.me)).checked_rem(targets.len());
+        // A quorum is known while this node has recent evidence of one.
         let has_quorum = shared
             .node
             .quorum
