@@ -3,6 +3,13 @@
 //! An *incarnation* is one run of a node's process. In a *reload*, a new process (the *successor*)
 //! replaces the node, while the former one keeps serving its open connections. A *token* grows with
 //! each move of an address, and its *generation* with each forced recovery or restore.
+//!
+//! The *guardian* is a second process on the host. The *urgent* runtime has dedicated threads for
+//! the guardian's connection, the disk and the consensus, so that other work cannot delay them. The
+//! *relay* carries the packets of connections that stay at a former process after a move or a
+//! reload. A *provider* is a hosting company whose API routes an address to a host. An *upstream*
+//! is a server behind the proxy, such as a meeting *instance*. The setting `dial` translates an
+//! agreed address to the one that this host must connect to.
 
 use super::address::floating_ip_deps;
 use super::address::paths::KernelProbeSender;
@@ -109,6 +116,7 @@ async fn run_node(
     relay_runtime: &Handle,
     ended: CancellationToken,
 ) -> Result<Option<LocalBoxFuture<'static, Result<(), NodeError>>>, NodeError> {
+    // The pings stop if this runtime hangs, which systemd's watchdog then notices.
     tokio::spawn(service_manager::send_watchdog_pings().boxed());
 
     let data = loaded.node.data.clone();
@@ -170,7 +178,10 @@ async fn run_node(
     // Every later call tells the peer which Raft history and which disk this node has.
     peers.identify_with(&raft);
 
+    // `statuses` holds what this node learns from the providers. `budgets` limits its requests to
+    // them.
     let statuses = ProviderStatusMap::new(provider_clients.budgets.clone());
+    // `node` is this process as a member of the cluster. Its `supervisor` watches the tasks.
     let node = NodeContext::start(incarnation, raft.clone(), peers.clone(), statuses);
 
     // The time without a quorum, which this node reports, includes the time before this start.
@@ -186,6 +197,7 @@ async fn run_node(
     );
 
     // `sessions` tracks which upstream hosts each meeting room, and the proxy routes by that.
+    // `store` records these placements, and `gossip` exchanges them with the other nodes.
     let store = rooms::store(&loaded, &raft, &peers)?;
     let mut options = SessionsOptions::new(loaded.me.id);
     options.room_ttl = loaded.spec.sessions.room_ttl.0;
@@ -199,6 +211,7 @@ async fn run_node(
         heard: Arc::clone(&node.peers_heard),
         runtime: Handle::current(),
     };
+    // A node that only votes gets no proxy, and so no relay.
     let proxy = start_proxy(&loaded, incarnation, rooms)?;
     let start_relay = |proxy| {
         HostRelay::start(
@@ -213,6 +226,7 @@ async fn run_node(
     let shared = Arc::new(NodeShared {
         name: loaded.me.name.clone(),
         sessions,
+        // The clients' connections to floating IPs, here and on the other nodes.
         connections: Connections::default(),
         relay: proxy.clone().map(start_relay),
         proxy,
@@ -220,6 +234,7 @@ async fn run_node(
             loaded.node.dial.clone(),
             loaded.me.id.0,
         )),
+        // This node's probes of the floating IPs.
         outside: Arc::new(ExternalProber::new(Arc::new(KernelProbeSender::new(
             loaded.node.dial.clone(),
         )))),
@@ -228,9 +243,12 @@ async fn run_node(
         traffic_history: TrafficHistory::default(),
         readiness: Readiness::default(),
         redis: HostRedisStatus::default(),
+        // The last notifications about alarms.
         alarm_tracker: super::SharedAlarmTracker::default(),
         credentials,
+        // The private keys of automatic HTTPS.
         keys: loaded.me.kind.serves().then(|| KeyStore::new(&data)),
+        // The revision of the proxy's routing table.
         published: Arc::default(),
         node,
     });

@@ -4,6 +4,11 @@
 //! The node exits if a `vital` or `permanent` task ends. The *urgent runtime* has threads of its
 //! own, which clients' traffic cannot occupy. The *relay* carries the packets of connections that
 //! stay at a former owner, their *keeper*, after a move.
+//!
+//! A *lease* is a node's time-limited right to serve a floating IP. A *drill* is a rehearsal, such
+//! as a move and its return. `incoming` accepts TCP connections within limits, and `secured` adds
+//! TLS. `record_task_progress` notes the time of a server's last connection in the node's table of
+//! tasks.
 
 pub(crate) mod incoming;
 pub(crate) mod renewal;
@@ -149,13 +154,19 @@ fn start_peer_server(
     let cluster = &loaded.spec.cluster;
     let deps = PeerServerDeps {
         cluster: cluster.clone(),
+        // Handles the nodes' reports, lease renewals, releases and requests to use Redis.
         request_handler: shared.node.request_handler(),
+        // Knows which server hosts each meeting room.
         sessions: shared.sessions.clone(),
         proxy: shared.proxy.clone(),
+        // Keeps the nodes' lists of client connections to floating IPs.
         connections: shared.connections.clone(),
+        // Shares private keys, and tells whether this node is ready for ACME challenges.
         certificates: shared.certificate_deps(),
+        // The last notifications about alarms, and the targets to which this node sends them.
         alarm_tracker: shared.alarm_tracker.clone(),
         targets: super::monitor::notifications::local_targets(&loaded.node.notify),
+        // Starts and ends drills while this node leads.
         drills: DrillCoordinator::new(
             shared.node.me,
             shared.node.controller_task.clone(),
@@ -207,7 +218,8 @@ fn start_api_server(
     hub: WatchHub,
     callers: CallerAuthoriser,
 ) -> Result<(), NodeError> {
-    // With these settings, the backend calls the API of the cluster's nodes as a client.
+    // The backend implements the API's methods. Some of them, such as drills, call the API of the
+    // cluster's nodes with these settings. `dial` translates a node's address for this host.
     let access = ClusterAccess {
         cluster: loaded.spec.cluster.clone(),
         credentials: shared.credentials.clone(),
@@ -227,7 +239,7 @@ fn start_api_server(
     );
 
     // The routes identify each caller by its certificate. The interceptor below only rejects gRPC
-    // calls whose certificate the cluster has excluded.
+    // calls with an excluded certificate, such as a withdrawn one or that of a removed node.
     let authoriser = callers.clone();
     let identify_caller = Arc::new(move |certificates: &[_]| authoriser.caller(certificates));
     let routes = twinsite_api::routes(

@@ -5,6 +5,12 @@
 //! serving its open connections. A *tunnel* is a client's long-lived connection through the proxy,
 //! such as a WebSocket. The successor *adopts* it by counting it as its own, and tells the former
 //! process when to close it.
+//!
+//! The *control socket* is a Unix socket in the data directory, for local commands and earlier
+//! processes. The *relay* carries the packets of the connections that a former process keeps. An
+//! *upstream* is a server behind the proxy. A tunnel's *place* is its upstream and its meeting
+//! room, if any. An upstream's *silence* is the time since a tunnel last got data from that
+//! upstream.
 
 use super::container;
 use super::protocol::{ControlStream, Place, Request, Response, socket_path};
@@ -29,6 +35,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A reload that the node has admitted. Its connections are bound to the relay.
 pub(in crate::tasks) struct ReloadOrder {
+    /// The executable of the successor.
     pub(super) program: PathBuf,
     /// The command that waits for the result.
     pub(super) caller: ControlStream,
@@ -85,7 +92,8 @@ async fn respond(
                     Some(sender) => match admit(&shared).await {
                         Ok(state) => {
                             // The stream goes with the order, and gets its response once a
-                            // successor has started or failed.
+                            // successor has started or failed. The channel has room for this only
+                            // order, so sending fails only if the node no longer awaits one.
                             return drop(sender.try_send(ReloadOrder {
                                 program,
                                 caller: stream,

@@ -1,4 +1,6 @@
-//! Starts the process that replaces this node.
+//! Starts the *successor*: the process that replaces this node in a reload, while this process
+//! keeps serving its open connections. The *control socket* is the Unix socket on which a running
+//! node accepts local requests.
 
 use super::hangup::STAND_IN_VARIABLE;
 use super::protocol::ControlStream;
@@ -30,8 +32,9 @@ pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io:
         .arg(program)
         .args(std::env::args_os().skip(1));
 
-    // Without a service manager, this process may stay as a stand-in, which passes signals on to
-    // the running node. Later processes get its PID, so that they start no second stand-in.
+    // Without a service manager, this process may stay as a stand-in (`is_stand_in`), which passes
+    // signals on to the running node. Later processes get the stand-in's PID, so that they start no
+    // second one.
     shell.envs(is_stand_in.then(|| (STAND_IN_VARIABLE, std::process::id().to_string())));
 
     // `WATCHDOG_PID` names this process, so with it the successor would not ping systemd.

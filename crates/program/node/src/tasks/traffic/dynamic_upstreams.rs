@@ -2,7 +2,9 @@
 //! upstream's site does that, because a name may exist only there, or have other addresses
 //! elsewhere.
 //!
-//! A *dynamic* upstream is one host name that stands for a server at each of its addresses.
+//! An *upstream* is a server behind the proxy. A *dynamic* upstream is one host name that stands
+//! for a server at each of its addresses. To *commit* the addresses is to write them to `resolved`
+//! in the replicated state. All nodes then probe and use these *agreed* addresses.
 
 use crate::tasks::proposer;
 use crate::tasks::shared::NodeShared;
@@ -37,6 +39,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
     // The name and the `host:port` of each upstream that this node resolves.
     let mut mine = BTreeMap::new();
     loop {
+        // The node's table of tasks shows the time of the last completed pass.
         record_task_progress();
         tokio::select! {
             _ = ticks.tick() => {
@@ -102,6 +105,7 @@ async fn update(
     let count = found.len();
     let addresses = merge(&agreed, found, misses);
     if addresses != agreed {
+        // `merge` has dropped the addresses beyond the limit.
         if count > DYNAMIC_ADDRESSES_MAX {
             let state = shared.node.raft.state();
             // Only the specification as written has the host name in place of its addresses.

@@ -4,6 +4,12 @@
 //! A meeting instance *announces* the address to which its participants must send their media. A
 //! site *floats* if its instances announce a floating IP. A *room* is a meeting. A *tunnel* is a
 //! client's long-lived connection through the proxy, such as a WebSocket.
+//!
+//! The specification lists the instances as *upstreams*. The *owner* is the node to which a
+//! floating IP is assigned. With `media.forward`, each possible owner has packet filter *rules*
+//! that forward an instance's ports to that instance, on any host. A *provider* moves a *routed*
+//! address by changing its route. The address's *arrival* is pending while packets may still go to
+//! an earlier owner.
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -114,7 +120,8 @@ impl MediaForwarder {
         let plan = MediaPlan::of(spec).unwrap_or_default();
         let mut targets = Vec::new();
 
-        // `first_entrances` omits the further addresses of a service, which carry no media.
+        // `first_entrances` omits the further addresses of a service, which carry no media. A
+        // `Loopback` address exists on one machine only, for the demo and for tests.
         for ip in spec
             .first_entrances()
             .filter(|ip| ip.provider != ProviderKind::Loopback)
@@ -122,7 +129,8 @@ impl MediaForwarder {
             let owner = state
                 .owner(&ip.name)
                 .and_then(|owner| spec.node(owner.node));
-            // The instances beside the owner use the address only if their site floats.
+            // The instances on the owner's host use the address only if their site floats. That
+            // host is recognised by `peer`, the owner's address for other nodes.
             let owner_host = owner
                 .filter(|node| spec.site(&node.site).is_some_and(floats))
                 .map(|node| node.peer.ip());
@@ -210,6 +218,7 @@ impl DesiredMediaRules {
                 }
 
                 // The rules reach other hosts only if the kernel's forwarding sysctl is on.
+                // `setting` is the name of that sysctl if it is off.
                 let setting = self
                     .rules
                     .iter()
@@ -374,6 +383,7 @@ impl RoomReconnector {
         if !is_stale {
             return;
         }
+        // A node that only votes has no proxy, and so no tunnels.
         let Some(proxy) = proxy else {
             return;
         };
@@ -410,6 +420,8 @@ impl RoomReconnector {
                     "announced address changed; reconnecting rooms"
                 );
 
+                // The rooms take turns in their shuffled order, so that the instance does not get
+                // all reconnections at once.
                 let pause = REJOIN_PERIOD / u32::try_from(rooms.len().max(1)).unwrap_or(u32::MAX);
                 for room in rooms {
                     room.end();

@@ -5,6 +5,10 @@
 //! A *tunnel* is a client's long-lived connection through the proxy, such as a WebSocket. A *room*
 //! is a meeting, and its *pin* records the upstream that hosts it. An upstream is *gone* if probes
 //! cannot reach it, and *hung* if it is reachable and does not respond.
+//!
+//! An *upstream* is a server behind the proxy, and a *probe* is this node's health check of it. To
+//! *suspect* an upstream is to bring its next probe forward. The *session service* (`Sessions`)
+//! keeps the pins, and shares them with the other nodes.
 
 use super::busy_upstreams::Doubts;
 use super::silent_sites::SilentSites;
@@ -43,6 +47,7 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
     let mut doubts = Doubts::default();
 
     loop {
+        // The node's table of tasks shows the time of the last completed pass.
         record_task_progress();
         tokio::select! {
             failed = failures.recv() => match failed {
@@ -66,6 +71,7 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
             event = rooms.next() => match event {
                 // The proxy closes the room's tunnels to other upstreams, so that all members meet.
                 Some(PinEvent::Changed { room, upstream }) => proxy.room_moved(room, &upstream),
+                // The pin has expired or was evicted. The room has not moved, so its tunnels stay.
                 Some(PinEvent::Removed { .. }) => {}
                 // Events were missed, so all tunnels are compared with their rooms.
                 Some(PinEvent::Resync) => move_misplaced_tunnels(&proxy, &sessions),

@@ -3,6 +3,9 @@
 //! The *endpoint* is the proxy through which a host's applications reach the primary Redis. It is a
 //! separate process. A *route update* gives it a time-limited *permit* to use a primary, or tells
 //! it to stop. A *token* numbers one appointment of a primary.
+//!
+//! The *managed Redis* is a primary and its replicas on the hosts of some nodes. The leader
+//! appoints the primary. An *incarnation* is one run of a node or of a Redis server.
 
 use crate::redis_protocol::{
     LINE_BYTES_MAX, REPORT_INTERVAL, RedisEndpointMessage, RedisRouteMessage, socket,
@@ -295,6 +298,7 @@ pub(crate) async fn serve_endpoint(
     }
 
     let listener = UnixListener::bind(&path)?;
+    // The protocol has no authentication, so only this user may connect.
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
 
     loop {
@@ -327,8 +331,9 @@ pub(crate) async fn serve_endpoint(
 /// Sends the current route update to the endpoint, and the newest one after each change. Receives
 /// the endpoint's confirmations and counters.
 ///
-/// Each message is one line of JSON. Returns when the endpoint closes the connection, or with an
-/// error after an invalid message. A message beyond `LINE_BYTES_MAX` is cut, and so is invalid.
+/// Each message is one line of JSON. Returns when the endpoint closes the connection or the route
+/// updates end, or with an error after an invalid message. A message beyond `LINE_BYTES_MAX` is
+/// cut, and so is invalid.
 async fn serve_connection(
     stream: UnixStream,
     permits: PermitIssuer,
@@ -364,7 +369,8 @@ async fn serve_connection(
             let message: RedisEndpointMessage = serde_json::from_slice(&line)?;
 
             // The endpoint has stopped using primaries up to this token for good. This node's
-            // report passes that on to the leader.
+            // report passes that on to the leader. Once all endpoints have stopped, the leader can
+            // appoint the next primary without waiting for the permits to expire.
             if let Some(upto) = message.upto {
                 permits.confirm_stopped(upto.into());
             }

@@ -2,6 +2,10 @@
 //! empty ones first.
 //!
 //! A meeting instance *announces* the address to which its participants must send their media.
+//!
+//! The specification lists the instances as HTTP *upstreams*. An instance's *verdict* is the health
+//! that the nodes agree on. The node's announce *endpoint* holds the wanted and the reported
+//! address of each local instance. The policy `observe_only` forbids automatic actions.
 
 use crate::tasks::Raft;
 use crate::tasks::command::{self, CommandError};
@@ -108,7 +112,8 @@ impl InstanceRestarter {
     /// Restarts this host's instances that were started with an outdated address. An instance
     /// restarts once it has been next in line at its site for `RESTART_DELAY`.
     ///
-    /// Returns only when cancelled, even on a host without instances.
+    /// Returns only when cancelled, even on a host without instances, because the node exits if
+    /// this task ends.
     pub(crate) async fn run(self, stop: CancellationToken) {
         if self.instances.is_empty() {
             return stop.cancelled().await;
@@ -126,6 +131,7 @@ impl InstanceRestarter {
                 return;
             };
 
+            // The node's table of tasks shows the time of the last completed pass.
             record_task_progress();
             let next = self.next(&self.raft.state(), &outdated, &passed_over);
             // Another instance is next, so its wait begins. Once none is left, the skipped ones get
@@ -246,9 +252,12 @@ impl InstanceRestarter {
             .as_ref()
             .filter(|spec| !spec.policy.observe_only)?;
         let site = &spec.node(self.me)?.site;
+        // This is the site's own address, or a floating IP that the site has now and is configured
+        // to announce.
         let expected = state.expected_announcement(site);
         // The verdicts have the cluster's time, which may be ahead of this host's clock.
         let now = TokioRuntime::wall_now().max(state.wall);
+        // The nodes share their proxies' connection counts through `sessions`.
         let connections = self.sessions.connections();
 
         let is_ours =

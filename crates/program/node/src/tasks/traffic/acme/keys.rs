@@ -2,6 +2,10 @@
 //! and a node that missed it fetches it.
 //!
 //! The *serving* nodes are those with a proxy. The others, the *witnesses*, store no keys.
+//!
+//! The keys belong to the accounts, orders and certificates of automatic HTTPS (ACME). Their
+//! *records* in the replicated state name a key only by its ID. Each serving node keeps the keys as
+//! files in its *store*. `on_store` runs a blocking call of the store on another thread.
 
 use crate::peer::on_store;
 use crate::tasks::proposer;
@@ -77,6 +81,7 @@ pub(super) async fn find(shared: &NodeShared, id: &KeyId, wait: Duration) -> Opt
         )
         .await;
 
+        // `Err` is a failed call, and `Ok(None)` is a node that lacks the key.
         let all_responded = results.iter().all(Result::is_ok);
         if let Some(key) = results.into_iter().flatten().flatten().next() {
             let copy = key.clone();
@@ -105,6 +110,7 @@ pub(super) async fn replicate(shared: Arc<NodeShared>) {
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
 
     loop {
+        // The node's table of tasks shows the time of the last completed pass.
         record_task_progress();
         sleep(CHECK_INTERVAL).await;
         for id in shared.node.raft.state().acme.keys() {

@@ -4,6 +4,10 @@
 //! host name. Its response is in the state, and a node serves it once its proxy has `published`
 //! that revision. A *second entrance* is a further address of the same service. While it is
 //! *closed*, it refuses clients, so that they use the first.
+//!
+//! For a *DNS challenge*, the authority reads a TXT record instead. A *revision* is a version of
+//! the replicated state. The *serving* nodes are those with a proxy, and the *owner* is the node to
+//! which a floating IP is assigned.
 
 use super::keys::{self, CALL_TIMEOUT, serving_nodes};
 use crate::peer::{CertificateStatus, PeerError};
@@ -66,7 +70,8 @@ fn settled_owner(state: &State, ip: &FloatingIpSpec) -> Option<NodeId> {
 
 impl NodeLink {
     /// Waits until the owner of every open floating IP serves that address, and every responding
-    /// proxy has the challenges of this revision.
+    /// proxy has the challenges of this revision. The issuer then asks for the validation. The
+    /// authority validates only once, so a request during a failover would fail the whole order.
     ///
     /// After `OWNERS_TIMEOUT`, it fails only if there are open addresses and none of them is ready.
     async fn wait_for_owners(&self, revision: Revision) -> Result<(), String> {
@@ -111,10 +116,12 @@ impl NodeLink {
         }
     }
 
-    /// Adds or removes the TXT records of DNS challenges, with this host's credentials.
+    /// Adds the TXT records of DNS challenges if `change.adds` is set, and otherwise removes them.
+    /// Uses this host's credentials.
     ///
-    /// `Ovh` calls OVH's DNS API, and `Exec` runs the operator's program of `[provider.dns]`. Fails
-    /// if this host's `node.toml` lacks the provider's table, or if the provider fails.
+    /// `Ovh` calls the DNS API of the hosting company OVH, and `Exec` runs the operator's program
+    /// of `[provider.dns]`. Fails if this host's `node.toml` lacks the provider's table, or if the
+    /// provider fails.
     async fn call_dns_provider(
         &self,
         provider: DnsProviderKind,
