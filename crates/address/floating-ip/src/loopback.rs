@@ -5,8 +5,9 @@
 //! therefore binds an abstract Unix socket named after the address before it listens. The kernel
 //! grants that name to one process, and frees it when the process exits.
 //!
-//! A *lease* is a node's time-limited right to answer for a floating IP. A *token* identifies one
-//! ownership of a floating IP, and grows with each change of owner.
+//! A *lease* is a node's time-limited right to answer for a floating IP. The *holder* is the node
+//! process that serves the address under a lease. A *token* identifies one ownership of a floating
+//! IP, and grows with each change of owner.
 
 mod address_lock;
 mod kernel;
@@ -182,7 +183,8 @@ impl Loopback {
         loop {
             let mut still_listening = None;
             for address in &opened {
-                // A failed check does not prove that the listener is gone.
+                // A failed check does not prove that the listener is gone. `Refused` carries the
+                // kernel's error to the caller.
                 let listens = kernel::any_listener(*address).map_err(|error| {
                     AddressProviderError::Refused {
                         address: *address,

@@ -1,8 +1,9 @@
 //! The rules that forward media from a floating IP to its instance, as data.
 //!
-//! Every possible owner has them permanently, so that a failover does not wait for them. They pass
-//! packets to and from the address only while it is on an interface of this host. That keeps other
-//! nodes silent, because the kernel expires the address's lifetime.
+//! The *owner* is the one node that may answer for the address. Every possible owner has the rules
+//! permanently, so that a failover does not wait for them. They pass packets to and from the
+//! address only while it is on an interface of this host. That keeps other nodes silent, because
+//! the kernel removes an address whose lifetime the node no longer extends.
 //!
 //! *Media* is the audio and video of meetings. An *instance* is a meeting server, and the
 //! destination port selects it. A *kept* connection stays with its process after a planned move of
@@ -120,7 +121,9 @@ struct Family {
     version: u8,
     source: PacketField,
     destination: PacketField,
+    /// The connection tracking key that loads the destination from before the translation.
     original_destination: u32,
+    /// Name of the chain with the rules from `to_instance`.
     instances: &'static str,
 }
 
@@ -164,7 +167,8 @@ pub(super) fn relayed() -> [Rule; 2] {
 /// address.
 ///
 /// The chain `arrive` filters incoming packets, and `leave` filters outgoing ones. `send` jumps to
-/// the rules from `to_instance`, which translate the destination. `return` masquerades.
+/// the rules from `to_instance`, which translate the destination. `return` masquerades. A packet to
+/// a port of no instance stays untranslated, and goes to this host's own sockets.
 pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
     let Family {
         version,

@@ -16,7 +16,8 @@
 //!
 //! A *window* is the time for which one refresh lets traffic pass; the kernel then blocks the
 //! address by itself. To *announce* the address is to tell the local network that this host has it.
-//! A *token* identifies one ownership of a floating IP, and grows with each change of owner.
+//! A *token* identifies one ownership of a floating IP, and grows with each change of owner. An
+//! *incarnation* is one run of a node's process.
 
 use super::firewall::{Firewall, UnblockError};
 use super::layers::Layers;
@@ -56,7 +57,7 @@ pub(crate) type EarlierConnections = Arc<dyn Fn(Token) -> Vec<ConnectionTuple> +
 type ResultSender = oneshot::Sender<io::Result<()>>;
 
 enum WorkerCommand {
-    /// Installs the rules in the blocked state, then adds the address for the duration of this
+    /// Rebuilds the rules if they are incomplete, then adds the address for the duration of this
     /// lease.
     Prepare(Lease, ResultSender),
     /// Unblocks the address for the duration of this lease.
@@ -126,8 +127,11 @@ pub(crate) fn clear(place: &InterfaceBinding) -> io::Result<()> {
 
 impl FirewallRefresher {
     /// Blocks and removes the address, whatever an earlier process left, and starts the thread that
-    /// executes the commands. `layers` selects the kernel deadlines that end the address with its
-    /// lease.
+    /// executes the commands.
+    ///
+    /// `layers` selects the kernel timers that silence the address if this process freezes. They
+    /// are the window's timeout, a wall-clock deadline in the rules, and the address's lifetime.
+    /// Only tests disable any of them.
     ///
     /// `earlier` lists the connections of former owners. After the address is unblocked, the
     /// announcer makes their clients notice that those connections are gone.
@@ -139,6 +143,8 @@ impl FirewallRefresher {
         let (address, firewall) = take_over(&place)?;
         let (commands, receiver) = channel();
         let shared = Arc::new(RefresherState::default());
+        // `InterfaceAddress` adds the address to the interface only while the address is protected.
+        // It also maintains `is_protected`, for threads that must not wait for its lock.
         let interface_address =
             InterfaceAddress::new(address, layers, Arc::clone(&shared.is_protected))?;
         let link = interface_address.link_watch();
@@ -307,6 +313,7 @@ impl Worker {
     /// The call rebuilds incomplete rules, and destroys the connections of earlier holders. It
     /// fails if the interface is down.
     fn prepare(&mut self, lease: Lease) -> io::Result<()> {
+        // This comes first, so that `block` and `remove` also clean up after a failure below.
         self.is_removed = false;
 
         // If a previous lease is still recorded, the address may have gained connections under it.
@@ -323,6 +330,8 @@ impl Worker {
             self.firewall.rebuild()?;
         }
 
+        // The rules are complete now. Without this mark, `add_under_lease` would skip an address
+        // that was unprotected.
         let mut interface_address = self.interface_address.lock();
         interface_address.mark_protected()?;
 
@@ -499,6 +508,7 @@ impl Worker {
 
         let held = self.holding.take();
         if let Some(holding) = &held {
+            // All clones of the lease end too, which stops all code that answers under it.
             holding.lease.end();
             self.shared.reset_conflict();
         }

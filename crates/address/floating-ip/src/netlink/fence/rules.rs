@@ -174,7 +174,9 @@ pub(crate) struct Rule {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Table {
     pub(crate) family: NetfilterProtoFamily,
+    /// The set's only possible element: the address in network byte order.
     pub(crate) key: Vec<u8>,
+    /// `TYPE_IPV4` or `TYPE_IPV6`.
     pub(crate) key_type: u32,
     pub(crate) chains: Vec<Chain>,
     pub(crate) rules: Vec<Rule>,
@@ -205,6 +207,7 @@ pub(crate) fn tables(address: IpAddr, interface: &str, egress: bool) -> Vec<Tabl
 /// Returns the table that leads all packets from and to an IPv4 address through a [`gate`]. `key`
 /// is the address in network byte order.
 fn ipv4(key: Vec<u8>) -> Table {
+    // An `Inet` table sees both IP versions, and a field's offset is valid for only one.
     let is_ipv4 = [meta(MetaKey::Nfproto), equals(&[NFPROTO_IPV4])];
     let from_address = [
         &is_ipv4[..],
@@ -328,11 +331,14 @@ fn ipv6(key: Vec<u8>) -> Table {
         ];
         [&is_ipv6[..], &icmp].concat()
     };
+    // An advertisement claims the address in its target field. Its source may be another address of
+    // this host, which the rule for the source would miss.
     let targets_address = [load(ND_TARGET), equals(&key), jump("gate-target")];
     let advertised = [&neighbour(NEIGHBOUR_ADVERTISEMENT)[..], &targets_address].concat();
 
     // Duplicate address detection uses the unspecified source address. A solicitation from another
-    // address claims no ownership, and other nodes send those for their external probes.
+    // address claims no ownership, and must pass. A node that does not own the floating IP sends
+    // those when it tests whether the owner is reachable.
     let from_unspecified = [load(IPV6_SOURCE), equals(&[0; 16])];
     let duplicate = [
         &neighbour(NEIGHBOUR_SOLICITATION)[..],
@@ -437,7 +443,8 @@ pub(crate) fn accept_on_relay(interface: MetaKey) -> Vec<Expressions> {
     ]
 }
 
-/// Passes a packet if its address is in the set and the deadline has not passed.
+/// Passes a packet if its address is in the set and the deadline has not passed. The rule `light`
+/// applies that test, and the rule `dark` drops the remaining packets.
 fn gate(chain: &'static str, place: PacketField) -> [Rule; 2] {
     let lookup = Expressions::Lookup(vec![
         Lookup::Set(UNBLOCKED_SET.to_owned()),
@@ -483,6 +490,7 @@ pub(crate) fn before(nanos: u64) -> Rule {
     }
 }
 
+/// Loads a field of the packet into `REGISTER`.
 pub(crate) fn load(field: PacketField) -> Expressions {
     load_into(REGISTER, field)
 }
@@ -503,10 +511,12 @@ pub(crate) fn load_into(
     ])
 }
 
+/// Loads metadata of the packet, such as its protocol, into `REGISTER`.
 pub(crate) fn meta(key: MetaKey) -> Expressions {
     Expressions::Meta(vec![Meta::DestinationRegister(REGISTER), Meta::Key(key)])
 }
 
+/// Continues the rule only if `REGISTER` begins with these bytes.
 pub(crate) fn equals(value: &[u8]) -> Expressions {
     compare(Operator::Equal, value.to_vec())
 }

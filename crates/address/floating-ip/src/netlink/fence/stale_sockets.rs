@@ -2,8 +2,7 @@
 //!
 //! After a process is killed, its kernel retransmits unsent data for minutes, with growing delays.
 //! The rules drop that data while the address is blocked. If this host regains the address in that
-//! time, a client could read a response under an old token after responses under newer ones. A
-//! drill showed this 27 s after the write and 8 s after the next token.
+//! time, a client could read a response under an old token after responses under newer ones.
 //!
 //! These connections are therefore destroyed before the address is unblocked, while the rules still
 //! drop the resulting resets. See `SOCK_DESTROY` in `sock_diag(7)`; it needs Linux 4.5 with
@@ -43,8 +42,8 @@ const SENDING_STATES: StateFlags = StateFlags::ESTABLISHED
     .union(StateFlags::LAST_ACK)
     .union(StateFlags::CLOSING);
 
-/// Time for which a list is used. Another program may use the address before it becomes a floating
-/// IP.
+/// Time for which a list is used. A list must expire, because another program may open connections
+/// at an address before it becomes a floating IP.
 const LIST_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The latest lists, by network namespace and address family.
@@ -82,7 +81,8 @@ pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
         })
     };
 
-    // A recent list without this address saves the kernel's scan.
+    // A recent list without this address saves the kernel's scan. The lock is held during a scan,
+    // so concurrent callers wait for the new list.
     let key = (network_namespace(), family);
     let mut lists = LISTS.lock();
     let list = lists

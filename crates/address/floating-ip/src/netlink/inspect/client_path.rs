@@ -6,6 +6,9 @@
 //!
 //! A *standby* is a node that could take the address over. A *link* is a network interface, and its
 //! *carrier* is the signal on its cable.
+//!
+//! The node reports the result to the cluster. A fault can lead to a *move*, which gives the
+//! address to another node.
 
 use super::gateway_check::{GatewayState, check_gateway};
 use super::preflight::{down_message, lookup_failure_message};
@@ -78,8 +81,9 @@ pub struct NetworkReading {
 }
 
 impl NetworkReading {
-    /// Returns the state of the path for an address on an interface. Without an interface, only the
-    /// route's counts.
+    /// Returns the state of the path for an address on an interface. Without `interface`, only the
+    /// route's interface is checked. That suits an address that a hosting provider routes to this
+    /// host, because its interface carries no packets.
     ///
     /// The call blocks, but waits for no packet. Repeat it about once a second or more often,
     /// because a silent gateway shows only in a series of calls, after seven to eleven seconds.

@@ -1,4 +1,5 @@
-//! Whether a gateway answers ARP or neighbour solicitations.
+//! Whether a gateway answers ARP or neighbour solicitations. `client_path.rs` reports a silent
+//! gateway as a fault on this host's path to clients.
 //!
 //! Left alone, the kernel needs up to a minute to notice a silent gateway, and an idle host never
 //! notices it. So this check makes the kernel verify the entry, unless traffic has just confirmed
@@ -48,8 +49,8 @@ struct GatewayOutage {
 /// that get such requests.
 static FOREIGN_SENDERS: Mutex<BTreeMap<GatewayKey, Senders>> = Mutex::new(BTreeMap::new());
 
-/// The addresses of an interface, of which the kernel chooses the sender. An owner has more of them
-/// than a standby.
+/// The addresses of an interface, of which the kernel chooses the sender. They change when this
+/// host gains or loses a floating IP.
 struct Senders {
     current: BTreeSet<IpAddr>,
     since: Instant,
@@ -122,7 +123,8 @@ fn must_answer(
 /// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GatewayState {
-    /// The entry is resolved, and no outage is in progress.
+    /// The entry is resolved, and no outage is recorded. None is recorded where silence would prove
+    /// no fault.
     Answering,
     /// The outage is shorter than `SILENT_AFTER`, or the unresolved entry proves no fault.
     Unknown,
@@ -145,6 +147,7 @@ pub(super) fn check_gateway(
     let verification = verify_if_due(socket, interface, gateway, entry);
 
     let key = (network_namespace(), interface, gateway);
+    // A fixed entry was set from outside the kernel, so its age proves no answer.
     let has_answered = is_recently_confirmed(entry) && !is_fixed(entry);
     let must_answer = must_answer(socket, key, has_answered.then_some(entry.confirmation_age))?;
 

@@ -2,6 +2,9 @@
 //!
 //! The kernel's `sock_diag(7)` lists one address family per request. It calls a socket's local end
 //! the *source*, and the peer the *destination*.
+//!
+//! The lists show whether clients still receive data, and whether their connections have closed. A
+//! *kept* connection stays with its process after a planned move of the floating IP.
 
 use crate::netlink::kernel::socket::{NetlinkSocket, is_errno};
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
@@ -107,7 +110,8 @@ fn list<T>(
 }
 
 /// Asks the kernel for the TCP sockets in `states` at these local addresses, and returns what
-/// `read` extracts from each. The local port 0 stands for all.
+/// `read` extracts from each. The local port 0 stands for all. An IPv4 address does not match the
+/// IPv4-mapped address of a dual-stack socket.
 fn list_at_port<T>(
     addresses: &BTreeSet<IpAddr>,
     source_port: u16,
@@ -157,6 +161,9 @@ fn list_at_port<T>(
 
 /// Aborts the connections from some hosts to local servers, and returns their number. It needs
 /// `CAP_NET_ADMIN`.
+///
+/// After a failover, this frees the local meeting servers of the failed node's connections. A
+/// server that kept them would take a returning participant for an intruder.
 pub fn abort_connections(servers: &[SocketAddr], hosts: &[IpAddr]) -> io::Result<usize> {
     abort(servers, &StateFlags::ESTABLISHED, |peer| {
         hosts.contains(&peer)
@@ -165,6 +172,9 @@ pub fn abort_connections(servers: &[SocketAddr], hosts: &[IpAddr]) -> io::Result
 
 /// Closes the listeners of another process, and resets the connections in their queues. It needs
 /// `CAP_NET_ADMIN`.
+///
+/// An exiting node process closes its listeners last. Until then they would accept clients that
+/// never get a response.
 pub fn abort_listeners(servers: &[SocketAddr]) -> io::Result<usize> {
     abort(servers, &StateFlags::LISTEN, |_| true)
 }

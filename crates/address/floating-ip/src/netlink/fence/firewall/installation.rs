@@ -6,7 +6,11 @@
 //! while the address is in a set and a *deadline* rule has not expired.
 //!
 //! The `RuleSet` is this process's record of the kernel's rules, for all addresses. A verification
-//! of the rules is valid for one of its *periods*.
+//! of the rules is valid for one *period*, which ends when the rules may have become incomplete.
+//!
+//! A `Firewall` manages one address. Its `name` is the name for its own tables, even if it shares
+//! tables. Its `placement` names the tables, chains and set that it really uses. On a host with
+//! many addresses, sharing limits the number of base chains that every packet passes.
 
 use super::Firewall;
 use super::removal::note_installation;
@@ -72,8 +76,8 @@ impl Firewall {
         self.select_tables(has_egress);
         let mut rule_set = self.rule_set.lock();
 
-        // `remove_replaced` needs the tables of earlier processes. They must be listed before this
-        // process creates its own.
+        // `remove_replaced` needs the tables of earlier processes. Only the first call lists them,
+        // so the list contains no table of this process.
         rule_set.read_leftovers()?;
 
         let mut batch = Vec::new();
@@ -96,8 +100,10 @@ impl Firewall {
         // The node consults this note to remove the rules of an address that it no longer manages.
         note_installation(&self.name, self.address);
 
-        // The new rules contain no deadline, so the cached one is obsolete.
+        // The new rules contain no deadline, so the one cached under this address's `key` is
+        // obsolete.
         rule_set.deadlines.remove(&self.key);
+        // The record lets a later `Firewall` for this address reuse the tables.
         let interface = self.interface.clone();
         let is_shared = self.placement.is_shared();
         rule_set.record(

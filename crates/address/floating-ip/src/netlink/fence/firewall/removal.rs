@@ -6,7 +6,12 @@
 //! address is *blocked*.
 //!
 //! A *holder* is a node process that serves the address. It keeps renewing the deadline, each time
-//! for a short *window*.
+//! for a short *window*. If the process *freezes* (stops running without exiting), the rules thus
+//! block the address.
+//!
+//! The `RuleSet` is this process's record of the kernel's rules, with the socket for changing them.
+//! A `Placement` names an address's tables; its method `object` names the address's chain or set in
+//! them. A `RuleLabel` identifies one rule that the kernel has listed.
 
 use super::INSTALLING;
 use super::installation::{FAMILIES, leave_base_chains};
@@ -82,8 +87,9 @@ fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
     // The lock keeps other threads from installing an address's first rules during the removal.
     let _installing = INSTALLING.lock();
 
-    // A holder still has the address on an interface, and needs the rules to silence it after a
-    // freeze. `is_leased` searches all interfaces, so `lo` is only a placeholder.
+    // The rules must stay while a holder has the address, because the holder may freeze.
+    // `is_leased` recognises a holder's address by its host prefix and finite lifetime. The call
+    // searches all interfaces, so `lo` is only a placeholder.
     if AddressHandle::open(address, "lo")?.is_leased()? {
         return Ok(false);
     }
@@ -101,7 +107,8 @@ fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
 
     let has_rules = !changes.is_empty();
     // Without the rules, an IPv6 socket of an earlier holder would send again, although its address
-    // is gone. So such sockets are destroyed first.
+    // is gone. So such sockets are destroyed first. A failure does not stop the removal: not every
+    // kernel can destroy sockets, and the rules would keep blocking other programs.
     if has_rules && let Err(error) = stale_sockets::destroy_connections(address) {
         tracing::warn!(
             ip = %address,
@@ -191,6 +198,7 @@ fn delete_objects(table: &str, shared: &Placement, rules: &[RuleLabel]) -> Vec<N
 
     // The deadline chain is empty while the address is blocked, so `rules` may not show it.
     chains.insert(shared.object(DEADLINE));
+    // Without a rule's handle, `DeleteRule` empties the whole chain.
     let flush = |chain: &String| {
         let attributes = vec![
             RuleAttribute::Table(table.to_owned()),
