@@ -7,7 +7,15 @@
 //!
 //! The *guardian* is a second process beside each node. A *watch* is its task for one node process.
 //! The *record* is a file with the watched processes and their addresses, from which a restarted
-//! guardian continues.
+//! guardian continues. The service manager restarts a guardian that has ended.
+//!
+//! The node sends *frames* over a Unix socket: a `Hello`, heartbeats, and each address that it
+//! holds or releases. A held address has a deadline and a *slack*, the time before the deadline
+//! from which a silent node is killed. Deadlines use `boot_now`, which reads `CLOCK_BOOTTIME`.
+//!
+//! The firewall passes the traffic of an address on an interface only during a short window, which
+//! the node keeps renewing. So the kernel *blocks* a dead node's address by itself, within
+//! `UNBLOCK_WINDOW_MAX`.
 
 use super::exit::Process;
 use super::last_packets::{connections_closed, refuse_clients};
@@ -69,10 +77,12 @@ pub struct GuardianConfig {
 
 /// Receives the guardian's events.
 pub trait ReleaseObserver: Send + Sync + 'static {
-    /// Called once per token, after its holder has exited and the address was verified free.
+    /// Called once per token, after its holder has exited and the address was verified free. The
+    /// program broadcasts the release, so that the other nodes need not wait for the lease's end.
     fn ended(&self, ended: EndedToken);
 
-    /// Called when the guardian starts to accept connections.
+    /// Called when the guardian starts to accept connections. The program then reports readiness to
+    /// the service manager.
     fn guarding(&self) {}
 }
 
@@ -114,6 +124,8 @@ pub async fn run(
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => {
+                // The next guardian needs the newest record, but a hung disk must not prevent the
+                // stop.
                 let _blocked = timeout(RECORD_TIMEOUT, context.record.flush()).await;
                 return Ok(());
             }
@@ -204,6 +216,7 @@ fn listen(data: &Path) -> Result<UnixListener, GuardianError> {
 struct GuardianContext {
     releases: Arc<dyn ReleaseObserver>,
     incarnations: IncarnationRegistry,
+    /// A separate thread writes each change. `flush` waits for that write, and reports no failure.
     record: Record,
 }
 
@@ -340,6 +353,9 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
 ///
 /// A live process is killed unless it reconnects within `RECONNECT_TIMEOUT`. Its recorded leases
 /// are enforced meanwhile, but only after `RECONNECT_GRACE_PERIOD`.
+///
+/// Fails if the process cannot be inspected. The process then stays in the record, and has no watch
+/// until it reconnects.
 async fn resume(
     record: ProcessRecord,
     registration: Registration,
@@ -362,6 +378,7 @@ async fn resume(
             .incarnations
             .unregister(incarnation, registration.number);
         release(
+            // The deadline and the slack of each address no longer matter.
             held.into_iter().map(|(holding, _, _)| holding).collect(),
             incarnation,
             &context,
@@ -391,9 +408,11 @@ async fn resume(
 struct Watch {
     incarnation: Incarnation,
     registration: Registration,
+    /// A handle to the process (a pidfd). Its `kill` completes only when the process has exited.
     process: Process,
     /// `None` once the connection is closed.
     reader: Option<FrameReader>,
+    /// The held addresses, their deadlines and the last heartbeat, which decide on a kill.
     watched: WatchedProcess,
     context: GuardianContext,
     /// Earliest time at which an extended lease is recorded.
@@ -447,8 +466,9 @@ impl Watch {
             // Read pending frames before deciding, because the guardian itself may have been slow.
             self.apply_pending_frames();
 
-            // The process is killed if it is silent near the end of a lease, holds an address
-            // beyond that end, or has not reconnected in time.
+            // The process is killed if it is silent within the slack of a deadline, or still holds
+            // the address half a slack after the deadline. So is a process that has not reconnected
+            // in time.
             if self.watched.must_kill(boot_now()) {
                 tracing::error!(%incarnation, "node did not release an expiring lease; killing it");
                 self.process.kill().await;
@@ -456,6 +476,7 @@ impl Watch {
             }
         }
 
+        // The process's last frames may add or release an address.
         self.apply_pending_frames();
         self.context
             .incarnations
@@ -466,7 +487,8 @@ impl Watch {
         release(held, incarnation, &self.context).await;
     }
 
-    /// Whether the process is exiting, and its addresses can be released before it has exited.
+    /// Whether the process is exiting, and its addresses can be released before it has exited. That
+    /// shortens the failover, because an exit can take the kernel tens of milliseconds.
     ///
     /// The process must hold addresses, all of them on interfaces, where the firewall can block
     /// them. Any other address is free only when its sockets are closed.
@@ -479,8 +501,8 @@ impl Watch {
     }
 
     /// Waits until the exit has closed the clients' connections, or the kernel has blocked the
-    /// addresses. An earlier block would leave the newest clients waiting, because no node knows
-    /// them.
+    /// addresses. An earlier block would leave the newest clients waiting. The next owner has not
+    /// learnt of their connections, and so cannot reset them.
     async fn wait_for_last_packets(&self) {
         let listeners: Arc<[_]> = self
             .watched
@@ -575,15 +597,17 @@ async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, context: &Gua
 /// Removes an abandoned address from its interface. The kernel already blocks its traffic, or will
 /// in a moment. Retries indefinitely, because the caller reports the address as free afterwards.
 ///
-/// Each attempt blocks the address, removes it, and verifies the removal. `threads` limits the
-/// concurrent attempts for the addresses of one process.
+/// Each attempt blocks the address, removes it, and verifies the removal. The name `ip` identifies
+/// the address's firewall rules. `threads` limits the concurrent attempts for the addresses of one
+/// process.
 async fn clear_until_done(
     ip: &FloatingIpName,
     addresses: &[SocketAddr],
     interface: &InterfaceName,
     threads: &Semaphore,
 ) {
-    // The socket addresses differ only in their ports.
+    // `addresses` has the floating IP once for each served port. An empty list names no IP to
+    // remove.
     let Some(address) = addresses.first().map(SocketAddr::ip) else {
         return;
     };

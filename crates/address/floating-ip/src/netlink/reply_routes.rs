@@ -29,7 +29,7 @@ const RULE_PRIORITY: u32 = 30_000;
 /// The numbers of the tables, far above those that people choose.
 const FIRST_TABLE: u32 = 1 << 30;
 
-/// The way from a floating IP to its clients.
+/// The way to the clients from a floating IP that is configured with a `gateway`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplyRoute {
     pub address: IpAddr,
@@ -58,6 +58,9 @@ impl ReplyRoute {
 /// Adds the missing rules and routes of `wanted`, and removes all others of the addresses in
 /// `managed`. The kernel's state is read each time, so outside changes are repaired.
 ///
+/// `managed` has the floating IPs that this node may hold, and former ones that it has released.
+/// Any other address keeps its rule: the address may still be in use, here or in another process.
+///
 /// If filling one table fails, the other tables and the rules are still written. Any other error
 /// ends the call at once.
 pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::Result<()> {
@@ -68,6 +71,7 @@ pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::R
         .iter()
         .map(|route| (route.address, route.table()))
         .collect();
+    // Addresses that share a table have the same routes, so one of them stands for all.
     let tables: BTreeMap<_, _> = wanted_rules
         .iter()
         .map(|(_, table)| *table)
@@ -137,6 +141,9 @@ fn list_own_rules(socket: &mut NetlinkSocket) -> io::Result<BTreeSet<(IpAddr, u3
 /// Writes a table's missing routes: a direct route to the prefix, and a default route through the
 /// gateway. Private networks behind this host, such as those of containers, are left to the main
 /// table.
+///
+/// Another interface, prefix or gateway gives another table number. So the table has no routes of
+/// an earlier configuration to remove.
 fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io::Result<()> {
     let address_family = family(wanted.address);
     let interface = read_link(socket, Link::named(wanted.interface.as_str()))?
@@ -153,6 +160,7 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
         )
     });
 
+    // `Selector::default()` selects all destinations, which makes the default route.
     for (destination, gateway) in prefix_route
         .into_iter()
         .chain([(Selector::default(), Some(wanted.gateway))])

@@ -1,4 +1,8 @@
-//! Read-only preflight checks of a host before it holds an address.
+//! Read-only preflight checks of a host before it holds a floating IP.
+//!
+//! A *node* is the twinsite process of a host. The node *holds* an address by assigning the address
+//! to an interface under a *lease*, a time-limited right to answer. Without a lease, the node's
+//! firewall rules *block* the address's traffic.
 
 use crate::netlink::address::AddressHandle;
 use crate::netlink::kernel::socket::is_errno;
@@ -28,7 +32,8 @@ const REQUIRED_CAPABILITIES: [(u32, &str, &str); 3] = [
 /// A preflight finding for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostFinding {
-    /// Whether the finding prevents this host from holding the address.
+    /// Whether the finding prevents this host from holding the address. `twinsite check` lists such
+    /// a finding as a problem, and any other as a warning.
     pub forbids: bool,
     /// The problem and its remedy, in one line.
     pub what: String,
@@ -64,6 +69,7 @@ pub(crate) fn lookup_failure_message(interface: &str, error: &io::Error) -> Stri
 /// The host that holds an address according to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpectedHolder {
+    /// The caller knows of no owner. A node may still hold the address.
     NoHost,
     ThisHost,
     AnotherHost,
@@ -82,6 +88,7 @@ pub fn preflight_check(
     let mut findings = Vec::new();
     match state_of(ip, interface.as_str()) {
         Ok(state) => {
+            // Only a warning, because the responder may be an owner that the caller does not know.
             if expected != ExpectedHolder::AnotherHost
                 && let Some(holder) = state.answered_by
             {
@@ -102,6 +109,8 @@ pub fn preflight_check(
                 });
             }
 
+            // The host can still hold the address. Only the announcements by ARP or neighbour
+            // advertisement need an Ethernet address.
             if !state.hardware {
                 let what = format!(
                     "the interface `{interface}` has no Ethernet address, so the floating IP \

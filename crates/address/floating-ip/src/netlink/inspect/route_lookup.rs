@@ -110,13 +110,15 @@ pub(crate) fn list_routes(
         .collect()
 }
 
-/// The IPv4 routes to one destination, for source addresses that the host does not have.
+/// The IPv4 routes to one destination, for source addresses that the host does not have. With these
+/// routes, a host checks that it could reply from a floating IP before taking the IP over.
 ///
 /// The kernel rejects a lookup with such a source. So this type applies the rules itself, as
 /// `fib_rules_lookup` does.
 pub(crate) struct PolicyRoutes {
     destination: IpAddr,
     rules: Vec<RoutingRule>,
+    /// The kernel's own result for a lookup of `destination` without a source address.
     without_source: Option<RouteEntry>,
     /// The best route of each table that has been read.
     tables: BTreeMap<u32, Option<RouteEntry>>,
@@ -129,6 +131,7 @@ impl PolicyRoutes {
         let known = without_source
             .iter()
             .map(|route| (route.table, Some(route.clone())));
+        // The destination stands for a remote client, so the local table counts as empty.
         let tables = known.chain([(LOCAL_TABLE, None)]).collect();
         Ok(Self {
             destination,
@@ -139,7 +142,8 @@ impl PolicyRoutes {
     }
 
     /// Returns the route of a packet from `source`: the first usable one in the tables of the
-    /// matching rules. Returns `None` if there is none, or if a rule rejects the packet.
+    /// matching rules. Returns `None` if there is none, or if a rule rejects the packet. The packet
+    /// is assumed to meet no selector by mark, port or user.
     ///
     /// The route itself may reject packets, as a `blackhole` route does. The caller must check the
     /// route's `kind`.
@@ -172,7 +176,8 @@ impl PolicyRoutes {
                         }
                     };
 
-                    // `suppress_prefixlength` and a `throw` route both continue at the next rule.
+                    // `suppress_prefixlength` and a `throw` route both continue at the next rule. A
+                    // rule without that option has `None`, which is less than every `Some`.
                     let is_suppressed = |route: &RouteEntry| {
                         route.kind == RouteType::Unicast
                             && Some(route.destination.length) <= rule.suppressed_length

@@ -71,12 +71,16 @@ impl Link {
 pub(crate) enum InterfaceMessage {
     /// Asks for an interface by its name, or else by its index.
     GetLink(Link),
+    /// The response to `GetLink`. This program never sends the message.
     NewLink(Link),
+    /// Asks for the addresses that are assigned to interfaces.
     GetAddress(AddressMessage),
+    /// Assigns an address. As a response to `GetAddress`, describes one assignment.
     NewAddress(AddressMessage),
     DelAddress(AddressMessage),
-    /// Asks for the route to an address.
+    /// Asks for the route to an address, to learn whether this host delivers its packets locally.
     GetRoute(RouteHeader, IpAddr),
+    /// The response to `GetRoute`, with the route's type. This program never sends the variant.
     NewRoute(RouteHeader),
 }
 

@@ -61,7 +61,8 @@ impl From<Vec<Change>> for Batch {
     }
 }
 
-/// Applies the changes atomically. Fails if `generation` is given and differs from the rule set's.
+/// Applies the changes atomically. Fails with `ERESTART` if `generation` is given and differs from
+/// the rule set's.
 ///
 /// The *generation* is the kernel's count of transactions in this network namespace. A caller
 /// passes it to make sure that no other program has changed a rule meanwhile.
@@ -76,7 +77,8 @@ pub(crate) fn commit(
     } = changes.into();
 
     // Only the last change asks for an acknowledgement, because the kernel responds after the whole
-    // batch. An empty batch has no such change, and is not sent.
+    // batch. The kernel reports the error of any change even without that flag. An empty batch has
+    // no last change, and is not sent.
     let flags = changes
         .get_mut(last_message_at + FLAGS_AT..)
         .and_then(|rest| rest.first_chunk_mut());
@@ -85,7 +87,8 @@ pub(crate) fn commit(
 
     let generation = generation
         .map(|generation| DefaultNla::new(NFNL_BATCH_GENID, generation.to_be_bytes().to_vec()));
-    // The kernel treats the messages between `begin` and `BatchEnd` as one transaction.
+    // The kernel treats the messages between `begin` and `BatchEnd` as one transaction. The
+    // library's `BatchBegin` has no attributes, so it could not carry the generation.
     let begin = ControlMessage::Other {
         message_type: BATCH_BEGIN,
         attributes: generation.into_iter().collect(),

@@ -254,11 +254,14 @@ fn gateway(attributes: &[(u16, Vec<u8>)]) -> Option<IpAddr> {
     })
 }
 
-/// A rule of policy routing.
+/// A rule of policy routing, as `ip rule` lists it. This program reads the rules to find its own,
+/// and to predict the route of replies from a floating IP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RoutingRule {
+    /// The kernel tries the rules in ascending order of this number.
     pub(crate) priority: u32,
     pub(crate) action: RuleAction,
+    /// The routing table that the action `ToTable` searches.
     pub(crate) table: u32,
     /// Priority of the rule at which the action `goto` continues.
     pub(crate) target: u32,
@@ -266,8 +269,10 @@ pub(crate) struct RoutingRule {
     pub(crate) destination: Selector,
     /// The rule ignores routes whose prefix has at most this length.
     pub(crate) suppressed_length: Option<u8>,
-    /// Whether the rule also selects by a mark, a port, a user or an interface.
+    /// Whether the rule also selects by another property, such as a mark, a port, a user, an
+    /// interface or the type of service (`tos`).
     has_other_selector: bool,
+    /// Whether the rule applies to the packets that its selectors do not match (`ip rule add not`).
     is_inverted: bool,
 }
 

@@ -1,7 +1,8 @@
 //! A netlink socket with one request in flight at a time.
 //!
-//! The kernel handles a request within `sendmsg`, so the whole response is ready when that call
-//! returns. No call here waits for another process.
+//! The kernel handles a request within `sendmsg`, and queues each further part of a long dump
+//! within `recvmsg`. An empty socket therefore means that the response has ended. No call here
+//! waits for another process.
 
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
@@ -130,6 +131,7 @@ impl NetlinkSocket {
                     NetlinkPayload::Overrun(_) => {
                         return Err(io::Error::other("the kernel's response was lost"));
                     }
+                    // `NLMSG_NOOP` carries neither data nor a result.
                     _ => {}
                 }
             }

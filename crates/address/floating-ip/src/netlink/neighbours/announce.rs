@@ -7,7 +7,8 @@
 //! the kernel.
 //!
 //! An address is *blocked* while this host's firewall drops its traffic. It is unblocked only under
-//! a *lease*, the node's time-limited right to answer for the address.
+//! a *lease*, the node's time-limited right to answer for the address. A *takeover* is the first
+//! unblocking under a lease.
 //!
 //! *Orphans* are the TCP connections that clients still have to an earlier owner of the address. A
 //! *tickle ACK* provokes such a client into a reply, which this kernel answers with a reset. The
@@ -67,7 +68,11 @@ pub(crate) fn check_permission(address: IpAddr) -> io::Result<()> {
     socket.map(drop)
 }
 
-/// The state of the interface at the last refresh of the address. Clones share it.
+/// The announcer's view of the interface. Clones share the state.
+///
+/// Another thread notes the interface whenever that thread renews the address's assignment. The
+/// node requests an announcement when its path to the clients returns, or when other nodes cannot
+/// reach the address.
 #[derive(Clone, Default)]
 pub(crate) struct LinkWatch(Arc<Mutex<LinkState>>);
 
@@ -176,7 +181,8 @@ impl AddressAnnouncer {
     /// `is_unblocked` returns `Some(false)` while the address is blocked under a valid lease, as
     /// during a repair of the firewall rules. Sending then pauses. `None` means that the lease has
     /// ended, and stops the loop. `orphans` lists the connections to tickle. `report_conflict`
-    /// receives the other host that answers for the address, or `None` if there is none.
+    /// receives the other host that answers for the address, or `None` if there is none. A conflict
+    /// raises an alarm for the operator, and this host keeps the address.
     pub(crate) fn run(
         mut self,
         is_unblocked: impl Fn() -> Option<bool>,
@@ -227,9 +233,9 @@ impl AddressAnnouncer {
                 tracing::warn!(ip = %self.address, %error, "sending tickle ACKs failed");
             }
 
-            // A probe accompanies each scheduled announcement, except the first two. At that time
-            // the returning clients have priority. Probes can wait, because a takeover never
-            // depends on their result.
+            // A probe accompanies each scheduled announcement, except the first two, when the host
+            // is busy with reconnecting clients. Probes can wait, because a takeover never depends
+            // on their result.
             let is_probe_due = is_scheduled && schedule.start.elapsed() >= FIRST_PROBE_DELAY;
             if unblocked
                 && let Some(detector) = &mut detector
@@ -262,6 +268,7 @@ impl AddressAnnouncer {
             let until_next_work = until_tickles
                 .unwrap_or(Duration::MAX)
                 .min(schedule.until_next());
+            // The thread that ends the lease unparks this one, so that the loop stops at once.
             thread::park_timeout(if is_busy {
                 BUSY_POLL_INTERVAL
             } else {

@@ -1,7 +1,9 @@
-//! One socket for each interface, on which all addresses of this process send and receive ARP.
+//! One ARP socket for each interface, which all floating IPs of this process share. ARP announces a
+//! floating IP's new location, and reveals other hosts that claim the address.
 //!
-//! Closing a packet socket waits for a grace period. With one for each address, a killed process
-//! would take seconds to exit, and its guardian could not release the addresses until then.
+//! Closing a packet socket waits for a read-copy-update (RCU) grace period in the kernel. With one
+//! socket for each address, a killed process would take seconds to exit. That would delay the
+//! *guardian*, a second process that releases the addresses after the exit.
 
 use crate::netlink::kernel::socket::network_namespace;
 use parking_lot::Mutex;
@@ -37,6 +39,7 @@ static SOCKETS: Mutex<BTreeMap<InterfaceKey, Weak<Mutex<ArpSocket>>>> = Mutex::n
 struct ArpSocket {
     receiver: Socket,
     sender: Box<dyn DataLinkSender>,
+    /// Each subscription's queue, with the sender address whose messages the queue receives.
     inboxes: Vec<(Ipv4Addr, Weak<Inbox>)>,
 }
 
@@ -90,13 +93,13 @@ impl ArpSocket {
     /// descriptors of that one socket.
     fn open(index: u32) -> io::Result<Arc<Mutex<Self>>> {
         // With `DGRAM`, Linux adds and removes the link header. The socket starts without a
-        // protocol, so that binding it waits for no read-copy-update (RCU) grace period in the
-        // kernel.
+        // protocol, so that binding it waits for no grace period.
         let receiver = Socket::new(Domain::PACKET, Type::DGRAM, None)?;
         receiver.set_nonblocking(true)?;
 
-        // `pnet_datalink` binds the socket to `index`, and sends every frame to `mac`. The other
-        // fields are placeholders.
+        // Building a link-layer socket address with `socket2` needs `unsafe`, which this project
+        // forbids. So `pnet_datalink` binds the socket to `index`, and sends every frame to `mac`.
+        // The other fields are placeholders.
         let name = String::new();
         let description = String::new();
         let mac = Some(MacAddr::broadcast());
@@ -116,6 +119,7 @@ impl ArpSocket {
             promiscuous: false,
             ..Config::default()
         };
+        // The library's receiver is unused, because `distribute` reads `receiver` without waiting.
         let Channel::Ethernet(sender, _) = pnet_datalink::channel(&destination, config)? else {
             return Err(io::Error::other("the interface has no link layer"));
         };

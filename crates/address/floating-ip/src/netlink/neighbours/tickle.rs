@@ -19,8 +19,9 @@
 //! The segments go through a raw socket with a supplied header. They thus use the kernel's routes
 //! and neighbours, and the rules drop them while the address is blocked.
 //!
-//! The *orphans* are those connections of earlier owners. A *round* tickles them once, in batches.
-//! A floating IP is *blocked* while this host's firewall rules drop its traffic.
+//! The *owner* is the node that answers for a floating IP. The *orphans* are the connections of
+//! earlier owners, which this node learns from other nodes. A *round* tickles the orphans once, in
+//! batches. A floating IP is *blocked* while this host's firewall rules drop its traffic.
 
 use crate::connection::{ConnectionTuple, Flow};
 use crate::netlink::connection_tracking::ConnectionTracker;
@@ -77,6 +78,7 @@ pub(crate) struct TickleSender {
     rounds_started: usize,
     /// Connections remaining in the current round.
     left: Vec<ConnectionTuple>,
+    /// Orphans that a round has left for `LATE_ROUND`, because their clients seem to be back.
     deferred: BTreeSet<ConnectionTuple>,
     socket: Option<Socket>,
     /// Adds each orphan to the kernel's connection tracking. Otherwise a tickle ACK looks like a
@@ -113,8 +115,9 @@ impl TickleSender {
                 return Ok(());
             }
 
-            // With many orphans, a repeated round postpones the clients that have reconnected to
-            // this host. If listing the open connections fails, it postpones none.
+            // With many orphans, a repeated round defers the clients that have reconnected to this
+            // host. `open_connections` asks the kernel for the floating IP's TCP connections. If
+            // that request fails, the round defers no client.
             let own = BTreeSet::from([self.address]);
             self.begin_round(|| {
                 open_connections(&own)

@@ -2,10 +2,12 @@
 //!
 //! A *kept* connection stays with its process after a planned move of the floating IP. The *relay*
 //! carries its packets through the new owner, by way of a TUN device in each process. Without the
-//! diversion, the new owner's TCP would reset such a connection.
+//! diversion, the new owner's TCP would reset such a connection. A `Flow` identifies a connection
+//! by the addresses and ports of both ends.
 //!
-//! The *fence* is the firewall that silences a former owner. It shares one lock and the kernel's
-//! count of nftables transactions with this table.
+//! The *fence* is the firewall that silences a former owner. The fence and this table commit their
+//! nftables transactions under one lock, and count them together. If the kernel's count differs,
+//! the fence assumes a change by another program, and must verify its rules again.
 
 use super::routes::{gateway, mark};
 use super::table::{OwnedTable, counter};
@@ -38,6 +40,8 @@ const NFTA_DUP_SREG_DEV: u16 = 2;
 
 /// The table of one address family.
 pub(super) struct Diversion {
+    /// The table ends with this value or with the process. Its one chain runs at the prerouting
+    /// hook, ahead of connection tracking. Each `change` is one transaction.
     table: OwnedTable,
     /// The elements of the set. The fence counts transactions, so each one must have an effect.
     flows: BTreeSet<Flow>,
@@ -62,7 +66,8 @@ impl Diversion {
         })
     }
 
-    /// Returns the number of packets that the rule has sent to the device.
+    /// Returns the number of packets that the rule has sent to the device. The relay uses the
+    /// number to detect that this host drops diverted packets.
     pub(super) fn packets(&self) -> io::Result<u64> {
         self.table.counted_packets()
     }
@@ -213,6 +218,7 @@ fn divert(index: u32, is_ipv6: bool) -> Vec<Expressions> {
                 register_attribute(NFTA_DUP_SREG_DEV, Reg2),
             ],
         },
+        // `dup` leaves the original on its way to this host's TCP, which would send a reset.
         verdict(Verdict::Other(NF_DROP), None),
     ]);
     expressions

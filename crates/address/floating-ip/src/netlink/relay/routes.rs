@@ -3,6 +3,10 @@
 //!
 //! A *kept* connection stays with its process after a planned move of the floating IP. The *relay*
 //! carries its packets through the new owner, by way of a TUN device in each process.
+//!
+//! On the new owner, an nftables rule *diverts* the clients' packets into the device. On the former
+//! owner, the connection's socket is bound to the device. The relay there writes the clients'
+//! packets to the device, and reads the socket's *replies* from the device.
 
 use crate::netlink::fence::rules::RELAY_PREFIX;
 use crate::netlink::kernel::interface_message::InterfaceMessage;
@@ -96,6 +100,7 @@ pub(super) fn add(name: &str, index: u32, is_ipv6: bool) -> io::Result<()> {
         .map(|(kind, value)| attribute(kind, value.to_ne_bytes().to_vec()))
         .concat();
     let routes = [
+        // The route of the replies from bound sockets, to any client.
         through_device(outgoing, RouteType::Unicast, RouteScope::Link, all)
             .with_bytes(RTA_METRICS, metrics),
         // The clients' packets are diverted to this next hop. Their route lacks the replies' MTU,
