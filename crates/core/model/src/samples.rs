@@ -5,7 +5,20 @@
 //! ones.
 //!
 //! A *golden file* holds the encoded bytes of a value, so that tests notice a change of the stored
-//! form.
+//! form. A *format* is a numbered version of that form.
+//!
+//! The *specification* is the cluster's configuration. A *command* changes the replicated state,
+//! and a *proposal* is a log entry with one command. An *incarnation* is one run of a process. A
+//! *drill* is a rehearsal on the live cluster.
+//!
+//! An *operation* moves a floating IP to another owner in steps. Its *fence* makes sure that the
+//! former owner is silent. A *token*, `generation.epoch`, identifies one ownership. The *breaker*
+//! limits automatic failovers. A *routed* address moves by a *provider call* to the hosting
+//! provider's API.
+//!
+//! An *upstream* is a server behind the proxy, and its *verdict* is its agreed health. An upstream
+//! *announces* to its clients the address for audio and video. A *room* is a meeting, and its *pin*
+//! records the upstream that hosts it.
 
 mod acme;
 mod requests;
@@ -187,7 +200,8 @@ trusted_proxies = ["10.9.0.0/24", "2001:db8::/32"]
 }
 
 /// The sample specification with TLS to clients and upstreams, the PROXY protocol, and the settings
-/// for weights, retries, ejection and slow start.
+/// for weights, retries, ejection and slow start. *Ejection* suspends an upstream after consecutive
+/// failed requests. *Slow start* gradually raises a recovered upstream's share of requests.
 ///
 /// It is named after [`Format::EDGE`], the version of the stored data that introduced these
 /// settings.
@@ -710,6 +724,8 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         ),
     ];
 
+    // The commands share their metadata: the leader's time, the proposer, the API request's id, and
+    // the revision that the state must have.
     let proposal = |(name, command)| {
         let proposal = Proposal {
             at: WallTime(1_800_000_000_000),
@@ -722,6 +738,8 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         (name, proposal)
     };
 
+    // The submodules supply further samples. The last one brings its own metadata, because it
+    // covers `preconditions`.
     commands
         .into_iter()
         .chain(acme_commands())

@@ -181,7 +181,7 @@ impl ClusterSpec {
         if self.is_of_format_17() {
             Format::EXCLUSIONS
         } else if !self.media.enabled {
-            // Format 16 added services without media.
+            // Format 16 added services without media, that is, without audio and video.
             Format::RECORDS
         } else if self.is_of_format_15() {
             Format::GATEWAY
@@ -220,7 +220,7 @@ impl ClusterSpec {
             // Format 5 added trusted proxies, and routes' conditions, responses and header changes.
             Format::ROUTES
         } else if !self.drills.is_default() {
-            // Format 3 added drills on the live cluster.
+            // Format 3 added drills, which rehearse scenarios on the live cluster.
             Format::DRILLS
         } else {
             Format::FIRST

@@ -1,5 +1,10 @@
 //! Test values for automatic HTTPS and dynamic upstreams.
 //!
+//! A *command* changes the cluster's replicated state. The *issuer* is the one node that orders
+//! certificates. An *authority* is a certificate authority, identified by its ACME directory URL.
+//! An *upstream* is a server behind the proxy; a *dynamic* one stands for every address of a host
+//! name. A *rewrite* changes a request's path or query.
+//!
 //! The *golden files* hold the encoded bytes of these values, so that tests notice a change of the
 //! stored form. Add new values, and never change existing ones.
 
@@ -71,12 +76,16 @@ fn record() -> Arc<ManagedCertificate> {
 
     let url = Some("https://ca.example/order/1".to_owned());
     Arc::new(ManagedCertificate {
+        // The state's revision at the record's last change.
         revision: Revision(38),
         current: Some(issued_certificate(2)),
         previous: Some(issued_certificate(1)),
+        // No reachable node has the private key of `current`.
         is_key_lost: true,
+        // An operator has requested a renewal.
         is_requested: true,
         renew_at: at,
+        // The period that the authority suggests for the renewal (RFC 9773).
         window: Some([at, WallTime(at.0 + 1)]),
         order: Some(AcmeOrder {
             authority: AUTHORITY.to_owned(),
@@ -91,7 +100,9 @@ fn record() -> Arc<ManagedCertificate> {
             retry_at: at,
             node: Some(NodeId(1)),
         }),
+        // The end of each authority's `Retry-After`.
         rate_limits: BTreeMap::from([(AUTHORITY.to_owned(), at)]),
+        // The times at which the latest certificates were issued.
         issuances: vec![at],
     })
 }

@@ -6,6 +6,15 @@
 //! The *golden files* hold the encoded bytes of these values, so that tests notice a change of the
 //! stored form. Add new values, and never change existing ones. The values only fill the fields,
 //! and need not be consistent with each other.
+//!
+//! An *operation* moves a floating IP to another owner. Its *drain* lets running work end, and its
+//! *fence* makes sure that the former owner is silent. A *token*, `generation.epoch`, identifies
+//! one ownership. An *incarnation* is one run of a process. The *breaker* limits automatic
+//! failovers.
+//!
+//! An *upstream* is a server behind the proxy, and its *verdict* is its agreed health. A draining
+//! upstream gets no new work. An upstream *announces* to its clients the address for audio and
+//! video. A *room* is a meeting, and its *pin* records the upstream that hosts it.
 
 use super::{spec, spec_with_edge, spec_with_media, spec_with_redis, spec_with_windows, upstream};
 use crate::certificates::Withdrawal;
@@ -45,6 +54,7 @@ fn owner(node: u64, epoch: u64) -> Owner {
         incarnation: Incarnation(node * 11),
         token: Token::new(2, epoch),
         since: WallTime(1_800_000_000_500),
+        // The sample operation replaces the owner of epoch 6, and has revoked its lease renewals.
         revoked: epoch == 6,
     }
 }
@@ -64,7 +74,9 @@ fn operation(id: u64, ended: Option<Outcome>) -> Operation {
         target: NodeId(3),
         target_incarnation: Incarnation(33),
         by: "anna".to_owned(),
+        // No outage preceded the decision.
         detection: Duration::ZERO,
+        // The safety rules that the operator has waived.
         overrides: vec![SafetyRule::BreakerClosed],
         fence: ended.map(|_| Fence::Released),
         token: ended.map(|_| Token::new(2, 7)),
@@ -147,7 +159,9 @@ pub(crate) fn rich_state() -> State {
             ("public".parse::<FloatingIpName>().unwrap(), moving),
             ("second".parse().unwrap(), FloatingIpState::default()),
         ]),
+        // The number of changes of owner, over all floating IPs.
         moves: Epoch(12),
+        // An operator has suspended automatic moves.
         pause: Some(Pause {
             until: WallTime(1_800_003_600_000),
             since: WallTime(1_800_000_000_000),
@@ -168,6 +182,7 @@ pub(crate) fn rich_state() -> State {
             token: Token::new(2, 12),
             pins: SharedMap::from_iter([(RoomKey([1; 16]), pin.clone()), (RoomKey([2; 16]), pin)]),
         },
+        // Recent API requests, each with the revision of the state that it produced.
         requests: Arc::new(VecDeque::from([(
             RequestId::new("4d1c").unwrap(),
             Revision(40),
@@ -181,8 +196,9 @@ pub(crate) fn rich_state() -> State {
     }
 }
 
-/// A state in the first format with a managed Redis, while its primary switches from node 1 to node
-/// 3. The old primary is fenced, that is, out of use, and the next is not yet appointed.
+/// A state with a managed Redis, in the first format that has it. *Managed* means that the cluster
+/// selects the primary, which here switches from node 1 to node 3. The old primary is fenced, that
+/// is, out of use, and the next is not yet appointed.
 pub(crate) fn state_with_redis() -> State {
     let at = |ms: u64| WallTime(1_800_000_000_000 + ms);
     let primary = RedisPrimary {
@@ -190,7 +206,9 @@ pub(crate) fn state_with_redis() -> State {
         incarnation: RedisIncarnation(77),
         token: Token::new(2, 4),
         since: at(100),
+        // The primary accepts writes only while a replica is in sync.
         mode: RedisMode::Paired,
+        // The time for which a node may use the primary on one confirmation by a quorum.
         permit: Duration::from_millis(1_600),
     };
 
@@ -210,6 +228,7 @@ pub(crate) fn state_with_redis() -> State {
         by: "controller".to_owned(),
         began: at(50),
         ended: at(100),
+        // The new primary may lack the writes of the last 140 ms, and 1,200 bytes before them.
         loss: Some(RedisLoss {
             last: Some(Duration::from_millis(140)),
             bytes: 1_200,
@@ -328,6 +347,9 @@ pub(crate) fn state_with_places() -> State {
 /// A state with a running and a finished drill, in the first format that has them. A *drill* is a
 /// rehearsal on the live cluster. The running one has been asked to stop, and the specification has
 /// a time window that blocks drills.
+///
+/// The `runner` is the node that conducts a drill, `until` is the drill's deadline, and `summary`
+/// is its report as JSON.
 pub(crate) fn state_with_drill() -> State {
     let mut state = State {
         format: Format::DRILLS,

@@ -109,6 +109,8 @@ fn compare_named(key: &str, before: &[Value], after: &[Value], found: &mut Vec<C
         compare(&label(value), None, Some(value), found);
     }
 
+    // The order can change the behaviour: routes are tried in order, and earlier sites are
+    // preferred.
     let order = |list: &[Value], other: &BTreeMap<Option<&str>, &Value>| -> Vec<String> {
         let both = list.iter().filter(|value| other.contains_key(&name(value)));
         both.filter_map(name).map(str::to_owned).collect()

@@ -1,6 +1,7 @@
 //! Dynamic upstreams: each address of a host name is an upstream of its own.
 //!
-//! Such an upstream for one address is a *replica*. An *upstream* is a server behind the proxy.
+//! Such an upstream for one address is a *replica*. An *upstream* is a server behind the proxy. The
+//! cluster works with the replicas, so that it tracks the health of each address separately.
 
 use super::{ClusterSpec, UpstreamSpec};
 use crate::ids::{NAME_LENGTH_MAX, UpstreamName};
@@ -12,7 +13,8 @@ pub const DYNAMIC_ADDRESSES_MAX: usize = 64;
 /// Number of hash digits in a replica's name.
 const HASH_DIGITS: usize = 12;
 
-/// The agreed addresses of each dynamic upstream.
+/// The addresses of each dynamic upstream. A node at the upstream's site resolves the host name,
+/// and the replicated state gives all nodes the same result.
 pub type ResolvedAddresses = BTreeMap<UpstreamName, BTreeSet<IpAddr>>;
 
 impl UpstreamSpec {

@@ -1,9 +1,9 @@
 //! Media ports. Each instance has its own range, so that all instances can be reached at one
 //! address.
 //!
-//! *Media* is the audio and video of meetings, and each HTTP upstream counts as an *instance* of
-//! the meeting server. An instance has an *explicit* range in `media_ports`, or else gets the next
-//! free *block* of `media.ports`.
+//! *Media* is the audio and video of meetings. An *upstream* is a server behind the proxy, and each
+//! HTTP upstream counts as an *instance* of the meeting server. An instance has an *explicit* range
+//! in `media_ports`, or else gets the next free *block* of `media.ports`.
 
 use super::ClusterSpec;
 use super::values::port_range::PortRange;
@@ -147,8 +147,10 @@ impl MediaPlan {
 
         let blocks_needed = spec.http_upstreams().count() - explicit_ranges.len();
         let each = match media.ports_each {
+            // The validation also calls this with invalid sizes, and `step_by(0)` would panic.
             Some(each) => u32::from(each).max(MEDIA_PORTS_MIN),
-            // The default size is halved until every instance gets a block.
+            // The default size is halved until every instance gets a block. If no size fits, the
+            // allocation below tries the minimum, and reports any instance that is left over.
             None => std::iter::successors(Some(PORTS_EACH), |size| Some(size / 2))
                 .take_while(|size| *size >= MEDIA_PORTS_MIN)
                 .find(|size| free_blocks(*size).take(blocks_needed).count() == blocks_needed)

@@ -1,4 +1,5 @@
-//! Validation of a specification. Every finding names the key and the remedy.
+//! Validation of a specification, the cluster's configuration from `cluster.toml`. A *finding* is
+//! an error or a warning, and names the key and the remedy.
 
 mod acme;
 mod basic_auth;
@@ -101,6 +102,7 @@ pub fn warnings(spec: &ClusterSpec) -> Vec<Finding> {
 fn addresses_used_twice(spec: &ClusterSpec, findings: &mut Findings) {
     let mut all: Vec<(SocketAddr, String)> = Vec::new();
     for (index, node) in spec.nodes.iter().enumerate() {
+        // `peer` serves the other nodes, `api` the public API, and the rest the proxy's clients.
         all.push((node.peer, key("node", index, &node.name, "peer")));
         all.push((node.api, key("node", index, &node.name, "api")));
         all.extend(
@@ -125,8 +127,10 @@ fn addresses_used_twice(spec: &ClusterSpec, findings: &mut Findings) {
         all.extend(ip.ports.iter().copied().map(address));
     }
 
-    // `address_holders` omits the `h2c` and TCP upstreams that may share another upstream's
-    // address. Host names do not parse here, and `upstreams::check` compares them.
+    // An upstream is a server behind the proxy. `address_holders` omits those that may share
+    // another's address. An `h2c` upstream may, because some servers take gRPC and REST at one
+    // port. A TCP upstream may, so that two routes can probe one server differently. Host names do
+    // not parse here, and `upstreams::check` compares them.
     for (index, upstream) in super::upstream::address_holders(&spec.upstreams) {
         let address = upstream.address.parse().ok();
         all.extend(

@@ -1,4 +1,7 @@
 //! Text with variables in it, as in `https://{host}{uri}`.
+//!
+//! A route in `cluster.toml` uses such templates, for example in redirects, headers and fixed
+//! responses. The proxy fills in the variables for each request.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -45,6 +48,7 @@ pub enum Variable {
     ClientIp,
     /// The connection's peer address.
     RemoteIp,
+    /// The id by which the proxy identifies the request.
     RequestId,
     /// A request header, as in `{header.User-Agent}`; empty if absent. The name is stored in lower
     /// case.
@@ -218,6 +222,7 @@ impl FromStr for Variable {
     /// be an HTTP token. The route's validation checks later that `re.N` and `upstream` have a
     /// value.
     fn from_str(name: &str) -> Result<Self, TemplateError> {
+        // The error quotes only the start of a long name.
         let unknown = || TemplateError::Unknown(name.chars().take(64).collect());
         let is_token = |name: &&str| !name.is_empty() && name.bytes().all(is_token_byte);
 
