@@ -3,6 +3,9 @@
 //! ACME is the protocol by which the cluster orders certificates from an *authority*. A *challenge*
 //! is the authority's test that the cluster controls a host name. Each check adds *findings*: the
 //! path of a key in `cluster.toml`, its problem, and the remedy.
+//!
+//! A *route* tells the proxy how to serve certain host names. A host is *public* if a public
+//! authority can certify it, unlike an IP address or a name in a private domain.
 
 mod lets_encrypt;
 
@@ -26,7 +29,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
-    // `authorities` returns the one that `[acme]` itself describes, and then any fallback.
+    // `authorities` returns the one that `[acme]` itself describes, and then any fallback. The
+    // fallback is a second authority, which the cluster tries after failed orders.
     for (authority, table) in acme.authorities().iter().zip(["acme", "acme.fallback"]) {
         let url = &authority.directory;
         let is_url = url
@@ -41,6 +45,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
 
+        // Some authorities require a key that binds the ACME account to a customer's account.
         if let Some(account) = &authority.external_account {
             check_path(
                 &format!("{table}.external_account.key_file"),
@@ -62,6 +67,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
+    // The file has the CA certificates with which each node verifies the authorities' HTTPS.
     if let Some(path) = &acme.ca_file {
         check_path("acme.ca_file", path, findings);
     }
@@ -78,6 +84,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
+    // `acme.dns` names the provider through which the cluster publishes the challenge's DNS record.
     if acme.challenges.contains(&ChallengeKind::Dns) && acme.dns.is_none() {
         findings.add(
             "acme.challenges",
@@ -86,6 +93,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
+    // Each delay must be within its range. `retry_delay` follows the first failed order, and
+    // `dns_delay` is the minimum wait after a new DNS record.
     findings.duration("acme.retry_delay", acme.retry_delay, 100 * MS..=DAY);
     findings.duration("acme.dns_delay", acme.dns_delay, Duration::ZERO..=HOUR);
     check_certificates(spec, acme, findings);
@@ -93,6 +102,9 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 
 /// Checks the host names of the listed certificates, and the number of certificates to order. Only
 /// if none is listed, each public host of the routes gets a certificate of its own.
+///
+/// `HOSTS_MAX` is the limit of Let's Encrypt. `CERTIFICATES_MAX` bounds the snapshots of the
+/// cluster's state, which include every ordered certificate.
 fn check_certificates(spec: &ClusterSpec, acme: &AcmeSpec, findings: &mut Findings) {
     for (index, certificate) in acme.certificates.iter().enumerate() {
         let key = format!("acme.certificate[{}].hosts", index + 1);
@@ -151,10 +163,10 @@ pub fn is_email_address(text: &str) -> bool {
 }
 
 /// Warns of certificates that no port uses, hosts that get none, and challenges that an authority
-/// cannot reach. A host is *public* if a public authority can certify it, unlike an IP address or a
-/// name in a private domain.
+/// cannot reach.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     let Some(acme) = &spec.acme else { return };
+    // The host names of each certificate to order, whether listed or derived from the routes.
     let certificates = spec.acme_certificates();
     lets_encrypt::warn(acme, &certificates, findings);
     if !spec.speaks_tls() {
@@ -165,12 +177,13 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
-    // The specification does not show which hosts a certificate file covers. So hosts are reported
-    // only if there is no such file.
+    // `spec.certificates` names the operator's own certificate files, but not the hosts that they
+    // cover. So hosts are reported only if there is no such file.
     if spec.certificates.is_empty() {
         let is_uncovered = |host: &&String| {
             is_public_host(host) && !certificates.iter().any(|hosts| hosts.covers(host))
         };
+        // `https_hosts` has the hosts of the routes that accept HTTPS or terminate TLS.
         let uncovered: BTreeSet<_> = spec.https_hosts().filter(is_uncovered).collect();
         for host in uncovered {
             let remedy = if host.starts_with('*') && acme.dns.is_none() {
@@ -192,9 +205,11 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     let is_reachable = |kind: &ChallengeKind| match kind {
         ChallengeKind::Http => has_port(80),
         ChallengeKind::TlsAlpn => has_port(443),
+        // The authority asks the name servers, and needs no port of the cluster.
         ChallengeKind::Dns => true,
     };
     let has_no_challenge = |hosts| !acme.challenges_for(hosts).iter().any(is_reachable);
+    // Without floating IPs, clients use the nodes' own ports, which this warning does not cover.
     if !spec.floating_ips.is_empty() && certificates.iter().any(has_no_challenge) {
         findings.add(
             "acme.challenges",

@@ -1,9 +1,10 @@
-//! Passwords of a route.
+//! Passwords of a *route*, a rule that tells the proxy how to serve certain requests.
 
 use super::findings::Findings;
 use crate::spec::BasicAuthSpec;
 use std::ops::RangeInclusive;
 
+/// Maximum number of users of one route.
 const USERS_MAX: usize = 1_000;
 /// The allowed costs of a hash. Each step doubles the time of a check, and 16 takes seconds.
 const COSTS: RangeInclusive<u8> = 4..=16;
@@ -24,6 +25,7 @@ pub(super) fn check(key: &str, auth: &BasicAuthSpec, findings: &mut Findings) {
     }
 
     let key = format!("{key}.users");
+    // Reports a number outside the range. Without a user, no client could use the route.
     findings.count(&key, auth.users.len(), 1..=USERS_MAX);
     for (user, hash) in &auth.users {
         let shown = user.escape_debug();

@@ -1,4 +1,8 @@
 //! Certificates, and their presence if TLS is used.
+//!
+//! A `[[certificate]]` names two PEM files: `chain` has the certificate and its intermediates, and
+//! `key` has the private key. The function `key` is unrelated, and formats a place in
+//! `cluster.toml`, such as `certificate[1] (main).chain`.
 
 use super::findings::{Findings, key, unique};
 use crate::spec::ClusterSpec;
@@ -13,6 +17,7 @@ const CERTIFICATES_MAX: usize = 1_000;
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("certificate", spec.certificates.len(), 0..=CERTIFICATES_MAX);
     let certificates = || spec.certificates.iter().enumerate();
+    // A node keeps its loaded certificates by name, so each repeated name is an error.
     unique(
         certificates().map(|(index, it)| (&it.name, key("certificate", index, &it.name, "name"))),
         "give each certificate its own name",
@@ -34,6 +39,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         }
     }
 
+    // `speaks_tls` holds if a node has `https` addresses, or a floating IP has `tls_ports`.
     if spec.certificates.is_empty() && spec.acme.is_none() && spec.speaks_tls() {
         findings.add(
             "certificate",

@@ -1,8 +1,8 @@
-//! The match conditions of a route.
+//! The match conditions of a route, which select the requests that the route serves.
 //!
-//! A *table* is one set of conditions in `cluster.toml`, which may nest others under `not` and
-//! `all`. Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the
-//! remedy.
+//! A *table* is one set of conditions in `cluster.toml`, which must all hold. A table may nest
+//! others: each table under `all` must hold too, and no table under `not` may hold. Each check adds
+//! *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
 
 use super::findings::Findings;
 use super::rewrites::{check_rewrites, check_root, check_try_files};
@@ -12,6 +12,7 @@ use crate::spec::MatchSpec;
 /// Maximum nesting of `not` and `all`.
 const DEPTH_MAX: usize = 8;
 
+/// Checks a route's conditions. `EDITS_MAX` limits their number, as it limits header changes.
 pub(super) fn check(key: &str, wanted: &MatchSpec, findings: &mut Findings) {
     let count = check_table(key, wanted, 0, findings);
     if count > EDITS_MAX {
@@ -27,6 +28,8 @@ pub(super) fn check(key: &str, wanted: &MatchSpec, findings: &mut Findings) {
 /// of their methods, headers, query parameters, paths and nested tables; other conditions do not
 /// count.
 fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findings) -> usize {
+    // The proxy compares methods exactly, so `get` would not match `GET`. `is_token` accepts an
+    // HTTP token of 1 to 64 bytes.
     for method in wanted
         .methods
         .iter()
@@ -69,18 +72,21 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
         );
     }
 
+    // `ports` selects by the port at which a request arrived. `hosts` takes names, addresses and
+    // wildcards, without a port.
     for port in &wanted.ports {
         findings.number(format!("{key}.ports"), (*port).into(), 1..=65_535);
     }
     check_hosts(&format!("{key}.hosts"), &wanted.hosts, findings);
-    // These rewrites change only what this table's conditions see, and not the request.
+    // These rewrites of the URL change only what this table's conditions see, and not the request.
     check_rewrites(
         &format!("{key}.after_rewrite"),
         &wanted.after_rewrite,
         findings,
     );
 
-    // This condition asks whether a file exists, so it needs at least one path to try.
+    // This condition asks whether a file exists under `root`, which must be an absolute path. The
+    // condition needs at least one path to try.
     if let Some(file) = &wanted.file {
         check_root(&format!("{key}.file.root"), &file.root, findings);
         check_try_files(
@@ -105,6 +111,8 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
                     "split the route",
                 );
             } else if table.is_any() {
+                // An empty table matches every request. Under `all` the table would have no effect,
+                // and under `not` it would exclude every request.
                 findings.add(
                     key,
                     "it has no condition",

@@ -5,7 +5,7 @@
 //!
 //! A *fixed* address is one host's own, and never moves. An address is *routed* if the network
 //! brings its packets to one host only. That holds for `fixed`, and for addresses that a provider's
-//! API moves.
+//! API moves. The key `provider` names an address's mechanism. A *site* is a datacentre.
 
 use super::findings::{Findings, key};
 use crate::spec::{ClusterSpec, Failback, FloatingIpSpec};
@@ -28,6 +28,10 @@ type Problem = (&'static str, String, &'static str);
 /// Returns the first error in how the floating IP at `index` joins another, as field, problem and
 /// remedy. A second entrance that was written without ports has already inherited those of the
 /// first.
+///
+/// `joins` must name the first entrance directly, because the cluster follows the key only one
+/// step. Only routed addresses are supported as second entrances, which excludes the providers
+/// `loopback` and `netlink`.
 fn join_problem(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec) -> Option<Problem> {
     // Any address but a fixed one may stand alone.
     let Some(name) = &ip.joins else {
@@ -38,6 +42,7 @@ fn join_problem(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec) -> Option
             "name the floating IP to which it is a second entrance",
         ));
     };
+    // Only earlier entries count, so an address cannot join itself or form a cycle.
     let Some(first) = spec.floating_ips[..index]
         .iter()
         .find(|first| first.name == *name)
@@ -107,11 +112,13 @@ fn node_problem(spec: &ClusterSpec, ip: &FloatingIpSpec) -> Option<Problem> {
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let key = |field| key("floating_ip", index, &ip.name, field);
+        // An address that joins no other is not a second entrance.
         let Some(first) = spec.first_entrance(ip) else {
             continue;
         };
 
-        // The first of an address's sites is its preferred one.
+        // The first of the sites that may own an address is its preferred one. A fixed address has
+        // only the site of its node.
         if let Some(site) = spec.owner_sites(ip).first()
             && spec.owner_sites(first).first() == Some(site)
         {
@@ -127,7 +134,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         }
 
         // Clients fall back quickly from one IP version to the other, but not reliably within one
-        // version.
+        // version. `other_entrances` has the first entrance and any further second ones.
         let has_same_version =
             |other: &FloatingIpSpec| other.address.is_ipv4() == ip.address.is_ipv4();
         if !spec.other_entrances(ip).any(has_same_version) {

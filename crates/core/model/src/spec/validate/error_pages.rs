@@ -1,7 +1,8 @@
 //! Error pages of a route.
 //!
 //! A page replaces an error response of the proxy itself. `on` selects the statuses that it
-//! replaces, and `status` overrides the one that the client gets.
+//! replaces; an empty list selects all errors. `status` overrides the one that the client gets. The
+//! content is either the text in `body`, or a `file` on each serving node.
 
 use super::findings::Findings;
 use super::rewrites;
@@ -9,12 +10,13 @@ use super::syntax::EDITS_MAX;
 use crate::spec::ErrorPageSpec;
 
 /// Checks that each page replaces only errors, and forms a valid response with a body. `key` is the
-/// path of the route's `error_pages` in `cluster.toml`. Pages and headers share the limit on a
-/// route's header changes, `EDITS_MAX`.
+/// path of the route's `error_pages` in `cluster.toml`. Each error goes to `findings` with its key
+/// and remedy. `EDITS_MAX` limits the number of pages, and separately the headers of each page.
 pub(super) fn check(key: &str, pages: &[ErrorPageSpec], findings: &mut Findings) {
     findings.count(key, pages.len(), 0..=EDITS_MAX);
     for (page, number) in pages.iter().zip(1..) {
         let key = |field: &str| format!("{key}[{number}].{field}");
+        // A pattern is a status or a class, such as `5xx`. Parsing has rejected any below 200.
         if page
             .on
             .iter()

@@ -7,7 +7,15 @@
 //! the hosting provider's API, except for a *fixed* address, which is one host's own and never
 //! moves.
 //!
-//! A *site* is a datacentre. A *witness* site only votes, and serves no traffic.
+//! `loopback` is for nodes on one machine, where a lock in the kernel prevents a second owner.
+//! `netlink` assigns the address to the owner's interface, in a network that all hosts share.
+//!
+//! A *site* is a datacentre. A *witness* site only votes, and serves no traffic. The candidates are
+//! the nodes of kind `proxy` at the address's `sites`, of which the first is *preferred*. A
+//! *quorum* is a majority of the voting nodes.
+//!
+//! Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
+//! The function `key` formats such a path, and a parameter `key` is one.
 
 use super::findings::{DAY, FLOATING_IPS_MAX, Findings, SECOND, key, unique, unusable};
 use crate::spec::{ClusterSpec, Failback, FloatingIpSpec, NodeSpec, OnQuorumUnknown, ProviderKind};
@@ -36,6 +44,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 /// ports or sites.
 fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mut Findings) {
     let key = |field| key("floating_ip", index, &ip.name, field);
+    // An unspecified, multicast or broadcast address identifies no single host.
     if let Some(why) = unusable(ip.address) {
         findings.add(
             key("address"),
@@ -83,6 +92,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
             format!("`{interface}` is set, but a `loopback` address exists on every host already"),
             "remove it, or write `provider = \"netlink\"`",
         ),
+        // A routed address needs no interface if the hosts' own configuration assigns the address.
         _ => {}
     }
 
@@ -150,7 +160,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
 
 /// Checks that `block`, a network prefix, has a provider that can move it, and contains this
 /// floating IP and no other. A provider moves a block as a whole, so all its addresses have one
-/// owner.
+/// owner. Only a provider that needs calls can move a block.
 fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(block) = ip.block else { return };
     if !ip.provider.needs_calls() {
@@ -186,8 +196,8 @@ fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
     }
 }
 
-/// Checks that `gateway` can be the router for the replies from this floating IP. The key is for
-/// hosts whose default route does not lead to the clients. Reports only the first problem.
+/// Checks that `gateway` can be the router for the replies from this floating IP. The setting is
+/// for hosts whose default route does not lead to the clients. Reports only the first problem.
 fn check_gateway(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(gateway) = ip.gateway else { return };
     let remedy = "write the address of the router in the floating IP's network";
@@ -219,10 +229,13 @@ fn check_gateway(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &
         .iter()
         .any(|other| other.address == gateway)
     {
+        // A floating IP leads to a node of this cluster, and not to the network's router.
         findings.add(key, format!("{gateway} is a floating IP"), remedy);
     }
 }
 
+/// Checks `probe_target`: a server beyond the router, to which each candidate connects to test its
+/// own path to the clients.
 fn check_probe_target(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(target) = ip.probe_target else {
         return;
@@ -252,6 +265,7 @@ fn check_probe_target(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findin
     }
 }
 
+/// Checks `prefix`: the floating IP's network, whose clients the owner reaches without the gateway.
 fn check_prefix(ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(prefix) = ip.prefix else { return };
     let remedy = "write the floating IP's network, with its length";
@@ -301,7 +315,7 @@ fn check_sites(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
         }
     }
 
-    // `entrances::check` reports this for an address that names its one node.
+    // If the address names its one `node`, `entrances::check` reports the lack of a candidate.
     if ip.node.is_none() && spec.candidates(ip).next().is_none() {
         findings.add(
             key,
@@ -344,6 +358,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
 
+        // A candidate has the routed address itself, so its probe would never leave its host.
         if ip.provider.is_routed() && spec.nodes.iter().all(|node| candidates.contains(&node)) {
             findings.add(
                 key("floating_ip", index, &ip.name, "provider"),
@@ -352,6 +367,9 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
 
+        // With `media.forward`, the owner forwards media to the instances, the servers that host
+        // the meetings. Their replies are routed before they get the floating IP as their source,
+        // so the gateway's routing rule misses them.
         if ip.gateway.is_some() && spec.media.forward {
             findings.add(
                 key("floating_ip", index, &ip.name, "gateway"),

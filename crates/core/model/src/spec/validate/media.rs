@@ -4,6 +4,13 @@
 //! for their *media*, that is, audio and video. That is its site's own address, or the floating IP.
 //! Behind a floating IP, only the port tells the instances apart. With `media.forward`, the owner
 //! of the address forwards each port to its instance.
+//!
+//! An *upstream* is a server behind the proxy. A *site* is a datacentre, and a *witness* site
+//! serves no traffic. The *plan* gives each instance a range: its own `media_ports`, or
+//! `media.ports_each` ports out of `media.ports`. An instance needs at least `MEDIA_PORTS_MIN`
+//! ports, because each participant takes two.
+//!
+//! Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
 
 use super::findings::{Findings, key};
 use crate::spec::media::{MEDIA_PORTS_MIN, MediaPlan};
@@ -37,6 +44,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     if (announces_floating_ip || !spec.media.is_default())
         && let Err(error) = MediaPlan::of(spec)
     {
+        // A smaller `ports_each` is suggested only if the value is above the minimum.
         let remedy = if spec
             .media
             .ports_each
@@ -50,8 +58,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         findings.add("media.ports", error.to_string(), remedy);
     }
 
-    // The plan gives each instance its `media_ports` or a part of `media.ports`. A failure that
-    // matters was reported above, and the empty plan then collides with no port.
+    // A failure of the plan that matters was reported above. The empty plan then collides with no
+    // port.
     let plan = MediaPlan::of(spec).unwrap_or_default();
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let taken = |port: &&u16| plan.iter().any(|(_, ports)| ports.all().contains(**port));
@@ -121,6 +129,7 @@ fn check_given(spec: &ClusterSpec, findings: &mut Findings) {
 /// floating IPs on a real network, and numeric addresses of one IP version. The caller has checked
 /// that `media.forward` is set.
 fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
+    // The provider `loopback` moves an address within one machine, for the demo and for tests.
     if let Some(ip) = spec
         .floating_ips
         .iter()
@@ -136,6 +145,7 @@ fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
+    // An upstream of plain TCP is no instance, and gets no media.
     for (index, upstream) in spec
         .upstreams
         .iter()

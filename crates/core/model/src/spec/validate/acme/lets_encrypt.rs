@@ -1,5 +1,8 @@
 //! Limits of Let's Encrypt (`letsencrypt.org/docs/profiles`, `letsencrypt.org/docs/rate-limits`).
 //! They cause only warnings, because the authority may change them or grant an exception.
+//!
+//! `[acme]` names one certificate *authority* and an optional fallback, each by the URL in
+//! `directory`. A *finding* has the path of a key in `cluster.toml`, its problem, and the remedy.
 
 use super::Findings;
 use crate::acme::HostNames;
@@ -33,6 +36,7 @@ pub(super) fn warn(acme: &AcmeSpec, certificates: &BTreeSet<HostNames>, findings
 
     for (index, certificate) in acme.certificates.iter().enumerate() {
         let key = format!("acme.certificate[{}].hosts", index + 1);
+        // `HostNames` gives the names as an order has them: in lower case, and without duplicates.
         let hosts = HostNames::new(&certificate.hosts).to_vec();
         if hosts.len() > SMALL_PROFILE_HOSTS_MAX
             && let Some(profile) = small_profile
