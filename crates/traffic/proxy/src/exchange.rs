@@ -9,7 +9,15 @@
 //! tunnels close, and its rooms move. Apart from that, this node *ejects* an upstream from
 //! balancing after several failures in a row.
 //!
-//! *Outcomes* count served and failed requests, for the alarm about failing clients.
+//! *Outcomes* count served and failed requests, for the alarm about failing clients. A request's
+//! `outcome_key` names the route, upstream and client under which it counts.
+//!
+//! A *core* is a worker thread, with its own connection pool and retry budget. A *table* is a
+//! snapshot of the routes and upstreams. A *slot* is a place within an upstream's
+//! `connections_max`.
+//!
+//! The futures of the less common steps are boxed, so that they do not enlarge every request's
+//! future.
 
 pub(crate) mod headers;
 pub(crate) mod http1;
@@ -75,6 +83,8 @@ pub(crate) struct UpstreamRequest {
     pub(crate) upgrade: Option<UpgradeKind>,
     pub(crate) room: Option<RoomKey>,
     pub(crate) affinity: Option<Box<Affinity>>,
+    /// The route's own hash key for balancing, and the data for header edits that name the
+    /// upstream.
     pub(crate) choice: Option<Box<UpstreamChoice>>,
     /// The client's address as a header value.
     pub(crate) address: HeaderValue,
@@ -153,7 +163,8 @@ impl Exchange {
     pub(crate) async fn answer(mut self: Box<Self>) -> Response<ResponseBody> {
         let table = Arc::clone(&self.table);
 
-        // A client that leaves drops this future, and the guard then counts the request.
+        // A client that leaves drops this future. If the client had waited long, the guard may then
+        // count the request as unanswered.
         let mut guard = AbandonGuard {
             exchange: &mut self,
             has_ended: false,
@@ -170,8 +181,8 @@ impl Exchange {
         guard.has_ended = true;
         drop(guard);
 
-        // Interim responses must be written before hyper gets the final one. The client's stream
-        // wakes this task once they are, so the poll needs no waker.
+        // The interim (1xx) responses in `outbox` must be written before hyper gets the final one.
+        // The client's stream wakes this task once they are, so the poll needs no waker.
         poll_fn(|_| self.guards.timeouts.outbox.poll_flushed()).await;
 
         let is_page_view = answered.is_err() && is_page_view(&self.request);
@@ -516,6 +527,7 @@ impl Exchange {
             self.request.client_upgrade.is_some() || upstream.target.proxy_protocol.is_some();
         loop {
             let connection = if needs_new_connection {
+                // `Upgrade` forces HTTP/1.1, even if the upstream also speaks HTTP/2.
                 let purpose = if self.request.client_upgrade.is_some() {
                     Purpose::Upgrade
                 } else {
@@ -530,6 +542,8 @@ impl Exchange {
                 ))
                 .await
             } else {
+                // The pool takes `asked_at` as the present time, to discard connections that have
+                // been idle for too long.
                 pool.connection(
                     &upstream.target,
                     route.connect_timeout,
@@ -661,7 +675,8 @@ impl Exchange {
             return Err(reject_response(upstream, ProtocolViolation::Upgrade));
         };
 
-        // Register the tunnel before checking the room, so that no move is missed between the two.
+        // `of_upgrade` registers the tunnel with its room, so that a later move asks the tunnel to
+        // close. The check below finds an earlier move. In this order, no move is missed.
         let mut tunnel = Tunnel::of_upgrade(
             &self.finish,
             upstream,

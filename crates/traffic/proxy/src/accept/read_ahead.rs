@@ -1,4 +1,5 @@
 //! Reads through one buffer per core, so that mostly idle connections need no buffer of their own.
+//! A *core* is a worker thread of the proxy.
 
 use bytes::{Bytes, BytesMut};
 use std::cell::RefCell;
@@ -43,8 +44,9 @@ pub(crate) fn read_and<R: AsyncRead + Unpin, T>(
 /// stream.
 ///
 /// `expected` is the body's remaining length, if known. It only chooses the buffer, so a read may
-/// exceed it. `limit` caps the size of the read, and must lie between 1 and `READ_BYTES`. It is set
-/// only for a client that holds too much memory.
+/// exceed it. `limit` caps the size of the read, and must lie between 1 and `READ_BYTES`. The proxy
+/// limits the memory that it buffers for each client. It sets `limit` once the client uses a
+/// quarter of that allowance.
 pub(crate) fn read_some<R: AsyncRead + Unpin>(
     cx: &mut Context<'_>,
     reader: &mut R,
@@ -52,7 +54,7 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
     expected: Option<u64>,
     limit: Option<usize>,
 ) -> Poll<io::Result<usize>> {
-    // Such a client gets a copy of the exact size, so that it holds no unused capacity.
+    // A limited read is copied at its exact size, so that the client holds no unused capacity.
     if limit.is_some() {
         return read_and(cx, reader, limit, |_, more| {
             *received = [received, more].concat().into();

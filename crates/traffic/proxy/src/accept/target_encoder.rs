@@ -36,7 +36,8 @@ pub(crate) struct TargetEncoder {
     /// The current request's `Content-Length`; zero without that header.
     length: u64,
     is_chunked: bool,
-    /// Whether a request has asked for an upgrade other than `h2c`. Encoding ends after it.
+    /// Whether a request has asked for an upgrade other than `h2c`. Encoding ends after that
+    /// request. The proxy never upgrades to `h2c`, so HTTP/1.1 continues in that case.
     may_upgrade: bool,
 }
 
@@ -105,7 +106,8 @@ impl TargetEncoder {
         )
     }
 
-    /// Whether a byte must be encoded in the current part of the request line.
+    /// Whether a byte must be encoded in the current part of the request line. hyper rejects
+    /// different bytes in path and query, and would cut a query off at `#`.
     fn needs_encoding(&self, byte: u8) -> bool {
         matches!(
             (self.position, byte),

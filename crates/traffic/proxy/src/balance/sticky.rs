@@ -7,6 +7,11 @@
 //! A *room* is a meeting, which lives on one upstream. A *sid* is the id of a Socket.IO session,
 //! which only the upstream that issued it knows. An upstream is *lost* if it is unhealthy, and this
 //! node also finds it gone or hung.
+//!
+//! An *upstream* is a server behind the proxy. A *tunnel* is an upgraded connection to it, usually
+//! a WebSocket. `Core` is the state that the requests of one worker thread share. Its `sids` has
+//! the issuers of sessions, and `live` has the rooms with tunnels on this node. Its `rooms` knows
+//! each room's upstream, and also asks other nodes for an unknown sid.
 
 mod cookie;
 mod sid;
@@ -26,8 +31,10 @@ use twinsite_model::{ClusterName, RoomKey};
 pub(crate) struct Affinity {
     mode: Sticky,
     cookie: AffinityCookie,
-    /// Key of the Socket.IO session that the request continues.
+    /// Key of the Socket.IO session that the request continues. A sid is a secret, so the key is a
+    /// hash, of the same type as a room's.
     sid: Option<RoomKey>,
+    /// Whether the query has `EIO`, the version of Socket.IO's transport protocol.
     is_socket_io: bool,
 }
 

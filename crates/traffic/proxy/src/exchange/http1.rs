@@ -67,7 +67,8 @@ pub(crate) struct Http1Connection {
 pub(crate) struct HeadLimits {
     /// The start of the wait. Progress of an upload restarts the wait.
     pub(crate) begun: Instant,
-    /// The wait after which the caller is notified.
+    /// The wait after which the request is *overdue*. The request continues, but the caller can
+    /// already count it as slow, because the response may never come.
     pub(crate) overdue_after: Duration,
     /// The wait after which the request fails.
     pub(crate) timeout: Duration,
@@ -182,6 +183,8 @@ impl Http1Connection {
                         let body_for_retry = self.sending.take_back();
                         return Poll::Ready(Err(UpstreamError::Unsent(body_for_retry)));
                     }
+                    // A write error after the first byte also gives `Ok`. The read below then finds
+                    // an early response or the error.
                     Poll::Ready(Ok(())) | Poll::Pending => {}
                 }
 
@@ -192,7 +195,8 @@ impl Http1Connection {
                 }
 
                 // The timer first runs until the request is overdue, and then until it fails. Each
-                // part of an upload restarts the wait.
+                // part of an upload restarts the wait. While the upload waits for the client,
+                // `awaits_upstream_since` returns the present time, which postpones the deadline.
                 let wait_max = if must_report_overdue {
                     overdue_after
                 } else {

@@ -50,7 +50,8 @@ impl LoadedCertificate {
     }
 
     /// Loads a certificate from its PEM chain and its key file, and checks that they belong
-    /// together. `chain_path` names the chain in errors.
+    /// together. `chain_path` names the chain in errors. `pem_problem` and `key_problem` describe
+    /// an error without quoting the file, which may contain a private key.
     ///
     /// Neither the issuer nor the validity period is checked, so an expired certificate loads too.
     pub(super) fn with_chain(
@@ -79,7 +80,8 @@ impl LoadedCertificate {
         let (hosts, [begins, expires]) =
             names_and_times(leaf).map_err(|problem| content_error(chain_path, problem))?;
 
-        // Unlike a chain, a key file may have PEM sections that the parser skips.
+        // The parser silently skips some sections, such as `TRUSTED CERTIFICATE`. `read` rejects a
+        // chain file that would thus lose a certificate. Here only the key is needed.
         let pem = twinsite_connector::read_lenient_pem(key_path).map_err(|source| {
             CertificateError::Read {
                 path: key_path.to_owned(),

@@ -3,6 +3,9 @@
 //! A certificate is either a file that the specification names, or *automatic*: the cluster orders
 //! it through ACME, and records its chain in the state. Its key is *lost* if no reachable node has
 //! it.
+//!
+//! The *specification* is the cluster's configuration. A *leftover* certificate is an automatic one
+//! that the specification no longer names. The state keeps it until it expires.
 
 use twinsite_model::acme::{HostNames, IssuedCertificate};
 use twinsite_model::spec::CertificateSpec;
@@ -14,8 +17,9 @@ pub(crate) struct CertificateSources {
     pub(super) files: Vec<CertificateSpec>,
     /// The certificates of automatic HTTPS, and then the files that they replace.
     pub(super) automatic: Vec<AutomaticSource>,
-    /// With `[acme]`: the time from which the cluster has no valid certificate of its own.
-    /// A node without a valid certificate may then own an address, or no challenge could succeed.
+    /// With `[acme]`: the time from which the cluster has no valid certificate of its own. A node
+    /// without a valid certificate may then serve a floating IP. Otherwise no node would answer the
+    /// ACME challenges at that address.
     pub(super) available_until: Option<WallTime>,
 }
 
@@ -30,6 +34,7 @@ pub(super) enum AutomaticSource {
 impl CertificateSources {
     /// Returns the certificates that this state makes a node load.
     pub(crate) fn of(state: &State) -> Self {
+        // A new cluster has no certificates until its first specification is applied.
         let Some(spec) = &state.spec else {
             return Self::default();
         };
@@ -38,7 +43,8 @@ impl CertificateSources {
         let wanted = spec.acme_certificates();
         let mut records: Vec<_> = state.acme.certificates.iter().collect();
         records.sort_by_key(|(hosts, _)| !wanted.contains(hosts));
-        // A record yields its current certificate, and then the previous one.
+        // A record yields its current certificate, and then the previous one for a node that lacks
+        // the newest key.
         let issued = records.iter().flat_map(|(hosts, record)| {
             record
                 .issued()

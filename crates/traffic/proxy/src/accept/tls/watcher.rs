@@ -112,6 +112,9 @@ struct CertificateLoader {
     problems: BTreeMap<CertificateName, String>,
     key_directory: PathBuf,
     automatic: Vec<(AutomaticSource, Result<LoadedCertificate, String>)>,
+    /// With ACME: the time from which the cluster has no valid automatic certificate. A node may
+    /// then serve without one, so that it can answer ACME challenges. The loader only passes the
+    /// time on to `CertificatesState`.
     available_until: Option<WallTime>,
     /// The validity of each loaded certificate when it was last published.
     validity: Vec<bool>,
@@ -197,7 +200,8 @@ impl CertificateLoader {
     }
 
     /// Tries to load each automatic source that is not loaded yet, and returns whether one has
-    /// succeeded. An issued chain comes with the state, but its key file may arrive later.
+    /// succeeded. An issued chain comes with the cluster's replicated state. That state omits the
+    /// certificate's key, so the key file may arrive later from another node.
     ///
     /// A failed source keeps its error until the next attempt. Clients get a loaded certificate
     /// only after the caller has called `publish`.

@@ -37,7 +37,7 @@ pub(super) enum BodyItem {
     End,
 }
 
-/// A protocol violation that makes the end of the response unknown.
+/// A reason to reject an upstream's response: it breaks the protocol or exceeds a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProtocolViolation {
     #[error("the response head is not valid HTTP/1.1")]

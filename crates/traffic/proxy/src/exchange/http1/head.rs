@@ -102,6 +102,7 @@ fn parse<'a>(
     }
 
     // The headers that `Connection` lists are hop-by-hop too, and may have come before it.
+    // `named_in` omits `Upgrade` and `Content-Length`, so this loop leaves them.
     for name in &framing_headers.named {
         headers.remove(name);
     }
@@ -178,7 +179,8 @@ impl FramingHeaders {
             "keep-alive" => self.idle_max = idle_max(value),
             // hyper sends only the trailers that this header announces.
             "trailer" => return true,
-            // Only this node may set the trace headers.
+            // These headers tell a client which proxy node has responded, and under which ownership
+            // of the floating IP. An upstream must not set them.
             "x-twinsite-node" | "x-twinsite-token" => {}
             name => return !is_hop_by_hop(name),
         }
