@@ -3,6 +3,11 @@
 //! A *core* is a worker thread with its own runtime. The node's *own* addresses always belong to
 //! it. A floating IP belongs to it only under a lease, whose *token* changes with each change of
 //! owner. A *group* holds connections that are drained and closed together.
+//!
+//! The node *publishes* the cluster's replicated *state*, which includes the operator's
+//! configuration, the *specification*. From the state, the proxy builds the *table* that routes
+//! requests to *upstreams*, the servers behind the proxy. A *tunnel* is an upgraded connection,
+//! such as a WebSocket. A *room* is a meeting, whose members must all reach the same upstream.
 
 mod faults;
 mod floating;
@@ -57,12 +62,14 @@ pub struct Proxy {
 
 struct Inner {
     table: Arc<ArcSwap<RoutingTable>>,
+    /// The upstreams to check next for being gone or hung.
     reviews: Mutex<ReviewQueue>,
     cores: Cores,
     own: Arc<Group>,
     floating: Mutex<FloatingGroups>,
     /// Limits the connections, by the specification and by the process's file descriptors.
     admission: Arc<Admission>,
+    /// Reports the upstreams at which requests fail, so that the node probes them early.
     failures: broadcast::Sender<UpstreamName>,
     /// The request results of all cores, for the alarm about failing clients.
     outcomes: Arc<OutcomeMonitor>,
@@ -70,10 +77,15 @@ struct Inner {
     live: Arc<LiveRooms>,
     /// The upstream of each Socket.IO session that this node knows.
     sids: Arc<SidTable>,
+    /// Checks the passwords of HTTP Basic authentication, and remembers recent successes.
     passwords: Arc<PasswordChecker>,
+    /// The certificates and session tickets for TLS towards clients.
     tls: Arc<Tls>,
+    /// The request counters of each route and upstream.
     stats: TableStats,
+    /// The connections opened and closed at floating IPs, of which the next owner must learn.
     connections: Arc<ConnectionTracker>,
+    /// The time of the newest client at each port of a floating IP, as evidence of reachability.
     clients: LastClients,
     /// Duplicates of all cores' listeners at the node's own addresses. Shutdown uses them to make
     /// all listeners refuse new connections together.
@@ -119,6 +131,7 @@ impl Proxy {
             .map(|(_, listener)| listener.try_clone());
         let address_listeners = address_listeners.collect::<Result<Vec<_>, _>>()?;
 
+        // `key_directory` has the private keys of the certificates that the cluster orders itself.
         let tls = Arc::new(Tls::start(options.key_directory.clone())?);
         let start_log = |path: &PathBuf| {
             AccessLog::start(path).map_err(|source| ProxyError::AccessLog {

@@ -1,4 +1,8 @@
-//! One core's pool of upstream connections.
+//! One core's pool of connections to *upstreams*, the servers behind the proxy.
+//!
+//! A *core* is a worker thread with its own runtime. A *target* is an upstream's address with its
+//! protocol settings. Only a target that is configured for *h2c*, HTTP/2 without TLS, can get
+//! HTTP/2. A target may want a *PROXY header*, which begins a connection and names the client.
 
 use super::http1::Http1Connection;
 use super::upload::RequestBody;
@@ -35,6 +39,8 @@ const HTTP2_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pool of one core.
 pub(crate) struct Pool {
+    /// Resolves names, connects and performs the TLS handshake. The connector also probes whether
+    /// an h2c target speaks HTTP/2, and remembers the result.
     pub(crate) connector: Connector,
     idle: RefCell<BTreeMap<Arc<ConnectTarget>, Vec<IdleConnection>>>,
     multiplexed: RefCell<BTreeMap<Arc<ConnectTarget>, Vec<Http2Connection>>>,
@@ -165,7 +171,10 @@ impl Pool {
     /// shared connection counts as `reused`.
     ///
     /// Requests wait for each other only if the target is configured for h2c, and is not known to
-    /// lack HTTP/2. All other requests connect concurrently.
+    /// lack HTTP/2. All other requests connect concurrently, because each needs its own connection.
+    ///
+    /// The connection is for ordinary requests, and names no client. For an upgrade or a PROXY
+    /// header, the caller uses `fresh` directly.
     async fn connect(
         &self,
         target: &Arc<ConnectTarget>,
@@ -214,7 +223,7 @@ impl Pool {
     /// only after its response.
     ///
     /// `head_bytes_max` limits the response heads of HTTP/2. With HTTP/1.1, each request sets that
-    /// limit itself.
+    /// limit itself. `timeout` covers the connector's work, but not hyper's HTTP/2 handshake.
     pub(crate) async fn fresh(
         &self,
         client: Option<ClientEndpoints>,
@@ -227,7 +236,8 @@ impl Pool {
             .connector
             .connect_for(client, target, purpose, timeout)
             .await?;
-        // TCP keep-alives make the kernel end a connection to a host that has vanished.
+        // TCP keep-alives make the kernel end a connection to a host that has vanished. They start
+        // sooner with HTTP/2, because new requests would keep choosing the dead connection.
         super::streams::enable_keep_alive(&stream, version);
 
         let sender = match version {

@@ -1,8 +1,17 @@
 //! Sends a request on a connection to an upstream, and waits for the response head.
 //!
-//! A request is *overdue* after the route's `overdue_after`. It can then count as a failure, for
-//! the alarm or against its upstream, but waits on until `response_timeout`. An upstream is *lost*
-//! if it is unhealthy, and this node also finds it gone or hung.
+//! An *upstream* is a server behind the proxy, and a *route* has the operator's settings for a
+//! request. An `Exchange` is the state of one proxied request. Its `table` is the routing table,
+//! with the configured limits. Its `guards` account for the request, and can send interim (1xx)
+//! responses to the client. Its `finish` has the client's HTTP version and the worker thread's
+//! state (`core`).
+//!
+//! A request is *overdue* after the route's `overdue_after`, but waits on until `response_timeout`.
+//! An overdue request can count towards the alarm about failing clients. If the route sets
+//! `eject_latency`, the request also counts towards taking its upstream out of use.
+//!
+//! An upstream is *lost* if it is unhealthy, and this node also finds it gone or hung. The
+//! upstream's `load` holds that state.
 
 use super::headers;
 use super::http1::{self, HeadLimits, Http1Connection, ProtocolViolation, UpstreamError};
@@ -32,8 +41,9 @@ impl Exchange {
         upstream: &Upstream,
         asked_at: Instant,
     ) -> Result<UpstreamResponse, UpstreamError> {
-        // A pooled connection still has the limits of its previous request. A read limit is set
-        // only if the present client holds much memory.
+        // A pooled connection still has the limits of its previous request. `idle_max` limits the
+        // later idle time in the pool. `read_limit` caps the bytes per read, and is set only to
+        // slow down a client that holds much memory.
         connection.idle_max = upstream.idle_max;
         connection.read_limit = self.guards.timeouts.memory.read_limit();
         let body = self.request.body.take();
@@ -115,10 +125,10 @@ impl Exchange {
 
             // A gRPC server sends its head only with the first message, and a call has its own
             // deadline. So the request waits until its upstream is lost, unless the operator has
-            // changed the timeout.
+            // changed `response_timeout` from its default.
             if is_grpc && route.response_timeout == DEFAULT_TIMEOUT {
                 // A long wait is normal here, so the call is overdue only if the route sets
-                // `eject_latency`.
+                // `eject_latency`, which `rule.latency` holds.
                 if let Some(rule) = &route.failure_rule
                     && rule.latency.is_some()
                 {
@@ -149,8 +159,9 @@ impl Exchange {
         let mut error = match sent {
             Ok(response) => {
                 let (mut head, body) = response.into_parts();
-                // This removes the hop-by-hop and trace headers; `false` means no upgrade. `stream`
-                // counts the request on its connection for as long as the body lives.
+                // This removes the hop-by-hop headers, and the `x-twinsite-` trace headers that
+                // only this node may set; `false` means no upgrade. `stream` counts the request on
+                // its connection for as long as the body lives.
                 headers::prepare_response(&mut head.headers, false);
                 return Ok(UpstreamResponse {
                     response: Response::from_parts(head, ()),

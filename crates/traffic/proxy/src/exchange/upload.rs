@@ -1,5 +1,8 @@
 //! The request body that is sent to an upstream, with a size limit, an idle timeout and a minimum
 //! rate.
+//!
+//! An *upstream* is a server behind the proxy. The operator sets the idle timeout with
+//! `body_idle_timeout`, whose default is `DEFAULT_TIMEOUT`, one minute.
 
 use super::streams::DEFAULT_TIMEOUT;
 use crate::accept::client_body::{BodyError, ClientBody};
@@ -243,6 +246,7 @@ impl Body for RequestBody {
             return Poll::Ready(None);
         };
 
+        // A frame without data holds trailers, which do not count towards the body's size.
         let size = frame.data_ref().map_or(0, |data| data.len() as u64);
         this.count_within_limits(size, waited)
             .map_err(|error| this.fail(error))?;

@@ -2,6 +2,9 @@
 //!
 //! They are generated while being written and the originals stay unchanged, because a request may
 //! be retried on another upstream.
+//!
+//! An *upstream* is a server behind this proxy. A *trusted proxy* is in front of this one, and the
+//! operator lists its address in `trusted_proxies`.
 
 use super::headers::{
     self, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP,
@@ -28,9 +31,10 @@ pub(crate) enum UpstreamHeaders {
 pub(crate) struct ForwardedInfo {
     /// The client's scheme, the local port, and whether a trusted proxy sent the request.
     pub(crate) origin: Origin,
-    /// The client's address as a header value.
+    /// The client's address as a header value. Behind trusted proxies, the client has already been
+    /// identified, so `X-Forwarded-For` gets only this address.
     pub(crate) address: HeaderValue,
-    /// Replacement for a missing or incorrect `Host` header.
+    /// Replacement for `Host`, which HTTP/2 omits and an absolute request target overrides.
     pub(crate) host: Option<HeaderValue>,
     /// The client's HTTP version.
     pub(crate) version: Version,
@@ -43,7 +47,8 @@ pub(crate) struct ForwardedInfo {
 enum HeaderSource {
     /// An end-to-end header from the client, forwarded unchanged.
     EndToEnd,
-    /// A hop-by-hop header, or one that only this node may set.
+    /// A hop-by-hop header, or one that only this node may set. Also `Expect`, which this node
+    /// answers itself.
     Ours,
     Host,
     ForwardedHost,

@@ -3,6 +3,9 @@
 //!
 //! A core writes only its own counters, so counting is a plain addition and no cache line moves
 //! between cores.
+//!
+//! A *core* is a worker thread. A *route* is a rule for serving certain requests, and an *upstream*
+//! is a server behind the proxy.
 
 use super::metrics_page::MetricsPage;
 use parking_lot::{Mutex, MutexGuard};
@@ -133,7 +136,8 @@ pub struct RequestTotals {
     pub microseconds: u64,
 }
 
-/// The statistics of all routes or all upstreams, by name. They outlive tables.
+/// The statistics of all routes or all upstreams, by name. They outlive routing tables, so a change
+/// of configuration resets no counter.
 #[derive(Debug, Default)]
 pub(crate) struct StatsRegistry(Mutex<BTreeMap<String, Arc<RequestStats>>>);
 
@@ -179,8 +183,10 @@ impl StatsRegistry {
     /// `kind` is `route` or `upstream`. It is part of each metric's name, and is the key of the
     /// label that names the route or upstream.
     pub(crate) fn render(&self, kind: &str, page: &mut MetricsPage) {
+        // The copy shares the counters, and frees the lock before the page is formatted.
         let all = self.all().clone();
         let name = format!("twinsite_{kind}_answers_total");
+        // `begin` writes a metric's `# TYPE` line, and `line` writes one labelled value.
         page.begin(&name, "counter");
         for (label, stats) in &all {
             for (class, count) in CLASSES.iter().zip(stats.answers()) {
@@ -215,6 +221,7 @@ impl StatsRegistry {
             return; // bodies are counted once, with their route
         }
 
+        // The direction `in` is from the clients, and `out` is to the clients.
         let name = format!("twinsite_{kind}_bytes_total");
         page.begin(&name, "counter");
         for (label, stats) in &all {

@@ -4,6 +4,10 @@
 //! each change of owner. A *group* holds connections that are drained and closed together. In a
 //! planned move, a *handover* keeps connections alive by relaying their packets through the next
 //! owner.
+//!
+//! A group's *phase* tells its connections whether to serve, drain or close. A *drain* lets running
+//! requests finish. A *tunnel* is an upgraded connection, such as a WebSocket. A *core* is a worker
+//! thread. The *table* has the configured routes, ports and limits.
 
 use super::Proxy;
 use crate::accept::group::{CloseMode, ConnectionCounts, CountGuard, CounterKind, Group, Phase};
@@ -22,7 +26,8 @@ pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Polling interval while waiting for an address to drain.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The connections of one address under one token.
+/// The connections of one address under one token. Both groups get the same lease and phase, so a
+/// check of `keepable` stands for both.
 #[derive(Clone)]
 pub(super) struct AddressGroups {
     /// The connections that a handover takes.
@@ -63,6 +68,7 @@ impl Proxy {
         lease: &Arc<dyn LeaseCheck>,
     ) {
         let table = self.inner.table.load();
+        // The proxy starts with at least one core, so this always finds one.
         let Some(core) = self.inner.cores.least_busy() else {
             return;
         };
@@ -71,13 +77,16 @@ impl Proxy {
         // The role says whether the port serves HTTP, HTTPS or TCP routes.
         let role = table.port_role(table.scheme_at(lease.ip(), server.port()), server.port());
 
-        // Even a client that is rejected below shows that this port is reachable.
+        // The node reports its newest clients as evidence that the address is reachable. Even a
+        // client that is rejected below is such evidence.
         self.inner
             .clients
             .record_connection(lease.ip(), server.port(), client.ip());
 
-        // At the connection limit, a rejected client may get a permit only for an overload
-        // response. That response is plain HTTP. Without any permit, the connection closes here.
+        // A permit counts the connection towards the limits, and in `core.taken`, the core's number
+        // of connections. At the connection limit, a rejected client may get a permit only for an
+        // overload response. That response is plain HTTP. Without any permit, the connection closes
+        // here.
         let is_plain_http = role == PortRole::Http;
         let Some(permit) = self.inner.admission.acquire(
             &core.taken,
@@ -96,10 +105,12 @@ impl Proxy {
         let (group, counted) = self.join_group(lease, is_remote && !permit.is_for_rejection());
 
         // The next owner of the address may have to tell this client that its connection is gone.
+        // The guard `open` lists the connection for that purpose, in `changed_connections`.
         let open = self
             .inner
             .connections
             .track((client, server.port()), &group);
+        // The core serves the connection from here on. This call is unrelated to a move's handover.
         core.hand_over(AcceptedConnection {
             stream,
             ends,

@@ -3,7 +3,9 @@
 //!
 //! A node may answer for a floating IP only while it has the *lease*. Before a planned move, the
 //! *handover* binds each socket to the *relay*, which passes its packets through the next owner. A
-//! *group* holds connections that are drained and closed together.
+//! *group* holds connections that are drained and closed together. An address's `keepable` group
+//! has the admitted clients from other hosts, and only that group is kept. A *tunnel* is an
+//! upgraded connection, such as a WebSocket.
 
 use super::Proxy;
 use super::floating::{CLOSE_TIMEOUT, close_groups};
@@ -25,7 +27,8 @@ pub(super) struct KeptGroup {
     /// `None` for the node's own addresses.
     ip: Option<FloatingIpName>,
     group: Arc<Group>,
-    /// Time at which the address last left this node.
+    /// Time at which the address last left this node. `close_kept_idle` and `close_kept` count
+    /// their time limits from then.
     since: Instant,
 }
 
@@ -61,6 +64,7 @@ impl Proxy {
     /// A bound socket sends through the relay to the address's owner, whose lease covers its
     /// packets.
     pub fn keep_floating(&self, ip: &FloatingIpName) -> bool {
+        // This takes the lock under which connections join a group, so none joins during the call.
         let floating = &mut *self.floating();
         let Some(current) = floating
             .groups
@@ -77,6 +81,7 @@ impl Proxy {
         }
 
         // Later connections are not bound, so they join a new group that still checks the lease.
+        // That group inherits the phase, so that a drain continues.
         let next = Group::new(current.lease.clone());
         next.set_phase(current.phase());
         let group = std::mem::replace(current, next);

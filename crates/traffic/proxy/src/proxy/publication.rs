@@ -1,5 +1,10 @@
 //! Activates routing tables, and gives up lost upstreams.
 //!
+//! The cluster's replicated *state* has the verdicts and the operator's configuration, the
+//! *specification*. The *table* follows from the state, and routes requests to *upstreams*, the
+//! servers behind the proxy. A *tunnel* is an upgraded connection, such as a WebSocket to a
+//! meeting's *room*. A *review* is one call of `review_upstreams`.
+//!
 //! The *verdict* is an upstream's health as the nodes agree on it. An unhealthy upstream is *lost*
 //! once this node finds it gone or hung. A lost upstream is *given up* if each of its routes has an
 //! alternative. Its tunnels watch that flag, and close.
@@ -65,7 +70,8 @@ impl Proxy {
             upstream.load.set_given_up(table.gives_up(upstream));
         }
 
-        // A new specification may have removed upstreams, whose tunnels must close too.
+        // Only a new specification rebuilds the table, and then all upstreams are affected. The
+        // specification may have removed upstreams, whose tunnels must close too.
         if is_rebuilt {
             for upstream in former.upstreams.iter() {
                 if table.upstream(&upstream.name).is_none() {

@@ -1,4 +1,5 @@
-//! Writes a request to an upstream: the head, then the body as it arrives.
+//! Writes a request to an *upstream*, a server behind the proxy: the head, then the body as it
+//! arrives. The `Stream` is a plain socket or a TLS stream.
 //!
 //! Each write has three parts: `prefix`, `data` and `tail`. Until the first byte is written, the
 //! body can be taken back, so that the request can be retried on another connection.
@@ -62,6 +63,7 @@ pub(super) struct RequestWriter {
     /// returned.
     copied_data: Bytes,
     has_written: bool,
+    /// Whether bytes were written since the last flush, so that TLS may still buffer them.
     unflushed: bool,
     /// Sending has stopped, because the connection or the body failed.
     is_broken: bool,
@@ -83,6 +85,7 @@ impl RequestWriter {
             prefix.extend_from_slice(part.as_bytes());
         }
 
+        // The `http` types admit no line break, so names and values need no escaping.
         let mut line = |name: &HeaderName, value: &HeaderValue| {
             for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"] {
                 prefix.extend_from_slice(part);
@@ -90,6 +93,7 @@ impl RequestWriter {
         };
         request.headers.each(&mut line);
 
+        // A body that is known to be empty counts as no body.
         let body = body.filter(|body| !body.is_end_stream());
 
         // The headers above have no length or transfer coding, so those follow from the body.
@@ -169,6 +173,7 @@ impl RequestWriter {
                 return Poll::Ready(Err(SendError::Body(error)));
             }
 
+            // An earlier write, flush or body part has failed, so no more bytes are sent.
             if self.is_broken {
                 return Poll::Ready(Ok(()));
             }
@@ -176,7 +181,8 @@ impl RequestWriter {
             if !self.has_unwritten() {
                 ready!(self.poll_flush(cx, stream));
 
-                // More of the body must come from the client, whose data wakes this task.
+                // More of the body must come from the client, whose data wakes this task. If the
+                // flush has failed, the next call returns `Ready`.
                 return if self.body.is_some() {
                     Poll::Pending
                 } else {

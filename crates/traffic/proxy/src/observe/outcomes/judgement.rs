@@ -6,6 +6,10 @@
 //! A *scope* is a route's requests at one upstream or at none, the TLS handshakes, or the tunnels.
 //! A *fault* is a lasting failure of one scope, and raises an alarm. A scope is *silent* if it used
 //! to respond promptly, and now leaves most requests unanswered.
+//!
+//! An *outcome* is the result of a request or a handshake: `Served`, or a kind of failure. A
+//! *tunnel* is an upgraded connection, such as a WebSocket. Tunnels never count as failures, and
+//! only show that a client without requests is served.
 
 use super::{Outcome, OutcomeCounts, OutcomeSample, OutcomeScope};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -52,7 +56,9 @@ pub(super) struct OutcomeJudge {
 /// The outcomes of one client in one scope.
 #[derive(Debug, Default)]
 struct ClientHistory {
+    /// The outcomes of the last `WINDOW_SECONDS`.
     window: OutcomeCounts,
+    /// The outcomes of the last `RECENT_SECONDS`.
     recent: OutcomeCounts,
     /// Bit `n` is set if a request failed `n` seconds ago.
     failed_seconds: u32,
@@ -254,8 +260,9 @@ fn is_failing(scope: OutcomeScope, clients: &Clients, served: &BTreeSet<IpAddr>)
         return false;
     }
 
-    // One client may fail on purpose. So if any other client is served, the worst one is left out,
-    // and the rest must show the fault. A node's only client can show it alone.
+    // One client may fail on purpose. So if any other client is served, the worst one counts only
+    // for the share above, and the rest must pass the tests below. A node's only client can show a
+    // fault alone.
     if served_count > 0 || served.iter().any(|client| client != worst_client) {
         failing.pop();
     }

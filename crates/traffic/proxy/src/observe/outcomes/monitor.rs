@@ -2,7 +2,11 @@
 //!
 //! A *sample* counts the served and the failed requests of one second. A *fault* is a lasting
 //! failure in one *scope*: the TLS handshakes, or a route at one upstream or at none. Scopes name
-//! routes and upstreams by id.
+//! routes and upstreams by id. A further scope counts the *tunnels*, such as WebSocket connections.
+//!
+//! A *core* is a worker thread. A *route* serves certain HTTP requests or TCP connections, usually
+//! through *upstreams*, the servers behind the proxy. The *table* has the current routes and
+//! upstreams.
 
 use super::judgement::{FailingScope, OutcomeJudge};
 use super::{Outcome, OutcomeSample, OutcomeScope};
@@ -74,7 +78,8 @@ impl OutcomeMonitor {
     }
 }
 
-/// Returns the symptom and the remedy of a fault; `None` if its route or upstream is unknown.
+/// Returns the symptom and the remedy of a fault, as the text of an alarm; `None` if its route or
+/// upstream is unknown.
 ///
 /// `routes` has the table's HTTP routes by id. An upstream that has left its route is unknown too.
 fn describe(
@@ -90,8 +95,10 @@ fn describe(
         );
     };
 
+    // An id is the hash of a name, and does not tell a TCP route from an HTTP route.
     if let Some(route) = table.tcp_routes.iter().find(|known| known.id == route) {
         let name = &route.spec.name;
+        // A TCP route's scope always has an upstream. `selection` has the route's upstreams.
         let upstream = &table.selected(&route.selection, upstream?)?.name;
         return Some(format!(
             "connections of route {name} do not reach upstream {upstream}; check its `address` \
@@ -102,7 +109,8 @@ fn describe(
     let route = routes.get(&route)?;
     let name = &route.name;
 
-    // The requests failed before an upstream was chosen, or the route needs none.
+    // The requests failed before an upstream was chosen, or the route needs none. A route with
+    // `files` serves static files itself.
     let Some(upstream) = upstream else {
         let remedy = if route.files.is_some() {
             "check the disk of its files"
@@ -115,6 +123,8 @@ fn describe(
     };
 
     let upstream = &table.of_route_by_id(route, upstream)?.name;
+    // The cause is the most frequent failure when the fault began. `Unavailable` means that the
+    // proxy got no valid response, and sent a 502 or 503.
     let symptom = match fault.cause {
         Outcome::ErrorStatus => "get 5xx responses from",
         Outcome::Late => "time out at",
@@ -123,8 +133,9 @@ fn describe(
         Outcome::Served | Outcome::Unanswered => "get no response from",
     };
 
-    // `Late` means that `response_timeout` or `eject_latency` has passed. `Unanswered` means that
-    // the client left without a response head, or has long been waiting for one.
+    // `Late` means that one of the route's limits for the response head has passed:
+    // `response_timeout` or `eject_latency`. `Unanswered` means that the client left without a
+    // response head, or has long been waiting for one.
     let is_slow = matches!(fault.cause, Outcome::Late | Outcome::Unanswered);
     let timeout_advice = if is_slow {
         "; if the route is meant to be slow, raise its response_timeout"
