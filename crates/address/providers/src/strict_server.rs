@@ -63,9 +63,10 @@ pub(super) fn json_response(status: u16, json: &serde_json::Value) -> MockRespon
 
 type RequestHandler = Box<dyn FnMut(&RecordedRequest) -> MockResponse + Send>;
 
-/// The mock server. It stops when dropped.
+/// The mock server. It stops accepting connections when dropped.
 pub(super) struct StrictServer {
     pub(super) port: u16,
+    /// Directory of the certificate and the secret files that the client reads.
     folder: TempDir,
     requests: Arc<Mutex<Vec<RecordedRequest>>>,
     _stop: DropGuard,

@@ -1,10 +1,17 @@
 //! The state machine. Applying is total and deterministic: the same commands in the same order give
 //! the same state on every node. A rejected command changes nothing but the cluster's time.
 //!
-//! The *revision* is the log index of the last command that changed the state. The *specification*
-//! is the agreed configuration, and a *trial* is a change of it that the cluster undoes if the
-//! service fails. An address is *fenced* once its former owner is known to be silent. The
-//! *generation* grows with each forced recovery or restore.
+//! A *proposal* is a log entry: a command with its author `by` and its time `at`. The *cluster's
+//! time*, `wall`, follows the leader's wall clock. The *revision* is the log index of the last
+//! command that changed the state. The *format* is the agreed version of the log's and the state's
+//! encoding.
+//!
+//! The *specification* is the agreed configuration, and a *trial* is a change of it that the
+//! cluster undoes if the service fails. An address is *fenced* once its former owner can no longer
+//! answer for it. The *generation* grows with each forced recovery or restore.
+//!
+//! An *upstream* is a server behind the proxy, and a *room* is a meeting that one upstream hosts.
+//! The *session commands* place (*pin*), confirm (*touch*) and expire rooms.
 
 mod acme;
 mod automation;
@@ -162,10 +169,13 @@ impl State {
             Command::EndTrial { trial, failure } => {
                 Ok(self.end_trial(revision, *trial, failure.as_deref()))
             }
+            // A lease is an owner's time-limited right to answer. Those of earlier specifications
+            // have expired, so a new leader need not wait for them.
             Command::ForgetLongerLeases { spec_changed } => {
                 Ok(self.forget_longer_leases(*spec_changed))
             }
             Command::RecordOutages { outages } => Ok(self.record_outages(outages)),
+            // An entrance is one of a service's addresses. A closed one refuses its clients.
             Command::CloseEntrance { ip, why, is_manual } => {
                 self.close_entrance(ip, why, *is_manual)
             }
@@ -173,6 +183,8 @@ impl State {
             Command::PutNode { node } => self.put_node(revision, node),
             Command::RetireNode { node } => self.retire_node(revision, *node, proposal.by_node()),
             Command::RaiseFormat { format } => self.raise_format(*format),
+            // An incarnation is one run of a node's process. `format_max` is the newest format that
+            // the process reads.
             Command::RecordIncarnation {
                 node,
                 incarnation,
@@ -187,7 +199,9 @@ impl State {
                 };
                 self.record_incarnation(*node, recorded)
             }
+            // A verdict is the agreed health of an upstream.
             Command::SetVerdicts { verdicts } => self.set_verdicts(now, verdicts),
+            // A draining upstream keeps its live rooms, and new rooms go elsewhere.
             Command::SetDrain {
                 upstream,
                 draining,
@@ -203,6 +217,7 @@ impl State {
                 };
                 self.set_drain(upstream, draining.then_some(drain))
             }
+            // A pause stops automatic moves. `AHEAD_MAX` ensures that every pause expires.
             Command::Pause { until, reason } => {
                 if *until > now.plus(AHEAD_MAX) {
                     return Err(Refusal::TooFarAhead);
@@ -217,7 +232,9 @@ impl State {
             }
             Command::Resume { expired } => Ok(self.resume(*expired, by)),
             Command::CorrectClock { after, to } => Ok(self.correct_clock(*after, proposal.at, *to)),
+            // The breaker limits the number of automatic failovers. A reset clears the count.
             Command::ResetBreaker => Ok(self.reset_breaker(by)),
+            // `statement` is the operator's account of the lost machines.
             Command::RaiseGeneration {
                 generation,
                 statement,
@@ -227,8 +244,8 @@ impl State {
                 }
                 self.generation = *generation;
 
-                // Nodes of the earlier generation may still use the primary Redis, so it must be
-                // fenced.
+                // Nodes of the earlier generation may still use the primary Redis, so a switch of
+                // the primary begins.
                 self.abandon_redis_primary("a forced recovery");
                 let event = Event::GenerationRaised {
                     generation: *generation,
@@ -236,9 +253,11 @@ impl State {
                 };
                 Ok((Effect::Done, vec![event]))
             }
+            // The addresses that upstreams give to their clients, as the node `by` read them.
             Command::RecordAnnounced { by, announced } => {
                 Ok(self.record_announced(now, *by, announced))
             }
+            // An operation is one move of a floating IP.
             Command::BeginOperation { .. }
             | Command::StartStep { .. }
             | Command::FinishStep { .. }
@@ -247,6 +266,7 @@ impl State {
             | Command::Retarget { .. }
             | Command::CloseOperation { .. }
             | Command::AbortOperation { .. } => self.drive_operation(revision, proposal),
+            // `token` grows with each change of an owner, which exposes an outdated writer.
             Command::PinRoom {
                 room,
                 upstream,
@@ -255,9 +275,11 @@ impl State {
             } => self.pin_room(revision, *room, upstream, replace.as_ref(), *token),
             Command::TouchRooms { rooms, token } => self.touch_rooms(rooms, *token),
             Command::ExpireRooms { before } => Ok(self.expire_rooms(*before)),
+            // A provider call asks the hosting provider's API to reroute a floating IP.
             Command::SendProviderCall { .. }
             | Command::RecallProviderCall { .. }
             | Command::EndProviderCall { .. } => self.drive_provider_call(&proposal.command),
+            // A drill rehearses a scenario, such as a switchover, on the live cluster.
             Command::BeginDrill { .. } => self.begin_drill(revision, &proposal.command),
             Command::StopDrill { drill, reason } => self.stop_drill(*drill, by, reason),
             Command::EndDrill {
@@ -265,6 +287,7 @@ impl State {
                 outcome,
                 summary,
             } => self.end_drill(*drill, *outcome, summary),
+            // The keys of TLS session tickets derive from `secret`.
             Command::RotateTicketKey { secret } => Ok(self.rotate_ticket_key(now, secret)),
             Command::Redis(command) => self.drive_redis(now, by, command),
             Command::Acme(command) => self.apply_acme(revision, command),

@@ -2,9 +2,14 @@
 //!
 //! The *budget* counts an account's requests against the provider's rate limit. It *defers* a
 //! request, without sending it, once the share for that request's priority is used up.
+//! `Priority::Move` has the largest share. A *move* routes a floating IP to another server.
 //!
-//! An application signs each request with the time of OVH's clock, and a service account sends a
-//! bearer *token*. The client caches both. They are *stale* once OVH rejects them.
+//! An application signs each request with the time of OVH's clock and a *consumer key*, the
+//! customer's authorisation. A service account sends a bearer *token*. The client caches the clock
+//! and the token, which are *stale* once OVH rejects them.
+//!
+//! `HttpsError::NotSent` assures the caller that a request had no effect. After `HttpsError::Lost`,
+//! the request may have taken effect.
 
 use super::api_types::{AccessToken, ErrorBody};
 use super::credential::{Credential, findings};
@@ -28,10 +33,11 @@ use twinsite_model::BootTime;
 /// Number of requests per minute that OVH's maintainers call safe for one consumer key. The real
 /// limit is not published.
 const REQUESTS_PER_MINUTE: u32 = 60;
-/// Timeout of a read of the routing, including retries. One attempt may take half of it.
+/// Timeout of a read, including retries. One attempt may take half of it. A background change has
+/// the whole time for each attempt.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
-/// The same for a preflight check. No move waits for it, and OVH computes some of its responses
-/// slowly.
+/// Timeout of a preflight check, including retries. No move waits for the check, and OVH computes
+/// some of its responses slowly.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(50);
 /// Number of attempts of one read. Each counts against the rate limit.
 const ATTEMPTS_MAX: u32 = 3;
@@ -313,6 +319,7 @@ impl Client {
             }
 
             if !retries_now {
+                // Jitter spreads the retries of requests that failed together.
                 sleep(pause + Duration::from_millis(fastrand::u64(..50))).await;
                 pause *= 2;
             }
@@ -350,6 +357,9 @@ impl Client {
     /// Sends a request when the budget has room for it, and parses the response. Only a read is
     /// retried after a failure that may have taken effect. After `BUDGET_TIMEOUT`, a last attempt
     /// is made, and a deferral is returned as an error.
+    ///
+    /// The requests for DNS records use this function, because they can wait for minutes. Their
+    /// small share of the budget leaves room for moves.
     pub(super) async fn background<T: DeserializeOwned>(
         &self,
         method: &Method,
@@ -360,6 +370,7 @@ impl Client {
         let priority = Priority::Background;
 
         loop {
+            // `admit` reserves nothing, so the request below may still be deferred.
             while self.budget.admit(priority).is_err() && Instant::now() < deadline {
                 sleep(BUDGET_INTERVAL).await;
             }
@@ -438,6 +449,9 @@ impl Client {
     /// Sends one authenticated request. Returns the response and its query ID. If OVH reports its
     /// rate limit, all requests of this budget pause. `timeout` includes fetching the clock or
     /// token. No data of the request itself is sent after `until`.
+    ///
+    /// A move needs `until`, because a late request could undo a newer move. `BootTime` keeps
+    /// counting while the host is suspended.
     async fn call(
         &self,
         method: &Method,
@@ -561,6 +575,8 @@ impl Client {
         let request = Request::builder()
             .method(Method::POST)
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+        // `at` keeps the trusted CA certificates. The path is empty, because `tokens` is the whole
+        // URL.
         let response = self
             .https
             .at(tokens.clone())

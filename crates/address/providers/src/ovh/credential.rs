@@ -1,5 +1,5 @@
-//! Checks a consumer key's permissions and expiry. By default a key expires after a day, and the
-//! address then cannot be moved.
+//! Checks a consumer key's permissions and expiry. By default a key expires after a day. The
+//! cluster then cannot *move* a floating IP, that is, make OVH route the address to another server.
 //!
 //! A *consumer key* is the credential by which an OVH customer lets an application call the API.
 //! Its *rules* list the allowed methods and paths.
@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 /// A key is reported this long before it expires.
 const EXPIRY_WARNING_PERIOD: Duration = Duration::from_hours(14 * 24);
 
+/// The details of a consumer key, from `/auth/currentCredential`. OVH calls this type
 /// `api.Credential`.
 #[derive(Debug, Deserialize)]
 pub(super) struct Credential {

@@ -1,5 +1,8 @@
 //! TXT records in OVH's DNS zones (`/domain/zone`), for the ACME challenge `dns-01`. The requests
-//! share their budget with the moves of addresses, so they wait in the background.
+//! share OVH's rate limit with the moves of floating IPs. `background` therefore waits until the
+//! limit has room to spare.
+//!
+//! An edit takes effect once the call `refresh` *publishes* its zone.
 
 use super::OvhClient;
 use super::client::CallError;
@@ -145,7 +148,7 @@ impl OvhClient {
     }
 
     /// Splits `name` into subdomain and zone, and returns both with the IDs of the name's TXT
-    /// records that contain `value`. Adds unknown and forbidden domains to `zones.absent`, so that
+    /// records that equal `value`. Adds unknown and forbidden domains to `zones.absent`, so that
     /// later searches skip them. Fails if no parent domain is an accessible zone.
     async fn find<'a>(
         &self,
@@ -153,6 +156,7 @@ impl OvhClient {
         value: &str,
         zones: &mut Zones,
     ) -> Result<(&'a str, &'a str, Vec<u64>), String> {
+        // The last 403 response, which explains the failure if no zone is found.
         let mut denial = None;
         // A key may have rights for one zone only, so each parent domain is tried instead of
         // listing the zones. The longest one comes first, because a subdomain may be a zone of its
@@ -173,9 +177,11 @@ impl OvhClient {
 
             match self.client.background(&Method::GET, &path, "").await {
                 Ok(ids) => {
+                    // OVH lists only IDs, so each record's value needs another request.
                     let ids = self.with_value(zone, ids, value).await;
                     return Ok((subdomain, zone, ids.map_err(|error| failed(name, &error))?));
                 }
+                // This domain is no zone of the customer, but a shorter one may be.
                 Err(error) if error.is_not_found() => {}
 
                 // With valid credentials, a denial concerns only this domain, so the search

@@ -3,6 +3,9 @@
 //! An *authority* issues certificates by the ACME protocol. A certificate is identified by its host
 //! names, and is *wanted* while the specification asks for exactly those names. An *order* is one
 //! attempt to obtain a certificate.
+//!
+//! The *specification* is the agreed configuration. A *revision* is the log index of a command, and
+//! a certificate's record has the revision of its last change.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -37,6 +40,7 @@ impl State {
         let mut events = Vec::new();
         match command {
             AcmeCommand::AppointIssuer { node } => {
+                // Only a node that proxies requests can be the issuer. Any other counts as unknown.
                 if !spec.node(*node).is_some_and(|node| node.kind.serves()) {
                     return Err(Refusal::UnknownNode(*node));
                 }
@@ -58,6 +62,8 @@ impl State {
                     None => self.acme.accounts.remove(authority),
                 };
             }
+            // The state keeps the reason why the last check of an authority failed, to show it to
+            // operators. `None` clears the reason.
             AcmeCommand::SetAuthorityError {
                 issuer,
                 authority,

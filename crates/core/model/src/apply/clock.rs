@@ -2,6 +2,12 @@
 //!
 //! The *cluster's time* follows the leader's wall clock, and otherwise never goes back. The state's
 //! deadlines and timestamps refer to it, so a correction must shift them too.
+//!
+//! A *pause* stops automatic moves of floating IPs, and an *operation* is one move. A *drill*
+//! rehearses a scenario on the live cluster. A *trial* is a change of the configuration (`spec`)
+//! that the cluster undoes if the service fails. An *outage* is a time in which an address's
+//! clients were not served. A *drain* keeps new *rooms* (meetings) away from an *upstream*, a
+//! server behind the proxy.
 
 use super::Effect;
 use crate::event::Event;
@@ -61,17 +67,21 @@ impl State {
             change(&mut trial.until);
         }
 
+        // The correction must not count towards the length of a running outage.
         let lasting = Arc::make_mut(&mut self.outages.entries)
             .iter_mut()
             .filter(|it| it.ended.is_none());
         lasting.for_each(|outage| change(&mut outage.began));
 
-        // These past events count as timers, because the limit on automatic failovers depends on
-        // their age.
+        // Past failovers count as timers, because the limit on automatic failovers depends on their
+        // age.
         self.automatic_failovers.iter_mut().for_each(change);
+        // `at` starts the window in which further moves away from that node's process count as the
+        // same failover.
         self.lost_incarnations
             .values_mut()
             .for_each(|lost| change(&mut lost.at));
+        // The running change of the primary Redis.
         if let Some(switch) = &mut self.redis.switch {
             change(&mut switch.since);
         }
@@ -85,11 +95,14 @@ impl State {
             if let Some(operation) = &mut ip.operation {
                 change_steps(operation, change);
             }
+            // The running request to the hosting provider to reroute the address.
             if let Some(call) = &mut ip.call {
                 change(&mut call.since);
             }
 
-            // An empty record has no time, and must stay equal to the default.
+            // `last` is the time at which an owner last failed to serve the address. The delay
+            // before the next attempt starts there. An empty record has no time, and must stay
+            // equal to the default.
             if ip.failed_owners != FailedOwners::default() {
                 change(&mut ip.failed_owners.last);
             }
@@ -106,8 +119,9 @@ impl State {
             change(&mut drill.since);
         }
 
-        // An outage that has ended keeps its length. `change_timers` covers the other outages.
+        // The time from which the record of outages is complete.
         change(&mut self.outages.since);
+        // An outage that has ended keeps its length. `change_timers` covers the other outages.
         for outage in Arc::make_mut(&mut self.outages.entries) {
             if let Some(ended) = &mut outage.ended {
                 let length = ended.since(outage.began);
@@ -119,9 +133,11 @@ impl State {
         for node in self.nodes.values_mut() {
             change(&mut node.since);
         }
+        // The secrets behind TLS session tickets.
         for key in &mut self.ticket_keys {
             change(&mut key.since);
         }
+        // This `until` is no deadline, but the time at which the configuration was replaced.
         for spec in &mut self.earlier_specs {
             change(&mut spec.until);
         }
@@ -142,11 +158,14 @@ impl State {
         }
 
         change_all(&mut self.drains, |drain| change(&mut drain.since));
+        // An upstream's verdict is its agreed health. `announced` has the address that the upstream
+        // gives to its clients.
         change_all(&mut self.verdicts, |verdict| change(&mut verdict.since));
         change_all(&mut self.announced, |announced| {
             change(&mut announced.since);
         });
         change_all(&mut self.floating_ips, |ip| {
+            // An operation's `from` is the former owner, with the start of that ownership.
             let former = ip
                 .operation
                 .iter_mut()

@@ -3,6 +3,9 @@
 //!
 //! A *drill* is a rehearsed scenario, such as a switchover. The *runner* is the node that conducts
 //! it. An *incarnation* is one run of a node's process.
+//!
+//! `State::wall` is the cluster's agreed time. Texts have length limits, because they become part
+//! of the replicated state.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -60,6 +63,8 @@ impl State {
 
         check_length("the drill's name", name, DRILL_TEXT_BYTES_MAX)?;
         check_length("the requester's name", by, DRILL_TEXT_BYTES_MAX)?;
+        // `nodes` has each node's current incarnation. A drill does not survive a restart of its
+        // runner: the leader ends the drill once the incarnations differ.
         if self.nodes.get(runner).map(|recorded| recorded.incarnation) != Some(*incarnation) {
             return Err(Refusal::UnknownNode(*runner));
         }
@@ -78,6 +83,7 @@ impl State {
             incarnation: *incarnation,
             since: self.wall,
             until: *until,
+            // `stop_drill` records a request for an early end here.
             stop: None,
         };
 

@@ -3,6 +3,9 @@
 //! *Entrances* are addresses that lead to the same service. A *second* entrance names the *first*
 //! in its key `joins`. A *closure* is the time in which a second entrance refuses its clients. It
 //! is *manual* if an operator ordered it, and otherwise comes from the leader's controller.
+//!
+//! The *controller* makes the cluster's automatic decisions. It closes a second entrance whose node
+//! cannot reach the upstream servers or the Redis that the first entrance uses.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -47,6 +50,7 @@ impl State {
         }
 
         let now = self.wall;
+        // Applying a specification creates an entry for each of its addresses.
         let entry = &mut self.floating_ips[ip];
 
         // The entry keeps its last closure after the end, whereas `State::closure` returns only a

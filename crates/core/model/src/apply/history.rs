@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 impl State {
     /// Appends a finished move of a floating IP, and drops old moves beyond `HISTORY_MAX`. From
-    /// `Format::SCALE` on, each address keeps its newest `HISTORY_PER_ADDRESS` moves, even if the
-    /// history then exceeds that limit.
+    /// `Format::SCALE` on, each configured address keeps its newest `HISTORY_PER_ADDRESS` moves.
+    /// The limit then rises to the sum of these shares, if that sum is greater.
     pub(super) fn remember_operation(&mut self, operation: Operation) {
         self.history.push_back(Arc::new(operation));
 
@@ -29,9 +29,10 @@ impl State {
             }
         };
 
-        // The controller judges an owner by the last moves of its address, so another address must
-        // not displace them. `surplus` counts each address's moves beyond its guaranteed share.
-        // Only those, and the moves of removed addresses, are dropped.
+        // Failover decisions look up the move that gave an address to its owner, for example to see
+        // whether that move was verified. Other addresses must not displace that move. `surplus`
+        // counts each address's moves beyond its guaranteed share. Only those, and the moves of
+        // removed addresses, are dropped.
         let mut surplus: BTreeMap<&FloatingIpName, isize> = addresses
             .iter()
             .map(|ip| (&ip.name, -HISTORY_PER_ADDRESS.cast_signed()))
@@ -45,6 +46,7 @@ impl State {
         while self.history.len() > HISTORY_MAX.max(HISTORY_PER_ADDRESS * addresses.len()) {
             let is_spare =
                 |old: &Arc<Operation>| surplus.get(&old.ip).is_none_or(|count| *count > 0);
+            // The history exceeds the sum of all shares, so a spare move always exists.
             let oldest = self.history.iter().position(is_spare).unwrap_or_default();
             if let Some(count) = self
                 .history
