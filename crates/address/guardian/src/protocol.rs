@@ -1,9 +1,12 @@
 //! The protocol between node and guardian: length-prefixed protobuf messages.
 //!
 //! The *guardian* is a second process that kills a hung node before its lease ends. A *lease* is a
-//! node's time-limited right to answer for a floating IP. A *token* identifies one ownership of a
-//! floating IP, and grows with each change of owner. It consists of a generation and an epoch. An
-//! *incarnation* is one run of a node's process.
+//! node's time-limited right to answer for a floating IP. An *incarnation* is one run of a node's
+//! process.
+//!
+//! A *token* identifies one ownership of a floating IP, and only grows. Its *epoch* grows with each
+//! change of owner, and its *generation* with a forced recovery or a restore of the cluster. The
+//! guardian ignores a frame whose token is older than the one that the process holds.
 //!
 //! All kinds of frame share one message, in which the unused fields keep their defaults.
 
@@ -24,7 +27,7 @@ pub(super) const WATCHED: u8 = 1;
 pub(super) enum Frame {
     /// Identifies the process. The first frame on every connection.
     Hello { incarnation: Incarnation },
-    /// The node holds an address until the given time.
+    /// The node holds a floating IP, whose lease ends at `until`.
     Holding {
         holding: HeldAddress,
         until: BootTime,
@@ -35,7 +38,8 @@ pub(super) enum Frame {
     Released { ip: FloatingIpName, token: Token },
     /// Heartbeat.
     Alive,
-    /// The node has reported all its addresses on this connection.
+    /// The node has reported all its addresses on this connection. The guardian forgets any others
+    /// from an earlier connection.
     Complete,
 }
 
@@ -44,6 +48,7 @@ pub(super) enum Frame {
 #[error("invalid frame")]
 pub struct BadFrame;
 
+/// The body of a frame. `kind` is one of the constants below, and selects the variant of `Frame`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Wire {
     #[prost(uint32, tag = "1")]
@@ -53,7 +58,7 @@ struct Wire {
     /// Name of the floating IP.
     #[prost(string, tag = "3")]
     ip: String,
-    /// Socket addresses of the floating IP, one for each port.
+    /// Socket addresses of the floating IP, one for each port. They must be free after a release.
     #[prost(string, repeated, tag = "4")]
     addresses: Vec<String>,
     #[prost(uint64, tag = "5")]
@@ -65,7 +70,8 @@ struct Wire {
     until_nanos: u64,
     #[prost(uint64, tag = "8")]
     slack_nanos: u64,
-    /// Empty if the address is on no interface.
+    /// Network interface from which the address must be removed when the node exits. Empty if the
+    /// address is on no interface.
     #[prost(string, tag = "9")]
     interface: String,
 }

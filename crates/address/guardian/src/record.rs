@@ -8,8 +8,9 @@
 //! outdated record is safe: its deadlines are earlier, and a later guardian kills a recorded
 //! process that does not report.
 //!
-//! The *guardian* is a second process that kills a hung node. An *incarnation* is one run of a
-//! node's process.
+//! The *guardian* is a second process that kills a hung node before its lease ends. A *lease* is a
+//! node's time-limited right to answer for an *address*, that is, a floating IP. An *incarnation*
+//! is one run of a node's process.
 
 use super::LeasedAddress;
 use super::protocol::{Frame, decode, encode};
@@ -133,12 +134,14 @@ impl Record {
             incarnations,
         });
 
+        // One pending wake-up is enough, because the thread always takes the newest content.
         let (wake, woken) = sync_channel(1);
         let (done, written) = watch::channel(0);
         thread::Builder::new()
             .name("record".to_owned())
             .stack_size(STACK_BYTES)
             .spawn(move || {
+                // `flush` waits for this thread, which a busy host would delay at normal priority.
                 raise_thread_priority();
                 for () in woken {
                     let RecordContent {

@@ -5,8 +5,12 @@
 //! on too much output, or when the caller cancels.
 //!
 //! A [`ProviderCall`] is the cluster's order to route a floating IP to one node; the log names it
-//! `errand`. After the errors `Refused` and `Deferred` (held back by this node), the route is
-//! unchanged. After `Unanswered` it may have changed.
+//! `errand`. A node's *server* is the hosting provider's name for its machine. After the errors
+//! `Refused` and `Deferred` (held back by this node), the route is unchanged. After `Unanswered` it
+//! may have changed. While the routing is *busy*, the cluster orders no further move.
+//!
+//! `until` is the deadline of a provider call, counted from the host's boot. The cluster may order
+//! another move after that time, and a late request could undo that move.
 
 mod group;
 
@@ -118,7 +122,8 @@ struct ExecRequest<'a> {
     /// ID of the provider call, never reused, for `route`.
     #[serde(skip_serializing_if = "Option::is_none")]
     errand: Option<u64>,
-    /// The fencing token, which only grows, for `route`.
+    /// The owner's fencing token, for `route`. The token grows with each change of owner, so the
+    /// program can recognise an outdated request.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
     /// Time after which the program is killed. It must make no changes after that.
@@ -151,10 +156,13 @@ struct ExecResponse {
     findings: Vec<String>,
 }
 
+/// The API for one floating IP.
 struct Route {
     config: Arc<ExecConfig>,
+    /// The floating IP, and the server of each node.
     to: RouteTargets,
     /// The last move that the program accepted, until the address arrives or `ROUTED_TIMEOUT` ends.
+    /// No data from the response is kept.
     accepted: PendingCall<()>,
 }
 
@@ -183,6 +191,7 @@ impl Route {
     /// Runs the program with one request, and parses its response. A failure before its start is
     /// `Refused`. A later one is `Unanswered`, because the program may have changed the route. The
     /// program is not started after `until`, and is killed after the request's `within_ms`.
+    /// Only a move has an `until`.
     async fn call(
         &self,
         request: &ExecRequest<'_>,
@@ -241,9 +250,9 @@ impl Route {
         })
     }
 
-    /// Asks the program to route the address to the call's target, no later than `until`. `Ok`
-    /// means that the move is done or in progress. A target without a server name in the
-    /// specification is `Refused`.
+    /// Asks the program to route the address to the node `call.to`, no later than `until`. `Ok`
+    /// means that the move is done or in progress. A node without `provider_server` in
+    /// `cluster.toml` is `Refused`, with the message from `unnamed`.
     async fn request_move(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
         let target = self.to.server_of(call.to);
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
@@ -273,7 +282,7 @@ impl Route {
                 self.config.program.display()
             ))),
             (None, true) => {
-                // `read_routing` now reports a move in progress, until the address arrives or this
+                // `read_routing` now reports the routing as busy, until the address arrives or this
                 // timeout ends.
                 self.accepted.begin(call.to, (), ROUTED_TIMEOUT);
                 Ok(())

@@ -4,11 +4,17 @@
 //! Robot responds to a move when the address is routed, which takes up to a minute. The request
 //! therefore stays open in the background, and its response replaces a read. Meanwhile the address
 //! is locked, and the API does not show the lock. So a move without a response, or one that hit the
-//! lock, counts as busy for a fixed time.
+//! lock, counts as *busy* for a fixed time. The cluster orders no move of a busy address.
 //!
 //! A [`ProviderCall`] is the cluster's order to route a floating IP to one node; the log names it
 //! `errand`. After the errors `Refused` and `Deferred` (held back by this node), the route is
-//! unchanged. After `Unanswered` it may have changed.
+//! unchanged. After `Unanswered` it may have changed. A deferred call counts as not made, which
+//! saves the read that follows any other call.
+//!
+//! The *request budget* counts an account's requests against Robot's rate limits. Each `Priority`
+//! leaves a reserve for the higher ones, and `Move` is the highest.
+//!
+//! Robot names a server by an IP address. `is_same` compares such names regardless of notation.
 
 mod client;
 mod login;
@@ -63,7 +69,7 @@ struct Account {
     moves: Mutex<BTreeMap<String, MoveState>>,
 }
 
-/// Progress of this node's last move.
+/// Progress of this node's last move. A state with an `until` expires at that time.
 #[derive(Debug, Clone)]
 enum MoveState {
     /// The request is open.
@@ -105,9 +111,11 @@ impl HetznerRobot {
     }
 }
 
+/// The API for one floating IP.
 #[derive(Clone)]
 struct Route {
     account: Arc<Account>,
+    /// The floating IP, and each node's server as `provider_server` in `cluster.toml` names it.
     to: Arc<RouteTargets>,
     /// `/failover/203.0.113.7`.
     path: String,
@@ -243,8 +251,12 @@ impl Route {
         }
     }
 
-    /// Asks Robot to route the address to the call's target. Succeeds once Robot confirms that, or
-    /// has the request and does not reject it promptly. No data is sent after `until`.
+    /// Asks Robot to route the address to the node `call.to`. Succeeds once Robot confirms that, or
+    /// has the request and does not reject it promptly. A node without `provider_server` is
+    /// `Refused`.
+    ///
+    /// No data is sent after `until`, the call's deadline. The cluster may order another move after
+    /// that time, and a late request could undo that move.
     async fn request_move(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
         let target = self
             .to
@@ -269,6 +281,7 @@ impl Route {
             return Err(RoutedError::Deferred(why.clone()));
         }
 
+        // Robot locks the address during a move, and would reject a second one.
         if matches!(self.move_state(), Some(MoveState::Open)) {
             return Err(RoutedError::Deferred(
                 "Hetzner has not answered the previous move yet".to_owned(),

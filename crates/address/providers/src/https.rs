@@ -1,4 +1,5 @@
-//! HTTPS calls to a provider: one request and its size-limited response per connection.
+//! HTTPS calls to a hosting provider's API: one request and its size-limited response per
+//! connection.
 //!
 //! Knowing whether a failed call may have taken effect matters more than speed. The client
 //! therefore records when the first byte of a request is written. A failure before that has had no
@@ -6,6 +7,7 @@
 //!
 //! The *budget* counts an account's requests against the provider's rate limit. It *defers* a
 //! request, without sending it, once the share for that request's priority is used up.
+//! The request that moves a floating IP has the highest priority.
 
 mod connect;
 
@@ -60,7 +62,8 @@ impl From<HttpsError> for RoutedError {
 pub(super) struct SendOptions<'a> {
     /// Timeout of the whole exchange.
     pub(super) timeout: Duration,
-    /// No data is sent after this time. The boot clock is checked before every write.
+    /// Deadline for sending, counted from the host's boot and checked before every write. The
+    /// cluster may order another move after this time, and a late request could undo that move.
     pub(super) until: Option<BootTime>,
     /// The rate limit that counts the request.
     pub(super) budget: Option<(&'a Budget, Priority)>,
@@ -98,6 +101,8 @@ pub(super) struct HttpResponse {
 #[derive(Clone)]
 pub(super) struct HttpsClient {
     endpoint: ProviderEndpoint,
+    /// Resolves the host's name and connects. A persistent connector keeps the last known
+    /// addresses, even if the resolver reports that the name does not exist.
     connector: Arc<Connector>,
     tls: Arc<ClientConfig>,
 }
@@ -138,7 +143,7 @@ impl HttpsClient {
         body: impl Into<Bytes>,
         options: SendOptions<'_>,
     ) -> Result<HttpResponse, HttpsError> {
-        // This only checks for room. `exchange` counts the request once it has a connection.
+        // `admit` only checks the budget. `exchange` counts the request once it has a connection.
         if let Some((budget, priority)) = options.budget {
             budget.admit(priority).map_err(HttpsError::Deferred)?;
         }

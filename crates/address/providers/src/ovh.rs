@@ -10,7 +10,8 @@
 //!
 //! A task moves the address in about a minute. The task may not be listed yet when the call
 //! returns, and an unanswered call may have started one. Both cases count as busy until the task is
-//! seen to finish, or a timeout passes.
+//! seen to finish, or a timeout passes. The cluster orders no move of a busy address, so an
+//! unfinished task *blocks* further moves.
 //!
 //! A [`ProviderCall`] is the cluster's order to route a floating IP to one node; the log names it
 //! `errand`. The *budget* counts an account's requests against the provider's rate limit. It
@@ -97,6 +98,8 @@ impl OvhClient {
 /// The API for one address.
 struct Route {
     client: Arc<Client>,
+    /// The floating IP, and each node's server as `provider_server` in `cluster.toml` names it.
+    /// `prefix()` is what OVH moves: the address alone, or its whole block.
     to: RouteTargets,
     /// `/ip/198.51.100.7%2F32`.
     path: String,
@@ -172,7 +175,7 @@ impl Route {
     }
 
     /// Whether a move task no longer blocks another move: it has finished, failed, vanished, or
-    /// hung for too long.
+    /// hung for too long. A positive result is cached, which saves a request in later polls.
     async fn has_stopped_blocking(&self, task: u64, priority: Priority) -> Result<bool, CallError> {
         if *self.non_blocking_task.lock() == Some(task) {
             return Ok(true);
@@ -183,6 +186,7 @@ impl Route {
             .read::<Task>(&format!("{}/task/{task}", self.path), priority)
             .await
         {
+            // `client.now()` is the time on OVH's clock, or on this host's if OVH's is unknown.
             Ok(seen) if !seen.has_ended() && seen.age(self.client.now()) >= TASK_TIMEOUT => {
                 tracing::warn!(
                     ip = %self.to.ip,
@@ -212,9 +216,12 @@ impl Route {
         Ok(has_stopped_blocking)
     }
 
-    /// Asks OVH to move the address to the call's target, and remembers the resulting task. The
-    /// address counts as busy while `pending_call` is set. No data is sent after `until`. `Ok`
-    /// means only that OVH has created the task.
+    /// Asks OVH to move the address to the node `call.to`, and remembers the resulting task. The
+    /// address counts as busy while `pending_call` is set. `Ok` means only that OVH has created the
+    /// task. `Refused` means that the route is unchanged, as for a node without `provider_server`.
+    ///
+    /// No data is sent after `until`, the call's deadline. The cluster may order another move after
+    /// that time, and a late request could undo that move.
     async fn call(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
         let target = self.to.server_of(call.to);
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
@@ -223,6 +230,8 @@ impl Route {
         // Record the call before sending, because it may be cancelled at any moment.
         self.pending_call.begin(call.to, None, TAKEN_TIMEOUT);
 
+        // `change` sends one POST without retries. `query` is OVH's ID of that request, which OVH's
+        // support asks for.
         match self
             .client
             .change::<Task>(&format!("{}/move", self.path), body, until)
@@ -258,12 +267,15 @@ impl Route {
         }
     }
 
-    /// Returns the obstacles to a move: an unreadable address, unfit credentials, and candidates
-    /// that OVH does not offer as destinations. Returns `None` if the request budget defers the
-    /// check. Later requests have a higher priority than the first, because an abandoned check
-    /// wastes the budget.
+    /// Runs the preflight check, which tells the operator in advance what would prevent a move.
+    /// Reports an unreadable address, problems with the API key's permissions or expiry, and
+    /// candidates that OVH does not offer as destinations.
+    ///
+    /// Returns `None` if the request budget defers the check. Later requests have a higher priority
+    /// than the first, because an abandoned check wastes the budget.
     async fn findings(&self) -> Option<Vec<String>> {
         let address = self.to.prefix();
+        // `check` sends a GET like `read`, with a longer timeout because no move waits for it.
         let view: IpView = match self.client.check(&self.path, Priority::Routine).await {
             Ok(view) => view,
             Err(error) if error.is_deferred() => return None,

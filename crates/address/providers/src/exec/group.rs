@@ -1,4 +1,7 @@
-//! Runs a program in its own process group.
+//! Runs the operator's program, which moves a floating IP or changes a DNS record.
+//!
+//! The program gets its own process group, so that one signal also kills its children. A surviving
+//! child could otherwise make a change after the timeout.
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use std::io;
@@ -20,9 +23,9 @@ const ERROR_LINE_LENGTH_MAX: usize = 160;
 /// Why there is no response.
 #[derive(Debug)]
 pub(super) enum RunError {
-    /// The program was not started.
+    /// The program was not started, so nothing has changed.
     NotStarted(String),
-    /// The program ran, but failed or did not respond properly.
+    /// The program ran, but failed or did not respond properly. The change may have been made.
     Failed(String),
 }
 
@@ -30,6 +33,9 @@ pub(super) enum RunError {
 ///
 /// The program is not started after `until`, and its whole group is killed after `timeout`. For the
 /// group to end by `until`, the caller must choose `timeout` accordingly.
+///
+/// `until` is the deadline of a move, counted from the host's boot. Unlike `timeout`, the deadline
+/// also covers a stall of this process before the call.
 pub(super) async fn run(
     program: &Path,
     arguments: &[String],
@@ -71,7 +77,8 @@ pub(super) async fn run(
 }
 
 /// Writes the request while it reads both outputs, because a full pipe would block the program.
-/// Returns the exit status, stdout and stderr.
+/// Returns the exit status, stdout and stderr. After an error, such as an oversized response, the
+/// caller kills the processes by dropping `group`.
 async fn communicate(
     group: &mut ProcessGroup,
     request: Vec<u8>,

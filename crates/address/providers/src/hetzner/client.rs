@@ -3,6 +3,8 @@
 //! Robot is Hetzner's interface for dedicated servers. A *move* routes a failover address to
 //! another server. The *budget* counts an account's requests against the provider's rate limit. It
 //! *defers* a request, without sending it, once the share for that request's priority is used up.
+//!
+//! A node's `provider_server` in `cluster.toml` names the server on which the node runs.
 
 use super::login::{LoginHistory, LoginHold, PasswordVersion};
 use crate::budget::{Budget, Priority, RequestBudgets};
@@ -117,6 +119,7 @@ impl From<CallError> for RoutedError {
     /// budget held back is `Deferred`.
     fn from(error: CallError) -> Self {
         match error {
+            // An unsent request becomes `Refused` or `Deferred`, and a sent one `Unanswered`.
             CallError::NoAnswer(why) => why.into(),
             CallError::NotUnderstood(why) => {
                 Self::Unanswered(format!("invalid response from Hetzner: {why}"))
@@ -252,6 +255,7 @@ impl Client {
         options: SendOptions<'_>,
     ) -> Result<HttpResponse, CallError> {
         let not_sent = |why| CallError::NoAnswer(HttpsError::NotSent(why));
+        // The file is read for each request, so that a new password needs no restart.
         let password = self.password.read().await.map_err(not_sent)?;
 
         // The login history identifies a password by its hash and its file's time. A rewritten file
@@ -308,8 +312,8 @@ impl Client {
         if error.code == "RATE_LIMIT_EXCEEDED"
             && let Some((budget, _)) = budget
         {
-            // Requests of this kind are deferred until the window of the limit has passed, or the
-            // longest pause.
+            // The budget defers requests of this kind for one window of the rate limit, but for at
+            // most `pause_max`.
             let window = error.interval.map_or(HOUR, Duration::from_secs);
             let pause_max = if is_move { MOVE_PAUSE_MAX } else { HOUR };
             budget.pause(window.min(pause_max));
