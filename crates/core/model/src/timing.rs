@@ -4,6 +4,10 @@
 //! A *lease* is a node's time-limited right to answer for a floating IP. The *owner* of the address
 //! renews it at the Raft leader. The *guardian* is a second process that kills a hung owner before
 //! its lease ends.
+//!
+//! A *provider call* asks the hosting provider to reroute an address. In a *partial failure*, the
+//! owner still runs but does not serve its clients. *Probes*, the nodes' test requests, detect
+//! that.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -209,6 +213,9 @@ impl Timing {
             };
 
         let times = Duration::saturating_mul;
+        // The voters wait out their lease, and then the random part of the timeout. Each takes up
+        // to `election_max`. The owner's last renewal may already be `renew` old, and the last
+        // `slack` of its lease is reserved for stopping.
         require_less(
             times(self.election_max, 2)
                 .saturating_add(self.renew)
@@ -218,6 +225,8 @@ impl Timing {
             "losing the leader must not interrupt a healthy owner",
         );
 
+        // The interval and the slowest response (`round_trip_max`) take one `heartbeat` each. The
+        // remaining quarter covers the late tick of the leader's timer.
         require_less(
             times(self.heartbeat, 9) / 4,
             self.election_max,
@@ -246,6 +255,8 @@ impl Timing {
             "the lease must survive several lost renewals",
         );
 
+        // The guardian kills an unresponsive owner one `slack` before the lease ends, so a large
+        // slack leaves a busy owner little time.
         require_less(
             times(self.slack, 4),
             self.lease,

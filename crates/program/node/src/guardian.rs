@@ -2,6 +2,8 @@
 //!
 //! The *guardian* is a second process on the host, which kills a hung node and reports a crashed
 //! one. Such a *release* lets the leader move an address without waiting for its lease to expire.
+//!
+//! A *lease* is a node's time-limited right to answer for a floating IP.
 
 use crate::error::NodeError;
 use crate::exit::{cancel_on_signal, exit_with_stdin};
@@ -34,7 +36,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after the start of a broadcast. Addresses that become free meanwhile share the next one.
 const BATCH_DELAY: Duration = Duration::from_millis(10);
 
-/// Runs the guardian until it receives a termination signal.
+/// Runs the guardian until it receives a termination signal. `config_file` is that of the guarded
+/// node, and `log` is the format of the log on standard error.
 ///
 /// `twinsite_guardian::run` watches each node process that connects. This function adds the
 /// connections to the cluster, over which the releases are sent.
@@ -42,6 +45,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let loaded = config::load(config_file)?;
     let credentials = live_credentials::load(&loaded)?;
     telemetry::start(log);
+    // The guardian's lock and socket are in the node's data directory, which may not exist yet.
     let data = loaded.node.data.clone();
     std::fs::create_dir_all(&data).map_err(|source| NodeError::Data {
         path: data.clone(),
@@ -67,10 +71,14 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         // The guardian takes no part in the consensus. It calls the nodes with its node's
         // certificate.
         let peers = connect_without_state(&loaded, credentials, &stop)?;
+        // These pings tell systemd's watchdog that this thread still runs.
         tokio::spawn(service_manager::send_watchdog_pings().boxed());
+        // Any voter may lead when a release is due. These tasks keep the connections open and the
+        // list of members current.
         tokio::spawn(keep_warm(peers.clone(), stop.clone()).boxed());
         tokio::spawn(follow_members(data.clone(), peers.clone()).boxed());
 
+        // The queue lets the guardian report a release without waiting for the network.
         let (queue, queued) = mpsc::unbounded_channel();
         tokio::spawn(broadcast_queued(peers, queued).boxed());
         let releases = Arc::new(ReleaseBroadcaster {

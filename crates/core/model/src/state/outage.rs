@@ -3,6 +3,10 @@
 //!
 //! An *operation* is one move of a floating IP, and its *journal* has the times of its steps. A
 //! *first placement* is a move without a former owner.
+//!
+//! A move is *planned* if an operator or a policy chose its time. An address is *routed* if the
+//! network brings its packets to one host only. The *format* is the agreed version of the
+//! replicated state, and `Format::EXCLUSIONS` introduced this record.
 
 use crate::format::Format;
 use crate::ids::FloatingIpName;
@@ -97,6 +101,7 @@ impl State {
     /// several, the newest counts. Returns `None` while that is not known, and for a first
     /// placement outside any recorded outage.
     pub fn outage_of(&self, operation: &Operation) -> Option<Outage> {
+        // A move is recorded together with its first step, the decision.
         let began = operation.steps.first()?.started;
         let ended = operation.ended.map(|(at, _)| at);
         let outage_of_length = |length| Outage {

@@ -1,8 +1,14 @@
 //! Records recent observations and decides when an incident report is due. No I/O; the caller
 //! passes the time.
 //!
-//! A *near failover* is an owner's silence that ended before its lease did. A *blocked* one is a
-//! needed move that a rule forbids, or for which every other node is `unfit`.
+//! The *controller* runs on the leader, and decides on moves of floating IPs. Its *notices* report
+//! decisions and *alarms*, the conditions that need an operator. The policy `observe_only` makes
+//! the controller log its decisions without acting.
+//!
+//! An address's owner must keep renewing its *lease*, the time-limited right to answer. In a *near
+//! failover*, the owner was silent for over half a lease, but renewed in time. A *blocked* failover
+//! is a needed move that has no candidate, or that a safety *rule* forbids. For example, one rule
+//! requires enough healthy upstreams at the target's site.
 
 use super::report;
 use std::collections::{BTreeMap, VecDeque};
@@ -89,7 +95,9 @@ pub(super) enum IncidentSubject {
     /// A move that was blocked.
     Blocked {
         ip: FloatingIpName,
+        /// The reason why the address should move.
         reason: &'static str,
+        /// The obstacles to the move, one in each line.
         why: Vec<String>,
     },
 }

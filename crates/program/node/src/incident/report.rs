@@ -3,6 +3,10 @@
 //! A *drill* rehearses a scenario, such as a switchover, on the live cluster. A *token* numbers one
 //! ownership of an address, and grows with each change of owner. A move is *verified* once a probe
 //! has reached the address under its new token.
+//!
+//! An *operation* is one move, and its *journal* records the steps, which a report calls *phases*.
+//! A *gap* is a time in which clients got no response. A drill ends with an *audit* of the
+//! cluster's invariants, and compares its times and counts with maxima (`limits` and `counts`).
 
 use super::recorder::{IncidentSubject, LineKind, TimelineLine};
 use std::collections::BTreeMap;
@@ -71,6 +75,8 @@ pub(super) fn build(
         ..RunReport::default()
     };
 
+    // The report names two settings: the profile, a set of timings, and the session store. The
+    // embedded store keeps sessions in the replicated state instead of Redis.
     let spec = state.spec.as_ref();
     let embedded = spec.is_none_or(|spec| spec.sessions.store == SessionStoreKind::Embedded);
 
@@ -117,7 +123,9 @@ struct IncidentText {
     evidence: Vec<String>,
 }
 
-/// Describes a move. Every end other than a verified one fails the report.
+/// Describes a move. Every end other than a verified one fails the report. `operation.by` is the
+/// requester: `controller` for an automatic move, or a person's certificate name. A move without a
+/// requester is attributed to the cluster.
 ///
 /// The evidence lists the observations behind the decision, and then the details of the steps.
 /// `owner_after` is `None` if the target never got a token.
@@ -211,7 +219,8 @@ fn longest_silence(
     pairs.max_by_key(|(from, to)| to.since(*from))
 }
 
-/// Returns the spans for drawing the timeline to scale, in milliseconds from the incident's start.
+/// Returns the spans for drawing the timeline to scale, in milliseconds from `zero`, the incident's
+/// start. Earlier times are negative. `end` is the time of the timeline's last line.
 ///
 /// `answers` has each change of the responding node, with `None` for no response. Only `silence`,
 /// the longest time without a response, is listed as a gap.

@@ -3,6 +3,12 @@
 //! A TCP route forwards whole connections, and is tried before the HTTP routes. At a TLS port it
 //! can select them by server name and ALPN protocol; an empty list matches all. A route with
 //! `primary_only` leads to a database, and relies on a probe that fails at the replicas.
+//!
+//! The first matching route gets the connection. An *upstream* is a server behind the proxy, and
+//! its *probe* is its health check.
+//!
+//! `Findings` collects each problem with its remedy and its place. `key` formats that place, as in
+//! `tcp_route[1] (db).port`.
 
 use super::findings::{DAY, Findings, MINUTE, MS, SECOND, key, unique};
 use super::syntax::check_hosts;
@@ -29,6 +35,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 
     for (index, route) in routes() {
         let key = |field| key("tcp_route", index, &route.name, field);
+        // Server names have the syntax of an HTTP route's hosts, including wildcards.
         check_hosts(&key("server_names"), &route.server_names, findings);
         findings.duration(key("connect_timeout"), route.connect_timeout, MS..=MINUTE);
         findings.duration(key("idle_timeout"), route.idle_timeout, SECOND..=365 * DAY);
@@ -66,7 +73,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
 }
 
-/// Returns for each listener at a port whether it uses TLS.
+/// Returns for each listener at a port whether it uses TLS. A node listens at the floating IPs, and
+/// at its own addresses in `http` and `https`.
 fn listeners(spec: &ClusterSpec, port: u16) -> BTreeSet<bool> {
     let floating = spec
         .floating_ips
@@ -115,6 +123,7 @@ fn port_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
             format!("no node listens at port {port}"),
             "add it to `ports` of the [[floating_ip]]",
         ),
+        // No route suits both: a TLS listener requires the key `tls`, and a plain one forbids it.
         (true, true) => (
             "port",
             format!("port {port} uses TLS at some addresses only"),
@@ -158,6 +167,7 @@ fn condition_problem(spec: &ClusterSpec, index: usize, route: &TcpRouteSpec) -> 
             && includes(&earlier.alpn, &route.alpn)
     };
 
+    // The access log identifies both kinds of route by name, in the same field.
     if spec.routes.iter().any(|other| other.name == route.name) {
         Some((
             "name",
@@ -222,6 +232,8 @@ fn upstream_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem>
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     for (index, route) in spec.tcp_routes.iter().enumerate() {
         let key = |field| key("tcp_route", index, &route.name, field);
+        // A TCP upstream never inherits the kind of probe from `[health]`. `probe_overrides` fills
+        // in `Tcp` if the upstream sets neither a kind nor a path.
         let only_connects =
             |upstream: &&UpstreamSpec| upstream.probe_overrides().probe == Some(ProbeKind::Tcp);
         let mut upstreams = route

@@ -2,6 +2,11 @@
 //!
 //! A *profile* is a named set of timings, and `[timing]` overrides single values of it. A *lease*
 //! is a node's time-limited right to answer for a floating IP.
+//!
+//! `heartbeat` and the election timeouts belong to Raft. `renew` is the interval between renewals
+//! of a lease. `slack` is the allowance for detecting and killing a hung node. `provider_call` is
+//! the timeout of a request to reroute an address. `drift_ppm` bounds the rate error of any clock,
+//! in parts per million.
 
 use super::findings::{Findings, MINUTE, MS};
 use crate::spec::{ClusterSpec, HumanDuration};
@@ -10,6 +15,7 @@ use crate::spec::{ClusterSpec, HumanDuration};
 /// timings with those overrides. Each inequality requires `low < high`, and carries its own text
 /// and reason.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
+    // The list may already contain errors from other sections.
     let earlier_findings = findings.0.len();
     let overrides = &spec.timing;
     let durations = [

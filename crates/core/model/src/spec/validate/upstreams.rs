@@ -2,8 +2,13 @@
 //! address of its host name. A *site* is a datacentre. A *witness* site only votes, and serves no
 //! traffic.
 //!
-//! Some `h2c` and TCP upstreams may share the address of another upstream. `address_holders` omits
-//! those, and yields the upstreams whose addresses must be unique.
+//! One `h2c` upstream may share the address of an `http` upstream, because some servers take gRPC
+//! and REST at one port. A TCP upstream may share any address, so that two routes can *probe*
+//! (check the health of) a server differently. `address_holders` omits those, and yields the
+//! upstreams whose addresses must be unique.
+//!
+//! `Findings` collects each problem with its remedy and its place. `key` formats that place, as in
+//! `upstream[1] (web).site`.
 
 use super::findings::{Findings, HOUR, MS, UPSTREAMS_MAX, key, unique};
 use super::syntax::host_and_port;
@@ -49,8 +54,9 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         findings,
     );
 
-    // Only host names and Unix sockets are compared here. `addresses_used_twice` compares numeric
-    // addresses, also with those of the nodes, floating IPs and Redis servers.
+    // Only host names and Unix sockets are compared here. The parent module's
+    // `addresses_used_twice` compares numeric addresses, also with those of the nodes, floating IPs
+    // and Redis servers.
     let with_host_name = address_holders(&spec.upstreams)
         .filter(|(_, upstream)| upstream.address.parse::<std::net::SocketAddr>().is_err());
     unique(
@@ -90,6 +96,7 @@ fn check_upstream(
         Some(_) => {}
     }
 
+    // The limit on concurrent requests and tunnels from each node.
     if let Some(max) = upstream.connections_max {
         findings.number(key("connections_max"), max.into(), 1..=1_000_000);
     }
@@ -126,6 +133,8 @@ fn check_upstream(
         findings,
     );
 
+    // A meeting server receives audio and video at its `media_ports`. `keep_alive_timeout` limits
+    // the reuse of idle HTTP connections. Both apply only to HTTP upstreams.
     if upstream.is_tcp()
         && (upstream.media_ports.is_some() || upstream.keep_alive_timeout.is_some())
     {
@@ -137,6 +146,7 @@ fn check_upstream(
         );
     }
 
+    // The weight is the upstream's relative share of the requests within its site.
     findings.number(key("weight"), upstream.weight.into(), 1..=1_000);
     if !upstream.tls.is_default() && !upstream.uses_tls() {
         findings.add(
@@ -249,6 +259,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
+    // `check` rejects equal spellings. This comparison also ignores case.
     let addresses = address_holders(&spec.upstreams).map(|(index, upstream)| {
         (
             upstream.address.to_ascii_lowercase(),
@@ -271,6 +282,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
 
+        // A TCP upstream is exempt, because its route may pass the client's TLS through.
         let port_of_tls = upstream.address.ends_with(":443")
             && upstream.protocol != UpstreamProtocol::Https
             && !upstream.is_tcp();

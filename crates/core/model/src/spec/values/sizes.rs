@@ -1,14 +1,14 @@
-//! Size limits that hold for every key of a specification. They apply when it is read from a user,
-//! never to the log.
+//! Size limits that hold for every key of a *specification*, the cluster's configuration. They
+//! apply to a user's input, never to a specification that is already in the replicated log.
 
 use crate::spec::validate::Finding;
 use serde_json::Value;
 
 /// Maximum number of regular expressions in all routes. Each may take 64 KiB on every node.
 pub const REGEXES_MAX: usize = 2_000;
-/// Maximum number of entries in a list without a lower limit of its own.
+/// Maximum number of entries in a list without a stricter limit of its own.
 pub const LIST_ENTRIES_MAX: usize = 10_000;
-/// Maximum length of a text without a lower limit of its own, in bytes.
+/// Maximum length of a text without a stricter limit of its own, in bytes.
 pub const TEXT_BYTES_MAX: usize = 16 * 1_024;
 /// Maximum length of a pattern in `hide`, in bytes.
 const PATTERN_BYTES_MAX: usize = 1_024;
@@ -41,7 +41,7 @@ fn count_regexes(value: &Value) -> usize {
 
 /// Returns an error for the first list or text within `value` that is too long. `value` is a part
 /// of the specification as JSON. `key` is its path, such as `route[1].hosts`, and is empty for the
-/// whole.
+/// whole. Positions in a path count from 1.
 pub(crate) fn oversized(key: &str, value: &Value) -> Option<Finding> {
     let finding = |problem, remedy| {
         Some(Finding {
@@ -51,7 +51,8 @@ pub(crate) fn oversized(key: &str, value: &Value) -> Option<Finding> {
         })
     };
 
-    // An entry of a route's `files.hide` is a pattern for file names, which has a lower limit.
+    // An entry of a route's `files.hide` has a stricter limit. It is a wildcard pattern, which the
+    // file server matches against each requested path.
     let text_max = if key.contains(".files.hide[") {
         PATTERN_BYTES_MAX
     } else {
