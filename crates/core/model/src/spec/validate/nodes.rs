@@ -4,6 +4,9 @@
 //! and an `edge` node only serves at its own addresses. Each check adds *findings*: the path of a
 //! key in `cluster.toml`, its problem, and the remedy.
 //!
+//! The voters form the Raft quorum, which decides who owns each floating IP. A *site* is a
+//! datacentre. A floating IP's *candidates* are the nodes that may own that address.
+//!
 //! A node's `peer` address is for the other nodes, `api` is for the public API, and `http` and
 //! `https` are for clients. `provider_server` is the hosting provider's name for its machine.
 
@@ -14,6 +17,8 @@ use std::net::SocketAddr;
 /// Checks each node, and the rules across nodes: unique identities, at least one voter, and at
 /// least one possible owner.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
+    // `NODES` is the allowed range of the count. `unique` reports each repeated value at its path,
+    // which `key` writes as in `node[2] (gra-2).id`.
     findings.count("node", spec.nodes.len(), NODES);
     let nodes = || spec.nodes.iter().enumerate();
     unique(
@@ -42,8 +47,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         check_node(spec, index, node, findings);
     }
 
-    // Connections from these prefixes must begin with a PROXY header, so a node among them would
-    // fail its probes.
+    // Connections from these prefixes must begin with a PROXY protocol header. Nodes test the
+    // floating IPs with requests that have no such header, so a covered node's probes would fail.
     for prefix in &spec.proxy.proxy_protocol_from {
         let of_node = |node: &&NodeSpec| {
             let own = node
@@ -93,9 +98,10 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 }
 
 /// Checks one node's id and addresses, that its kind suits its site, and that a provider can route
-/// to it where needed.
+/// to it where needed. `index` is the node's position in the file.
 fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut Findings) {
     let key = |field| key("node", index, &node.name, field);
+    // In messages between nodes, 0 can stand for a missing node id.
     if node.id.0 == 0 {
         findings.add(key("id"), "0 is not an id", "use an id of 1 or more");
     }
@@ -126,8 +132,8 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
         Some(_) => {}
     }
 
-    // A call to the hosting provider names the target server, so every possible owner of such an
-    // address needs that name.
+    // `needs_calls` holds if the hosting provider moves the address on request. That request names
+    // the target server, so every candidate needs a `provider_server`.
     let mut routed = spec
         .floating_ips
         .iter()
@@ -169,7 +175,8 @@ fn check_address(key: &str, address: SocketAddr, findings: &mut Findings) {
     if address.port() == 0 {
         findings.add(key, "port 0 means any port", "write the port, 1 to 65535");
     }
-    // A listener on every address would also answer for floating IPs that another node owns.
+    // `unusable` rejects unspecified, multicast and broadcast addresses. A listener on every
+    // address would also answer for floating IPs that another node owns.
     if let Some(why) = unusable(address.ip()) {
         findings.add(
             key,

@@ -2,7 +2,8 @@
 //!
 //! Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
 //! The *breaker* limits automatic failovers: it *opens* after `failovers_max` of them within
-//! `failover_window`.
+//! `failover_window`. A floating IP then no longer leaves a live owner automatically. A *site* is a
+//! datacentre.
 
 use super::findings::{DAY, Findings, HOUR, MINUTE, MS, SECOND};
 use super::syntax::host_and_port;
@@ -20,7 +21,8 @@ const WINDOWS_MAX: usize = 64;
 /// of them.
 const TRUSTED_MAX: usize = 256;
 
-/// Number of automatic failovers that the state retains. A breaker with a higher limit never opens.
+/// Number of automatic failovers that the cluster's replicated state retains. A breaker with a
+/// higher limit never opens.
 const BREAKER_MAX: u32 = 64;
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
@@ -160,6 +162,7 @@ fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings
         );
     }
 
+    // 0 makes all failovers manual. A value above `BREAKER_MAX` is valid, but `warn` reports it.
     findings.number(
         "policy.failovers_max",
         policy.failovers_max.into(),
@@ -171,11 +174,13 @@ fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings
         SECOND..=30 * DAY,
     );
 
+    // A planned move of a floating IP waits this long for requests in flight at the old owner.
     findings.duration(
         "policy.drain_timeout",
         policy.drain_timeout,
         Duration::ZERO..=HOUR,
     );
+    // `twinsite pause` suspends automatic failover for this long, unless it is given a duration.
     findings.duration(
         "policy.pause_default",
         policy.pause_default,
@@ -185,6 +190,9 @@ fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings
 
 /// Checks that the limits and timeouts of `[proxy]`, and the lengths of its lists of network
 /// prefixes, are within their ranges.
+///
+/// A *head* is the start line and headers of an HTTP message. `keep_alive_timeout` and
+/// `connections_max` apply to each node's client connections.
 fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
     findings.number(
         "proxy.head_bytes_max",
@@ -220,7 +228,9 @@ fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
         }
     }
 
+    // This share of requests may be retried. The limit keeps retries from doubling the load.
     findings.number("proxy.retry_percent", proxy.retry_percent.into(), 0..=100);
+    // Each core keeps up to this many idle connections to an upstream for reuse.
     findings.number(
         "proxy.idle_per_upstream_max",
         proxy.idle_per_upstream_max.into(),
@@ -232,6 +242,7 @@ fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
 /// of client addresses. A peer in `trusted_proxies` may state the client's address in
 /// `X-Forwarded-For`, and a peer in `proxy_protocol_from` in a PROXY header.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
+    // With `observe_only`, the cluster logs its decisions and does not act on them.
     if spec.policy.observe_only {
         findings.add(
             "policy.observe_only",

@@ -33,6 +33,9 @@ pub fn probe_path(target: &str) -> Result<(), &'static str> {
 /// Checks the probe settings at the key `table`: `[health]`, or an upstream's `health`, which
 /// overrides it. `probe` has only the settings written there. `kind` is the kind that applies, and
 /// may be inherited.
+///
+/// `host` is the request's `Host` header, and `port` replaces the upstream's own port. `status`
+/// lists the codes that count as healthy; an empty list leaves the inherited or default codes.
 pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findings: &mut Findings) {
     let key = |field: &str| format!("{table}.{field}");
     if let Some(Err(problem)) = probe.path.as_deref().map(probe_path) {
@@ -58,7 +61,7 @@ pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findin
     }
 
     // `protocol` says how the request is sent. So the probe must have a request, and `tcp` cannot
-    // carry one.
+    // carry one. The remedy names `path`, because a `path` without `probe` selects the kind `http`.
     if probe
         .protocol
         .is_some_and(|protocol| kind == ProbeKind::Tcp || protocol == UpstreamProtocol::Tcp)
@@ -71,6 +74,7 @@ pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findin
     }
 
     findings.count(&key("status"), probe.status.len(), 0..=STATUSES_MAX);
+    // An overlong list is reported above. `take` limits the number of further findings.
     for status in probe.status.iter().take(STATUSES_MAX) {
         findings.number(key("status"), (*status).into(), 200..=599);
     }

@@ -1,4 +1,7 @@
-//! The Redis that meeting servers share.
+//! Validates `[redis]`: the Redis in which the meeting servers behind the proxy keep their logins.
+//!
+//! Among *managed* servers, the cluster selects the primary. The node on each server's host then
+//! makes that server primary or replica.
 //!
 //! Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
 
@@ -61,6 +64,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     if let Some(serve_stale) = redis.serve_stale {
         findings.duration("redis.serve_stale", serve_stale, MINUTE..=24 * 60 * MINUTE);
     }
+    // While there is no primary, a command waits for `timeout` and then gets an error.
     findings.duration("redis.timeout", redis.timeout, SECOND / 2..=MINUTE);
     if redis.servers.len() > SERVERS_MAX {
         let problem = format!(
@@ -70,6 +74,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         findings.add("redis.server", problem, "one at each site is enough");
     }
 
+    // The cluster identifies a managed server by its node.
     let servers = || redis.servers.iter().enumerate();
     unique(
         servers().map(|(index, server)| (&server.node, key(index, server, "node"))),
@@ -79,6 +84,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 
     for (index, server) in servers() {
         let node = spec.node_named(&server.node);
+        // Every kind of node serves traffic except a witness, which only votes.
         if node.is_none_or(|node| !node.kind.serves()) {
             findings.add(
                 key(index, server, "node"),

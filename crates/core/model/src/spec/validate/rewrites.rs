@@ -2,12 +2,15 @@
 //!
 //! A *rewrite* changes a request's path or query before the route serves it. Each check adds
 //! *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
+//!
+//! A `Template` is text with variables, such as `/v2{path}`. Its *parts* are the literal pieces and
+//! the variables.
 
 use super::findings::Findings;
 use crate::spec::{FilesSpec, RewriteAction, RewriteSpec, Template};
 use std::path::Path;
 
-/// Maximum number of rewrites in a list, and of paths to try.
+/// Maximum number of rewrites in a list, of paths to try, and of index files.
 const STEPS_MAX: usize = 16;
 /// Maximum number of patterns in `hide`.
 const HIDDEN_MAX: usize = 100;
@@ -44,10 +47,12 @@ pub(super) fn check_rewrites(key: &str, rewrites: &[RewriteSpec], findings: &mut
                     "write the text, or remove the rewrite",
                 );
             }
+            // This rewrite takes the first of `paths` that exists below the directory `root`.
             Some(RewriteAction::TryFiles(root, paths)) => {
                 check_root(&format!("{key}.root"), root, findings);
                 check_try_files(&format!("{key}.try_files"), paths, 1, findings);
             }
+            // Templates and regular expressions were checked when they were parsed.
             Some(_) => {}
         }
 
@@ -99,6 +104,7 @@ pub(super) fn check_root(key: &str, root: &Path, findings: &mut Findings) {
 pub(super) fn check_try_files(key: &str, paths: &[Template], min: usize, findings: &mut Findings) {
     findings.count(key, paths.len(), min..=STEPS_MAX);
     for path in paths.iter().map(ToString::to_string) {
+        // These begin nginx's `=404`, `$uri` and `@name`, or a query without a path.
         if path.is_empty() || path.starts_with(['=', '$', '@', '?']) {
             findings.add(
                 key,
@@ -129,6 +135,7 @@ pub(super) fn check_files(key: &str, files: &FilesSpec, findings: &mut Findings)
         );
     }
 
+    // A name in `hide` matches at any depth. A pattern with a leading slash matches from `root`.
     let is_path = |text: &str| {
         text.strip_prefix('/')
             .is_some_and(|path| path.split('/').all(is_name))

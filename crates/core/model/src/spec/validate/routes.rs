@@ -5,6 +5,10 @@
 //! client on its upstream. *Ejection* takes an upstream out of use for a while after repeated
 //! failures. Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the
 //! remedy.
+//!
+//! A *template* is text with *variables*, which get their values for each request. Its *parts* are
+//! the literal pieces and the variables. `{upstream}` is the chosen upstream's address, and
+//! `{re.N}` is group N of the route's `path_regex`.
 
 use super::findings::{DAY, Findings, HOUR, MINUTE, MS, ROUTES_MAX, SECOND, key, unique};
 use super::syntax::{EDITS_MAX, check_hosts, is_token, path_pattern};
@@ -80,6 +84,8 @@ fn check_route(
     super::error_pages::check(&key("error_pages"), &route.error_pages, findings);
     check_direct_response(&key, route, findings);
 
+    // All kinds of edit share one limit per direction. `default` sets a header only if it is
+    // absent.
     for (field, edits) in [
         ("request_headers", &route.request_headers),
         ("response_headers", &route.response_headers),
@@ -112,6 +118,8 @@ fn check_route(
         );
     }
 
+    // `room_query` is the query parameter that names the room. The allowed characters are those
+    // that need no percent-encoding (RFC 3986 section 2.3).
     if let Some(parameter) = &route.room_query {
         let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'~');
         if !(1..=64).contains(&parameter.len()) || !parameter.bytes().all(plain) {
@@ -143,6 +151,7 @@ fn check_route(
         route.body_idle_timeout,
         10 * MS..=HOUR,
     );
+    // A tunnel is an upgraded connection, such as a WebSocket.
     findings.duration(
         key("tunnel_idle_timeout"),
         route.tunnel_idle_timeout,
@@ -227,8 +236,9 @@ fn check_variables(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &
         );
     }
 
-    // `{re.N}` needs a group of a `path_regex` that has matched, so conditions under `not` do not
-    // count. `captures_len` includes group 0, the whole match.
+    // `{re.N}` needs a group of a `path_regex` that has matched. `required_tables` returns `match`
+    // and the tables under its `all`, but none under `not`. A group in any of their expressions
+    // passes this check. `captures_len` includes group 0, the whole match.
     let regexes = route
         .matches
         .required_tables()
@@ -257,6 +267,9 @@ fn check_variables(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &
 
 /// Checks the protocols to which clients may upgrade, the text that `ip_hash` hashes in place of
 /// the client's address, and the criteria for ejection.
+///
+/// A response counts towards ejection if its status is in `eject_status`, or if its head takes
+/// longer than `eject_latency`. The lists here reuse `EDITS_MAX`, the limit for header changes.
 fn check_forwarding(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &mut Findings) {
     findings.count(&key("upgrades"), route.upgrades.len(), 0..=EDITS_MAX);
     for protocol in &route.upgrades {
@@ -365,6 +378,7 @@ fn check_direct_response(
 /// Warns of routes that are valid but probably do not work as intended, such as one that an earlier
 /// route hides.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
+    // A cluster with only `tcp_routes` serves other protocols, and needs no HTTP route.
     if spec.routes.is_empty() && spec.tcp_routes.is_empty() {
         findings.add(
             "route",
@@ -444,6 +458,7 @@ fn warn_of_idle_keys(
     route: &RouteSpec,
     findings: &mut Findings,
 ) {
+    // Nodes listen at the floating IPs and at their own addresses. `ports` includes `tls_ports`.
     let is_served = |port: u16| {
         spec.floating_ips.iter().any(|ip| ip.ports.contains(&port))
             || spec

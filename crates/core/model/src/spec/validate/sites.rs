@@ -4,6 +4,8 @@
 //! An *instance* is an HTTP upstream that hosts meetings. It *announces* to its clients the address
 //! for their *media*, that is, audio and video. That is the site's `announced_ip`. With
 //! `announce = "floating"`, it is the floating IP while the site holds that.
+//!
+//! Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
 
 use super::findings::{Finding, Findings, SITES, key, unique, unusable};
 use super::is_host_name;
@@ -14,6 +16,7 @@ use std::net::IpAddr;
 /// announces. A plain web service has `media.enabled = false`, and may neither announce nor forward
 /// media.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
+    // `SITES` is the allowed range of the count. `unique` reports each repeated value.
     findings.count("site", spec.sites.len(), SITES);
     let sites = || spec.sites.iter().enumerate();
     unique(
@@ -33,6 +36,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         findings,
     );
 
+    // With `media.forward`, a floating IP's owner passes traffic on an instance's ports to that
+    // instance, on any host.
     if spec.media.forward && !spec.media.enabled {
         findings.add(
             "media.forward",
@@ -76,6 +81,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                 "write the public address that they announce for media",
             ),
             Some(address) => {
+                // The address must always lead to this site. `unusable` rejects unspecified,
+                // multicast and broadcast addresses, and a floating IP may move to another site.
                 if let Some(why) = unusable(address) {
                     findings.add(
                         announced_key,
@@ -120,7 +127,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
 
-        // Only first entrances, the floating IPs that join no other, carry media.
+        // A floating IP with `joins` is a second address for another one's service, and carries no
+        // media. `first_entrances` returns the floating IPs without `joins`.
         let may_own = spec
             .first_entrances()
             .any(|ip| spec.owner_sites(ip).contains(&&site.name));
@@ -192,6 +200,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
 
+        // The proxies of a site without upstreams must forward requests to another site.
         if !spec
             .upstreams
             .iter()
