@@ -1,7 +1,8 @@
 //! A request that waits for a blocking thread: for files, or for the check of its password.
 //!
-//! Routing never waits. It returns the work that it needs, and runs again in a new *round* when
-//! that is done. The request's *memo* carries the results from round to round.
+//! Routing (`forward::dispatch`) never waits. It returns the work that it needs, and runs again in
+//! a new *round* when that is done. The request's *memo* carries the results from round to round.
+//! Each round gives a `Dispatch`: a response, a request to an upstream, or more blocking work.
 
 use super::body::{ResponseBody, ResponseGuards, UpstreamBody};
 use super::direct_response::RequestError;
@@ -27,12 +28,14 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The work for which a request needs a blocking thread.
 pub(crate) enum BlockingWork {
-    /// Looks up files, then routes the request again. Each round learns at least one file, of the
-    /// finitely many that the table can name for this request.
+    /// Tests whether the files exist that a condition or a rewrite names, then routes the request
+    /// again. Each round learns at least one file, of the finitely many that the table can name for
+    /// this request.
     Lookup(Box<(Request<ClientBody>, RequestMemo)>),
     /// Serves a file for the route at this index.
     Serve(usize, Box<FileRequest>),
-    /// Checks a password, then routes the request again.
+    /// Checks a password of HTTP Basic authentication, then routes the request again. `ClientKey`
+    /// is the client's address, whose recent failures lower the priority of the check.
     Password(Box<(Request<ClientBody>, RequestMemo, ClientKey, Login)>),
     /// Sends an error, or the page for it of the route at this index.
     ErrorPage(usize, Box<Response<Bytes>>),
@@ -45,7 +48,8 @@ pub(crate) struct BlockingTask {
     pub(crate) began: Instant,
     /// Count the request as running. They pass to the response's body, and last as long as that.
     pub(crate) guards: ResponseGuards,
-    /// Counts the response, edits its headers and compresses it.
+    /// Counts the response, edits its headers and compresses it. Its `core` is the state that all
+    /// requests on this processor core share.
     pub(crate) finish: ResponseFinalizer,
 }
 
@@ -90,7 +94,8 @@ impl BlockingTask {
             BlockingWork::Password(pending) => {
                 let (request, mut memo, client, login) = *pending;
                 if let Some(is_right) = finish.core.passwords.check(client, login).await {
-                    // The checker remembers a right password, and the next round finds it there.
+                    // The next round finds a right password in the checker's cache. For a wrong
+                    // one, this flag makes that round deny access instead of checking again.
                     memo.has_wrong_password = !is_right;
 
                     // Routing starts again, and must not see the `path_regex` groups of this round.

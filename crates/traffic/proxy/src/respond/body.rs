@@ -89,8 +89,11 @@ pub(crate) struct ResponseGuards {
     pub(crate) upstream: Option<UpstreamGuard>,
     /// Reader of the body, if it opens a Socket.IO session that must be remembered.
     pub(crate) sid: Option<Box<SidRecorder>>,
+    /// State of the client's connection. Besides the timeouts, it has the client's `memory` account
+    /// and the `outbox`, through which an HTTP/1 response requests and awaits a flush.
     pub(crate) timeouts: Arc<crate::accept::client_io::ClientTimeouts>,
-    /// With HTTP/2, the timeout for a client that stops reading.
+    /// With HTTP/2, the stall timeout of this stream. With HTTP/1 it is `None`, and a blocked write
+    /// starts the connection's stall timeout.
     pub(crate) stream: Option<Rc<StreamState>>,
 }
 
@@ -428,7 +431,7 @@ impl ResponseBody {
             }
             Source::Failed(error) => {
                 // hyper discards its buffer on an error, so the earlier data must reach the socket
-                // first.
+                // first. With HTTP/2, `fail` requests no flush, so this does not wait.
                 ready!(self.guards.timeouts.outbox.poll_flushed());
                 Poll::Ready(error.take().map(Err))
             }
@@ -545,8 +548,8 @@ impl Body for ResponseBody {
             if let Some(stream) = &this.guards.stream {
                 stream.start_stall_timeout();
             } else {
-                // With HTTP/1.1, these bytes wait in hyper's buffer until its next flush.
-                // `poll_read_limit` uses the count to pause a client that holds much memory.
+                // With HTTP/1.1, these bytes wait in hyper's buffer. The next flush resets the
+                // count, which `poll_read_limit` uses to pause a client that holds much memory.
                 this.guards
                     .timeouts
                     .unflushed

@@ -57,6 +57,7 @@ impl EncodingPreference {
         }
 
         // Uncompressed responses need `Vary` too, so that a cache does not mix up the two forms.
+        // `lists` tests whether any line of the header has the token already.
         if !crate::exchange::headers::lists(&head.headers, &header::VARY, "accept-encoding") {
             head.headers
                 .append(header::VARY, HeaderValue::from_static("accept-encoding"));
@@ -77,9 +78,10 @@ impl EncodingPreference {
             header::CONTENT_ENCODING,
             HeaderValue::from_static(name(encoding)),
         );
+        // The compressed length is unknown until the body ends.
         headers.remove(header::CONTENT_LENGTH);
 
-        // Byte ranges would refer to the uncompressed body.
+        // Byte ranges and a strong `ETag` would refer to the bytes of the uncompressed body.
         headers.remove(header::ACCEPT_RANGES);
         weaken_etag(headers);
         Ok(Some(encoder))

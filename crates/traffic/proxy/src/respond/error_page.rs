@@ -62,7 +62,8 @@ pub(crate) async fn respond(
     };
 
     let body = if let Some(path) = page.file.as_deref().map(fill) {
-        // `open_page` denies the node's own files, and those that not all users may read.
+        // `open_page` denies files that not all users may read. It also denies the node's own
+        // files, such as keys and configuration, which `core.options` lists.
         let opening = tokio::time::timeout(
             OPEN_TIMEOUT,
             open_page(path.clone().into(), Arc::clone(&core.options)),
@@ -72,6 +73,7 @@ pub(crate) async fn respond(
             Ok(file) => {
                 head.headers
                     .insert(header::CONTENT_TYPE, content_type(&path));
+                // A file is streamed in the same way as an upstream's body.
                 ResponseBody::upstream(
                     UpstreamBody::File(Box::new(file)),
                     route.body_idle_timeout,
@@ -79,6 +81,7 @@ pub(crate) async fn respond(
                 )
             }
             Err(error) => {
+                // Every failed request may get here, so `page_log` limits the rate of warnings.
                 if route.page_log.should_log() {
                     tracing::warn!(
                         ?path,
@@ -104,6 +107,7 @@ pub(crate) async fn respond(
         .and_then(|status| StatusCode::from_u16(status).ok())
         .unwrap_or(status);
 
+    // The configuration's validation has already rejected invalid names and values.
     for (name, value) in &page.headers {
         if let (Ok(name), Ok(value)) = (
             HeaderName::try_from(name.to_string()),

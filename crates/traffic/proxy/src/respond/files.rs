@@ -4,8 +4,8 @@
 //! All disk access runs on the runtime's blocking threads.
 //!
 //! A file is *hidden* if the route's `hide` matches it, and then counts as absent. It is *public*
-//! if all users may read it, and it is none of the node's own files. A *copy* is a precompressed
-//! file beside the original, such as `app.js.gz`.
+//! if all users may read it, and it is none of the node's own files, such as keys and
+//! configuration. A *copy* is a precompressed file beside the original, such as `app.js.gz`.
 
 mod body;
 mod lookup;
@@ -48,6 +48,7 @@ pub(crate) struct FileRequest {
     path: String,
     /// The target as the client sent it.
     original: Uri,
+    /// Size of each read from the file. A client that holds much memory gets a limit of its own.
     read_bytes: usize,
     /// Counts the buffers in advance, so that the next request of a burst sees them.
     _charge: Charge,
@@ -192,6 +193,7 @@ impl FileServer {
                 .filter(|it| !it.is_directory)
         };
 
+        // `ranked` keeps the route's encodings that `Accept-Encoding` allows, the best first.
         let accepted = compress::ranked(headers, &self.spec.precompressed, |encoding| {
             names_of(encoding).0
         });
@@ -228,7 +230,8 @@ impl FileRequest {
     /// Selects and opens the file, and returns the response. The body is `None` if there is nothing
     /// to send, as for `HEAD` or a redirect. [`error_status`] gives the status for an error.
     pub(crate) async fn answer(self) -> io::Result<Response<Option<FileBody>>> {
-        // The blocking thread must own the request, and returns it as `this`.
+        // The blocking thread must own the request, and returns it as `this`. The first `?` is for
+        // a failure of that thread, and the second for a failed selection.
         let select = move || {
             self.server
                 .select(&self.path, &self.headers, &self.options.private_paths)
@@ -278,6 +281,7 @@ impl FileRequest {
                 .insert(header::VARY, HeaderValue::from_static("accept-encoding"));
         }
 
+        // `open` returns a body whenever the length is known, even for `HEAD`.
         let body = if this.method == Method::GET {
             body
         } else {

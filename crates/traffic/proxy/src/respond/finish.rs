@@ -1,8 +1,12 @@
 //! Completes a response: headers, compression, counters and the access log.
 //!
-//! A response is counted for its route's statistics, for the node's metrics, and as an *outcome*
-//! for the alarm about failing clients. The connection's *group* is *leaving* while its address is
-//! drained or closed, or after the address has moved.
+//! A response is counted three times: by `set_status` for its route's statistics, by `Core::count`
+//! for the node's metrics, and by `record` as an *outcome* for the alarm about failing clients.
+//!
+//! A *group* has the connections that came in at one address. The group is *leaving* while its
+//! address is drained or closed, or after the address has moved to another node. A *drain* lets
+//! running requests end before their connections close. A *lease* is this node's time-limited right
+//! to answer for a floating IP.
 
 use super::body::{ResponseBody, ResponseGuards};
 use super::compress::EncodingPreference;
@@ -30,12 +34,14 @@ pub(crate) fn error_response(
 
 /// The final processing of every response before it is sent.
 pub(crate) struct ResponseFinalizer {
+    /// State shared by all requests on this processor core.
     pub(crate) core: Rc<Core>,
+    /// State shared by all requests on this client connection.
     pub(crate) context: Rc<Context>,
     pub(crate) version: Version,
     /// Whether the client requested the trace headers.
     pub(crate) is_traced: bool,
-    /// Whether the exchange has added the affinity cookie, which ties a client to an upstream.
+    /// Whether the proxy has added the affinity cookie, which ties a client to an upstream.
     pub(crate) sets_affinity: bool,
     /// The index of the route, and the evaluated values for its response header edits.
     pub(crate) edits: Option<(usize, Values)>,
@@ -110,9 +116,9 @@ impl ResponseFinalizer {
                 edits.apply(values, response.headers_mut());
             }
 
-            // A shared cache would give the affinity cookie to all its clients, so a public
-            // response loses that cookie. The edits come first, because they may make the response
-            // public.
+            // A shared cache would give the affinity cookie to all its clients. So a response with
+            // `public` or `s-maxage` in `Cache-Control` loses that cookie. The edits come first,
+            // because they may change that header.
             if self.sets_affinity {
                 crate::balance::sticky::withhold_if_public(response.headers_mut());
             }

@@ -1,5 +1,9 @@
 //! Builds the target of a redirect. A value from the request stays within the part of the URL where
 //! the template has it.
+//!
+//! The *template* is the route's `redirect.to`: text with variables, as in `https://{host}{uri}`.
+//! `Parameter` is one decoded query parameter, and `Capture` a group of the route's `path_regex`.
+//! `Query` is the whole query, and `OriginalQuery` the same before any rewrite.
 
 use crate::route::match_input::MatchInput;
 use crate::route::rewrite::{in_path, in_query};
@@ -56,7 +60,10 @@ fn encode(variable: &Variable, value: String, before: &str) -> String {
         return in_query(variable, &value);
     }
 
-    // These values are arbitrary text from the client, and could redirect to another host.
+    // These values are arbitrary text from the client, and could redirect to another host. Others,
+    // such as the host and the path, already have the syntax of their part of a URL. `location`
+    // handles a path that begins with `//`. An empty value must not get the slash that is added
+    // below.
     let is_chosen_freely = matches!(
         variable,
         Variable::Parameter(_)

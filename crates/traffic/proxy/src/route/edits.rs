@@ -1,5 +1,5 @@
-//! The header edits of a route. They are prepared once per table, except for values that depend on
-//! the request.
+//! The header edits of a route. They are prepared once, when the routing table is built. Only
+//! *templates* with variables, such as `{host}`, are evaluated for each request.
 
 use super::match_input::MatchInput;
 use super::rewrite::replace_matches;
@@ -7,7 +7,7 @@ use http::header::{Entry, HeaderMap, HeaderName, HeaderValue};
 use std::collections::BTreeMap;
 use twinsite_model::spec::{self, HeaderEdits, RegexPattern, Template, Variable};
 
-/// A route's header edits for one direction.
+/// A route's header edits, either for requests or for responses.
 #[derive(Debug, Default)]
 pub(crate) struct Edits {
     remove: Vec<HeaderName>,

@@ -1,4 +1,4 @@
-//! Finds files below a root, without leaving it.
+//! Finds files below a *root*, the directory that a route names, without leaving that directory.
 
 use crate::accept::admission::LogThrottle;
 use std::cell::RefCell;
@@ -20,7 +20,8 @@ pub(super) struct Entry {
     pub(super) path: PathBuf,
     pub(super) is_directory: bool,
     pub(super) length: u64,
-    /// Whether an HTTP date can express its time, which must be in the years 1970 to 9999.
+    /// Whether an HTTP date can express its modification time, which must be in the years 1970 to
+    /// 9999. `tower-http` panics at other times, so such a file is served without that library.
     pub(super) has_http_date: bool,
 }
 
@@ -97,8 +98,8 @@ pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
 /// Returns whether a path below a root is a directory; `None` if the path is absent, leads out of
 /// the root, or cannot be tested. The call blocks.
 ///
-/// Routing asks this for `try_files` in a condition or a rewrite. That test publishes no content,
-/// so the permissions of the file do not matter.
+/// Routing asks this for `try_files`, with which a condition or a rewrite takes the first existing
+/// path of a list. That test publishes no content, so the permissions of the file do not matter.
 fn is_directory(root: &Path, path: &str) -> Option<bool> {
     use io::ErrorKind::{InvalidFilename, InvalidInput, NotADirectory, NotFound};
     static LOG: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::new);

@@ -2,6 +2,10 @@
 //!
 //! A check is slow on purpose. So the node runs one at a time, remembers each result, and takes the
 //! clients with the fewest recent failures first.
+//!
+//! A `Login` has the user and password from HTTP Basic authentication, and the stored bcrypt hash
+//! to check against. A `Key` is a SHA-256 digest that identifies a login. A *client* is an IPv4
+//! address or an IPv6 /64.
 
 use super::{Key, Login};
 use crate::accept::fair_share::ClientKey;
@@ -12,8 +16,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Maximum wait for a check. It suffices for a class that logs in together, at Caddy's default
-/// cost.
+/// Maximum wait for a check. It suffices for a school class that logs in together, at the Caddy web
+/// server's default bcrypt cost.
 const WAIT_MAX: Duration = Duration::from_mins(1);
 /// Minimum number of results of each kind that a node remembers. The maximum is twice as many.
 const RESULTS_KEPT: usize = 50_000;
@@ -56,6 +60,7 @@ struct Queue {
     rejected: RecentKeys,
     /// All requests with the same credentials wait for one check.
     waiting: HashMap<Key, Check>,
+    /// Number of requests queued so far. It orders checks of equal priority by their arrival.
     arrivals: u64,
     is_running: bool,
     /// The number of each client's wrong passwords, and the time of the last.
@@ -119,8 +124,9 @@ impl PasswordChecker {
     ///
     /// Call `is_accepted` first, because accepted credentials would wait in the queue here too.
     pub(crate) async fn check(self: &Arc<Self>, client: ClientKey, login: Login) -> Option<bool> {
-        // `Login::key` covers the stored hash and the password. This key adds the user, so that the
-        // time of a check does not show whether a user exists.
+        // `Login::key` covers the stored hash and the password, and `attempt_key` adds the user.
+        // All unknown users borrow one known user's hash. Without the name they would share cached
+        // rejections, and a fast response would show that a user does not exist.
         let key = login.attempt_key();
         let result = {
             let mut queue = self.queue.lock();
