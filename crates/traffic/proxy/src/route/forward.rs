@@ -1,4 +1,5 @@
-//! Routes one request and produces its response. The exchange with upstreams is in `exchange.rs`.
+//! Routes one request and produces its response. An *exchange* (`exchange.rs`) then sends a proxied
+//! request to an *upstream*, a server behind the proxy.
 //!
 //! A request's *origin* is its real client, scheme and port, which a trusted proxy may report. Its
 //! *guards* count it as running, and write its statistics and log entry when they are dropped. A
@@ -6,6 +7,11 @@
 //!
 //! The *lease* is the node's time-limited right to answer for a floating IP. Its *token* changes
 //! with each change of owner.
+//!
+//! `Core` is the state of one worker thread, and `Context` that of one client connection. The
+//! connection's *group* has the lease of the floating IP, or none at the node's own addresses. A
+//! node is *full* at its limit of connections. A request is `Unanswerable` if its values give no
+//! valid target or response.
 
 use super::basic_auth::{BasicAuth, Login};
 use super::client_address::Origin;
@@ -337,6 +343,8 @@ impl Router<'_> {
                     ));
                 }
                 Access::Unchecked(login) => {
+                    // The client, an IPv4 address or an IPv6 /64, determines the check's priority
+                    // in the queue.
                     let client = ClientKey::of(origin.client);
                     let work = BlockingWork::Password(Box::new((request, memo, client, login)));
                     return Ok(RoutingResult::Blocking(work));
@@ -353,6 +361,7 @@ impl Router<'_> {
 
         self.set_stall_timeouts(route);
         if let Some(files) = &route.files {
+            // The file's read buffers count against the connection's memory account.
             let file = files.request(&input, &self.core.options, &self.context.timeouts.memory);
             let work = BlockingWork::Serve(route_index, Box::new(file));
             return Ok(RoutingResult::Blocking(work));
@@ -417,7 +426,8 @@ impl Router<'_> {
     /// result cannot be trusted, and this function reads those cells afterwards.
     #[inline]
     fn match_route(&self, input: &MatchInput<'_>) -> Result<RouteMatch, RequestError> {
-        // Conditions may search a limited number of bytes. Each round of routing starts at zero.
+        // Conditions may search a limited number of bytes, which bounds the CPU time of one
+        // request. Each round of routing starts at zero.
         let memo = input.memo;
         memo.searched_bytes.set(0);
         let route_index = self.table.route(input);
@@ -496,11 +506,13 @@ impl Router<'_> {
 
         let uri = request.uri();
         let headers = request.headers();
+        // This text form of the client's address is also the default key for balancing by hash.
         let address = self.client_address(origin);
         let cluster = &self.core.options.cluster;
 
         // A room or an affinity ties the request to one upstream. The affinity comes from a cookie
-        // or a Socket.IO session id.
+        // or a Socket.IO session id. Room names and session ids are hashed with the cluster's name,
+        // so their keys differ between clusters.
         let room = route.rooms.room(cluster, uri);
         let affinity = route
             .sticky
@@ -510,6 +522,7 @@ impl Router<'_> {
         let upgrade = UpgradeKind::of(&request, &route.upgrades);
         let client_upgrade = upgrade.map(|_| hyper::upgrade::on(&mut request));
         let (head, body) = request.into_parts();
+        // These values give `Host` and the forwarding headers, such as `X-Forwarded-For`.
         let forwarded = ForwardedInfo {
             origin,
             address: address.clone(),
@@ -604,6 +617,7 @@ impl Router<'_> {
 
         self.guards.accounting = Some(RequestAccounting {
             stats: Arc::clone(&route.stats),
+            // The statistics have separate counters for each worker thread.
             core: self.core.number,
             began: self.began,
             // Zero stands for no response, until the finalizer sets the status.
@@ -625,14 +639,16 @@ impl Router<'_> {
             }),
         });
 
-        // Counted outcomes raise an alarm when clients fail. An error that the operator has
-        // configured must raise none, so it gets no key.
+        // Counted outcomes raise an alarm when clients fail, for example with a 5xx status. An
+        // error that the operator has configured must raise none, so it gets no key. The key names
+        // the client, because the alarm weighs all clients equally.
         let is_meant_to_fail = match &route.direct_response {
             Some(DirectResponse::Respond(respond)) => respond.status >= 500,
             _ => false,
         };
         let scope = OutcomeScope::Requests {
             route: route.id,
+            // The exchange fills this in once it has chosen an upstream.
             upstream: None,
         };
         *self.outcome_key = (!is_meant_to_fail).then_some(OutcomeKey {

@@ -1,5 +1,8 @@
 //! Determines a single host for a request, so that the route and the upstream always see the same
 //! one.
+//!
+//! The *upstream* is the server behind the proxy. An *absolute target* is a whole URL in the
+//! request line, as in `GET http://example.org/ HTTP/1.1`.
 
 use http::header::{self, HeaderValue};
 use http::uri::Authority;
@@ -68,7 +71,7 @@ impl Host {
             return Self::of_pseudo_header(authority, host_header);
         }
 
-        // Only HTTP/1.0 may omit the header.
+        // Without `:authority`, only HTTP/1.0 may omit the header.
         if host_header.is_none() && request.version() != Version::HTTP_10 {
             return None;
         }

@@ -1,4 +1,7 @@
 //! The request properties that routes match on and templates use.
+//!
+//! A *template* is configured text with variables, such as `https://{host}{uri}`. A *target* is a
+//! request's path and query.
 
 use super::client_address::Origin;
 use super::host::Host;
@@ -32,7 +35,10 @@ pub(crate) struct MatchInput<'a> {
     /// The target as the client sent it.
     pub(crate) original: &'a Uri,
     pub(crate) headers: &'a HeaderMap,
+    /// The connection's local port, and the client's address and scheme. A trusted proxy may report
+    /// the last two.
     pub(crate) origin: Origin,
+    /// The address of the connection's peer, which may be a proxy.
     pub(crate) connection: IpAddr,
     pub(crate) memo: &'a RequestMemo,
     pub(crate) spellings: PathSpellings,
@@ -208,7 +214,8 @@ impl MatchInput<'_> {
     /// Appends the value of a template's variable to `text`. A missing value appends nothing.
     ///
     /// Nothing is escaped here. Paths, queries and regex groups keep their percent-encoding,
-    /// whereas a parameter is decoded. A repeated header or parameter gives its first value.
+    /// whereas a parameter is decoded. A repeated header or parameter gives its first value. A
+    /// header with bytes outside ASCII counts as missing.
     fn write(&self, variable: &Variable, text: &mut String) {
         match variable {
             Variable::Host => *text += self.host.name(),
@@ -247,6 +254,7 @@ impl MatchInput<'_> {
             // Behind a trusted proxy, the client is the address that it reports, and the remote
             // address is the proxy's own.
             Variable::ClientIp => drop(write!(text, "{}", self.origin.client)),
+            // A dual-stack socket shows an IPv4 peer as `::ffff:10.0.0.1`, which is converted back.
             Variable::RemoteIp => drop(write!(text, "{}", self.connection.to_canonical())),
             // The id is generated once, so that all templates of a request get the same one.
             Variable::RequestId => {
@@ -283,7 +291,8 @@ pub(crate) mod tests {
     use http::Request;
     use twinsite_model::spec::MatchSpec;
 
-    /// Parses a request head without its final empty line, and passes its properties to `look`.
+    /// Parses a request head without its final empty line, and passes its properties to `look`. The
+    /// version in `text` is ignored: the request is always HTTP/1.1, and needs a `Host` line.
     ///
     /// The request comes through a trusted proxy, so that the client and the connection's peer have
     /// different addresses.

@@ -2,6 +2,9 @@
 //!
 //! Some take `\` for `/`, as URL parsers of Node.js do. Servlet containers drop the part of a
 //! segment after `;`. Many ignore a final slash, and a file server has several paths for one file.
+//!
+//! A *target* is a percent-encoded path with its query. The *normal* path is decoded, with slashes
+//! merged and dot segments resolved. An *upstream* is a server behind the proxy.
 
 use super::match_input::MatchInput;
 use super::rewrite::{encode_path, strip_prefix};
@@ -26,6 +29,8 @@ pub(crate) fn has_segment(path: &str, segments: &[&str]) -> bool {
 ///
 /// Routing tests them too, so that no spelling bypasses a route that denies access.
 pub(crate) fn other_targets(input: &MatchInput<'_>, rewrites: &[RewriteSpec]) -> Option<Vec<Uri>> {
+    // Only the first rewrite is examined, which works on the path as the client sent it. The
+    // route's own `strip_prefix` always comes first.
     let prefix = rewrites
         .first()
         .and_then(|rewrite| rewrite.strip_prefix.as_deref());
@@ -87,6 +92,10 @@ impl<'a> Aliases<'a> {
     ///
     /// A route that denies one name of a page must deny them all. For example, `/a`, `/a/`,
     /// `/a/index.html` and `/a/index.html.gz` can lead to the same content.
+    ///
+    /// `files` has the settings of a route that serves static files. Its `index` names the files
+    /// that stand for their directory. Its `try_files` lists templates of paths, and the first
+    /// existing path is served.
     pub(crate) fn of(path: &'a str, files: Option<&'a FilesSpec>) -> Self {
         let bare = path.trim_end_matches('/');
         let mut stems = vec![bare];
@@ -98,7 +107,8 @@ impl<'a> Aliases<'a> {
             stems.extend(original);
             let file = original.unwrap_or(bare);
 
-            // An entry such as `{path}.html` makes `/a` another name of `/a.html`.
+            // An entry such as `{path}.html` makes `/a` another name of `/a.html`. Entries of other
+            // forms, such as a fixed `/index.html`, add no name.
             let tried_endings =
                 files
                     .try_files

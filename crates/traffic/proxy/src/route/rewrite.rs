@@ -3,6 +3,10 @@
 //! Values from the request are percent-encoded where they are inserted, so they cannot end the
 //! path, the query or the request line. A rewritten path never has a `..` segment, so it cannot
 //! leave a prefix that the rewrite adds.
+//!
+//! A *target* is a path with its query. A *template* is configured text with variables from the
+//! request, such as `/v2{path}`. `clean_path` merges repeated slashes and resolves `.` and `..`.
+//! `normalize_path` also decodes the path.
 
 use super::match_input::MatchInput;
 use super::path_readings::has_segment;
@@ -94,7 +98,8 @@ fn step(rewrite: &RewriteSpec, input: &MatchInput<'_>) -> Option<Uri> {
     let replacements_max = rewrite.limit.map_or(usize::MAX, usize::from);
     let path = match rewrite.action()? {
         RewriteAction::To(to) => return Target::render(to, input).into_uri(),
-        // If none of the files exists, the target stays unchanged.
+        // If none of the files exists, the target stays unchanged. A file counts as absent until it
+        // has been looked up. The router then has the file looked up, and repeats the rewrites.
         RewriteAction::TryFiles(root, paths) => {
             return first_file(root, paths, input)
                 .map_or_else(|| Some(input.uri.clone()), Target::into_uri);
@@ -115,7 +120,7 @@ fn step(rewrite: &RewriteSpec, input: &MatchInput<'_>) -> Option<Uri> {
         }
         // A regular expression is too costly on a very long path, and `may_replace` then has the
         // request rejected. The cheap test for its fixed text comes first, and spares paths that
-        // cannot match.
+        // cannot match. That test expects lower case.
         RewriteAction::ReplaceRegex(regex, _) if !regex.may_match(&path.to_ascii_lowercase()) => {
             path.to_owned()
         }

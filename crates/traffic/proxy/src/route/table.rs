@@ -2,6 +2,10 @@
 //!
 //! A route is *closed* if it denies access, by an error response or a password. No other spelling
 //! of a path may bypass such a route. A *verdict* is an upstream's health as the nodes agree on it.
+//!
+//! An *upstream* is a server behind the proxy. *Ejection* makes this node avoid an upstream whose
+//! requests fail, without waiting for a verdict. A *room* is a meeting, whose clients must all
+//! reach one upstream.
 
 mod closed;
 mod tcp_routes;
@@ -232,7 +236,9 @@ pub(crate) struct Route {
     pub(crate) failure_rule: Option<FailureRule>,
     /// The body limit, if it differs from that of the proxy.
     pub(crate) body_bytes_max: Option<u64>,
+    /// Finds the name of the room in a request's path or query.
     pub(crate) rooms: RoomSelector,
+    /// The way in which a client without a room stays with one upstream.
     pub(crate) sticky: Option<Sticky>,
     /// The protocols besides WebSocket to which a request may upgrade.
     pub(crate) upgrades: Vec<String>,
@@ -393,8 +399,10 @@ impl RoutingTable {
 }
 
 impl Route {
-    /// Prepares a route's patterns, edits and limits once, so that no request has to.
+    /// Prepares a route's patterns, edits and limits once, so that no request has to. `spec` is the
+    /// configured `[[route]]`.
     fn new(spec: &RouteSpec, selection: Selection, stats: Arc<RequestStats>) -> Self {
+        // With `normalize_path`, the pattern ignores percent-encoding, case and repeated slashes.
         let path = PathPattern::new(&spec.path, spec.normalize_path);
         let is_closed = spec.basic_auth.is_some()
             || spec
@@ -403,12 +411,14 @@ impl Route {
                 .is_some_and(|respond| respond.status >= 400);
 
         // A route can be limited to some paths by `path`, where `/*` takes all, or by its `match`.
-        // The required tables of a `match` are itself and those under `all`, but none under `not`.
+        // That is a TOML table of conditions, which may nest others. The required tables are the
+        // `match` itself and those under `all`, but none under `not`.
         let names_paths = |table: &MatchSpec| !table.paths.is_empty() || table.path_regex.is_some();
         let restricts_path = spec.path != "/*";
         Self {
             name: spec.name.clone(),
             // A hash of the name identifies the route across tables, whereas its index may change.
+            // With an empty key, `score` is a plain hash.
             id: rendezvous::score(spec.name.as_str(), &[]),
             stats,
             hosts: spec

@@ -6,6 +6,9 @@
 //! is another name of the same page, built from a *stem* such as `/admin` and an *ending* such as
 //! `/index.html`. `own` is the route that the request has matched. The first match wins, so only
 //! earlier routes can be bypassed.
+//!
+//! `input.memo` collects the side results of matching. Its `captures` are the groups of the last
+//! matching `path_regex`, which the route's templates can insert.
 
 use super::{Route, RoutingTable};
 use crate::route::match_input::MatchInput;
@@ -58,6 +61,8 @@ impl RoutingTable {
         // The tests below overwrite the groups of `path_regex`, which the matched route may need.
         let captures = input.memo.captures.take();
         let closed = targets.iter().find_map(|target| {
+            // Unlike an alias, a reading replaces the path in all conditions. `is_for` therefore
+            // gets the reading as both the request and its alias.
             let input = input.with_uri(target);
             let takes =
                 |route: &Route| route.is_for(input.host.name(), target.path(), &input, &input);
@@ -91,6 +96,8 @@ fn closed_alias(earlier: &[Route], own: &Route, input: &MatchInput<'_>) -> Optio
         return None;
     }
 
+    // The aliases derive from the decoded and cleaned path. A route with static files adds names
+    // such as that of the index file.
     let aliases = Aliases::of(
         input.normal_path(),
         own.files.as_ref().map(|files| &files.spec),
@@ -105,8 +112,8 @@ fn closed_alias(earlier: &[Route], own: &Route, input: &MatchInput<'_>) -> Optio
         target
     };
 
-    // The path conditions see the alias. The exceptions under `not` see `input`, so that a path
-    // that they leave open stays open.
+    // The path conditions see the alias. The route's exceptions, under `match.not`, see `input`, so
+    // that a path that they leave open stays open.
     let takes = |route: &Route, alias: &MatchInput<'_>| {
         route.is_for(input.host.name(), alias.uri.path(), input, alias)
     };

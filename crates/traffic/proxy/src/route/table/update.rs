@@ -4,6 +4,10 @@
 //! A *verdict* is an upstream's health as the nodes agree on it, or that it is being drained. A
 //! *set* holds the upstreams of a route, by verdict and site. An upstream's *load* is this node's
 //! counters for it, and its *slots* are the places within its `connections_max`.
+//!
+//! The *specification* is the agreed configuration. A *site* is a datacentre, and a *site order*
+//! ranks the sites whose upstreams get an address's requests. An operator *drains* an upstream to
+//! send new clients elsewhere. A *tunnel* is a relayed connection, such as a WebSocket.
 
 use super::tiers::UpstreamSet;
 use super::{Route, RoutingTable, Selection, TcpRoute, Upstream};
@@ -23,6 +27,7 @@ use twinsite_model::{ClusterSpec, RouteName, State, UpstreamName, Verdict, rende
 pub(crate) struct TableStats {
     pub(crate) routes: StatsRegistry,
     pub(crate) upstreams: StatsRegistry,
+    /// Number of worker threads, each of which has its own counters.
     pub(crate) cores: usize,
 }
 
@@ -38,7 +43,9 @@ pub(crate) struct TableUpdate {
 }
 
 impl RoutingTable {
-    /// Returns the table for a later state, and the differences on which the caller must act.
+    /// Returns the table for a later state, and the differences on which the caller must act. The
+    /// caller updates its TLS acceptor, and decides for each affected upstream whether the tunnels
+    /// must close.
     ///
     /// A new specification rebuilds the table, and affects every upstream. Otherwise only verdicts,
     /// site orders and the data for TLS can change. Upstreams keep their counters by name.
@@ -75,6 +82,8 @@ impl RoutingTable {
             );
         }
 
+        // `acme` has the automatic certificates, and the challenges that prove control of their
+        // host names. Ticket keys let clients resume TLS sessions.
         let affects_tls =
             is_rebuilt || before.acme != state.acme || before.ticket_keys != state.ticket_keys;
         if affects_tls {
@@ -112,7 +121,8 @@ impl RoutingTable {
             let from = before.verdict(&upstream.name);
             let to = state.verdict(&upstream.name);
 
-            // A name comes twice if both its verdict and its drain have changed.
+            // A changed record can leave the verdict equal, as when an unhealthy upstream is
+            // drained. A name comes twice if both its verdict and its drain have changed.
             if from == to || !affected.insert(upstream.index) {
                 continue;
             }
@@ -186,7 +196,8 @@ impl RoutingTable {
                 balance,
                 // A set is uneven if its members have different weights.
                 is_uneven: sets[set].is_uneven,
-                // `TcpRoute::new` sets this for a route with `primary_only`.
+                // `TcpRoute::new` sets this for a route with `primary_only`, which must avoid a
+                // database's replicas.
                 is_primary_only: false,
             }
         };
@@ -203,6 +214,8 @@ impl RoutingTable {
 
         drop_stats_of_removed(stats, spec, &routes, &upstreams);
 
+        // A new connection has no route yet, so it checks for a stalled client often enough for the
+        // shortest timeout. Without routes, the timeout of idle connections stands in.
         let body_idle_timeout_min = routes.iter().map(|route| route.body_idle_timeout).min();
         let unhealthy = (0..upstreams.len()).filter(|index| verdicts[*index] == Verdict::Unhealthy);
 
