@@ -4,6 +4,19 @@
 //! The *journal* records the steps of each move of a floating IP. A *format* is a numbered version
 //! of the replicated log and state. Each includes the earlier ones, and a greater one is newer. A
 //! format bundles unrelated additions, and its constant is named after only one of them.
+//!
+//! A *proposal* is a log entry, an *operation* is one move, and an *incarnation* is one run of a
+//! node. A *token* identifies one ownership of a floating IP. The *fence* makes sure that the
+//! former owner is silent. A *lease* is an owner's time-limited right to answer. The *breaker*
+//! limits automatic failovers. The *generation* grows with each forced recovery or restore.
+//!
+//! An *upstream* is a server behind the proxy, and its *verdict* is its agreed health. An upstream
+//! *announces* an address to its clients. A *room* is a meeting, and its *pin* names the upstream
+//! that hosts the room.
+//!
+//! The *specification* is the agreed configuration. A *trial* is a change of the specification that
+//! the cluster undoes if the service fails. An *entrance* is one of two addresses of the same
+//! service. A *drill* rehearses a failure.
 
 mod certificates;
 mod redis;
@@ -140,6 +153,7 @@ fn outcome() -> impl Strategy<Value = Outcome> {
     ])
 }
 
+/// The safety rules that a move overrides.
 fn rules() -> impl Strategy<Value = Vec<SafetyRule>> {
     vec(select(SafetyRule::ALL.to_vec()), 0..4)
 }
@@ -328,6 +342,7 @@ fn other_command() -> BoxedStrategy<Command> {
         spec().prop_map(|spec| Command::ApplySpec { spec }),
         node_spec().prop_map(|node| Command::PutNode { node }),
         node().prop_map(|node| Command::RetireNode { node }),
+        // The new format can become the entry's own format, which the decoder must support.
         (0..=Format::NEWEST.0).prop_map(|number| Command::RaiseFormat {
             format: Format(number)
         }),
@@ -618,6 +633,9 @@ fn earlier_spec() -> impl Strategy<Value = EarlierSpec> {
 
 /// A state in the newest format or, one time in four, in the first. The fields that are not named
 /// below keep their defaults. `numbers` supplies the numeric fields, some of which share a value.
+///
+/// `moves` counts changes of owner. `pending_spec` waits for a fence, and `spec_settled` is the
+/// revision of its last progress. `longest_lease` bounds the leases that a new leader waits out.
 pub(crate) fn state() -> impl Strategy<Value = State> {
     let numbers = (any::<[u64; 7]>(), of(spec()));
     let verdict =
@@ -664,11 +682,13 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
         (token(), btree_map(room(), pin(), 0..3)),
         vec_deque((request(), any::<u64>()), 0..3),
         (
+            // `additions`: fields that the first format lacks.
             of(running_drill()),
             vec_deque(drill_record(), 0..3),
             vec_deque(ticket_key(), 0..3),
             vec_deque(earlier_spec(), 0..3),
             redis::state(),
+            // `availability`: fields of `Format::AVAILABILITY`.
             (of(spec()), btree_map(node(), lost_incarnation(), 0..3)),
             certificates::withdrawn(),
         ),
@@ -750,6 +770,7 @@ fn in_its_format(mut state: State) -> State {
         state.drills.clear();
     }
     if state.format < Format::PLACES {
+        // Every pin stays, but loses the revision at which its room was placed.
         change_all(&mut state.sessions.pins, |pin| pin.placed = None);
     }
     if state.format < Format::EDGE {

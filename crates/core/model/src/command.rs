@@ -4,6 +4,10 @@
 //! ones, and a greater one is newer. A format bundles unrelated additions, and its constant is
 //! named after only one of them. During an upgrade, the cluster keeps a format that its older
 //! programs can read.
+//!
+//! The *specification* is the agreed configuration. A *trial* is a change of the specification that
+//! the cluster undoes if the service fails. An *entrance* is one of two addresses of the same
+//! service. A *drill* rehearses a failure.
 
 use crate::acme::AcmeCommand;
 use crate::certificates::CertificateSerial;
@@ -144,7 +148,8 @@ pub enum Command {
         target_incarnation: Incarnation,
         /// Safety rules overridden by name.
         overrides: Vec<SafetyRule>,
-        /// See [`Operation::detection`](crate::Operation::detection).
+        /// Time from the start of the outage to the decision. See
+        /// [`Operation::detection`](crate::Operation::detection).
         detection: Duration,
     },
     /// Records the start of a step.
@@ -384,12 +389,13 @@ impl Command {
         }
     }
 
-    /// Returns the oldest format that can hold this command. The state machine rejects the command
-    /// while the cluster uses an older format, except for the first specification and
-    /// `RaiseFormat`.
+    /// Returns the oldest format that can hold this command: the format that introduced the
+    /// command, or the newest value in the command. The arms for `BeginOperation` therefore run
+    /// from the newest format to the oldest.
     ///
-    /// That is the format which introduced the command, or the newest value in it. The arms for
-    /// `BeginOperation` therefore run from the newest format to the oldest.
+    /// The state machine rejects the command while the cluster uses an older format. The first
+    /// specification is exempt, because the format can only be raised once the members are known.
+    /// `RaiseFormat` is exempt, because the cluster could otherwise never reach the new format.
     pub fn required_format(&self) -> Format {
         match self {
             Self::SendProviderCall { .. }
@@ -405,6 +411,7 @@ impl Command {
             }
             Self::Acme(_) | Self::SetUpstreamAddresses { .. } => Format::WEB,
             Self::BeginOperation {
+                // An operator's move that keeps no connection.
                 reason: Reason::OperatorClose,
                 ..
             }
@@ -417,12 +424,13 @@ impl Command {
             // Format 9 is `AVAILABILITY`. It added the reasons `Reconfigured` and `Unreachable`.
             Self::BeginOperation { reason, .. } if reason.is_of_format_9() => Format::AVAILABILITY,
             Self::WithdrawCertificate { .. } => Format::AVAILABILITY,
+            // `ProviderReady` requires a node with the credentials to route the address.
             Self::BeginOperation { overrides, .. }
                 if overrides.contains(&SafetyRule::ProviderReady) =>
             {
                 Format::TWO_SITES
             }
-            // From this format on, the cluster may raise its format before every member has
+            // From `EXCLUSIONS` on, the cluster may raise its format before every member has
             // started. A late member with an older program would reject the command, and its state
             // would diverge. An entry in the new format makes that member stop instead.
             Self::RaiseFormat { format } if *format >= Format::EXCLUSIONS => *format,

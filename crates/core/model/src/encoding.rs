@@ -96,6 +96,9 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
 
 /// Decodes a log entry as a program would that supports formats up to `newest`. Tests pass an older
 /// format to stand in for an older program.
+///
+/// `at` and `by` give the proposal's time and proposer. `expected_revision` makes the command
+/// conditional on the version of the whole state, and each precondition on that of one object.
 pub fn decode_proposal_as(bytes: &[u8], newest: Format) -> Result<Proposal, DecodeError> {
     let (format, message): (_, wire::LogProposal) = without_header(Kind::Proposal, bytes, newest)?;
 
@@ -208,7 +211,8 @@ fn without_header<M: Message + Default>(
     }
 
     let message = M::decode(body)?;
-    // Protobuf skips unknown fields. A different re-encoded length reveals them.
+    // Protobuf skips unknown fields. `with_header` uses the same encoder, so known fields keep
+    // their length. A different re-encoded length therefore reveals a skipped field.
     if message.encoded_len() == body.len() {
         Ok((format, message))
     } else {

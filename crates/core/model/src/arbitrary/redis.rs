@@ -1,4 +1,9 @@
-//! Arbitrary commands and states of the managed Redis.
+//! Arbitrary commands and states of the managed Redis, for property tests. *Managed* means that the
+//! cluster selects the primary.
+//!
+//! A *token* identifies one appointment of a primary, and the *epoch* grows with each appointment.
+//! An *incarnation* is one run of a Redis process. A switch is *fenced* once no node can use the
+//! old primary. `by` names the requester, and `wall` generates a wall-clock time.
 
 use super::values::{node, text, token, wall};
 use crate::ids::Epoch;
@@ -12,10 +17,12 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use std::time::Duration;
 
+/// Whether the primary needs a replica to accept writes (`Paired`) or not (`Solo`).
 fn mode() -> impl Strategy<Value = RedisMode> {
     select(vec![RedisMode::Paired, RedisMode::Solo])
 }
 
+/// The writes that a new primary may lack: those of the `last` interval, and `bytes` before them.
 fn loss() -> impl Strategy<Value = RedisLoss> {
     (any::<Option<u64>>(), any::<u64>()).prop_map(|(last, bytes)| RedisLoss {
         last: last.map(Duration::from_nanos),
@@ -23,6 +30,7 @@ fn loss() -> impl Strategy<Value = RedisLoss> {
     })
 }
 
+/// The validity of a permit, which is a node's time-limited right to use the primary.
 fn permit() -> impl Strategy<Value = Duration> {
     any::<u64>().prop_map(Duration::from_nanos)
 }

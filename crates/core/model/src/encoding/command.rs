@@ -3,6 +3,22 @@
 //!
 //! The messages keep older names: an *errand* is a call to the hosting provider, and a *life* is an
 //! incarnation, one run of a node.
+//!
+//! An *operation* is one move of the floating IP that `ip` names. A *token* identifies one
+//! ownership of a floating IP. The *fence* makes sure that the former owner is silent. A *lease* is
+//! an owner's time-limited right to answer. The *breaker* limits automatic failovers. The
+//! *generation* grows with each forced recovery or restore.
+//!
+//! An *upstream* is a server behind the proxy, and its *verdict* is its agreed health. An upstream
+//! *announces* an address to its clients. A *room* is a meeting, and its *pin* names the upstream
+//! that hosts the room.
+//!
+//! The *specification* is the agreed configuration. A *trial* is a change of the specification that
+//! the cluster undoes if the service fails. An *entrance* is one of two addresses of the same
+//! service. A *drill* rehearses a failure.
+//!
+//! A field that ends in `_ms` is a Unix time in milliseconds. A field that ends in `_ns` is a
+//! duration in nanoseconds.
 
 use super::fields::{
     WireEnum, read_address, read_choices, read_name, read_nanos, read_room, read_secret,
@@ -259,6 +275,7 @@ pub(super) fn write(command: &Command) -> Wire {
             drill: drill.0,
             reason: reason.clone(),
         }),
+        // The log carries the secret itself, from which the nodes derive TLS session ticket keys.
         Command::RotateTicketKey { secret } => Wire::RotateTicketKey(wire::RotateTicketKey {
             secret: secret.expose().to_vec(),
         }),
@@ -267,6 +284,7 @@ pub(super) fn write(command: &Command) -> Wire {
             upstream,
             addresses,
         } => Wire::SetUpstreamAddresses(write_addresses((upstream, addresses))),
+        // Each of the four commands about the primary Redis has its own message.
         Command::Redis(command) => redis::write_command(command),
         Command::WithdrawCertificate { serial, reason } => {
             certificate::write_command(serial, reason)

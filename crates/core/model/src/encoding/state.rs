@@ -7,6 +7,19 @@
 //! The messages keep older names: an *errand* is a call to the hosting provider, and a *life* is an
 //! incarnation, one run of a node. A *dynamic* upstream is a host name that stands for one upstream
 //! per resolved address.
+//!
+//! A *revision* is the log index of a change. A *token* identifies one ownership of a floating IP.
+//! The *fence* makes sure that the former owner is silent. A *lease* is an owner's time-limited
+//! right to answer. The *breaker* limits automatic failovers. The *generation* grows with each
+//! forced recovery or restore.
+//!
+//! An *upstream* is a server behind the proxy, and its *verdict* is its agreed health. An upstream
+//! *announces* an address to its clients. A *room* is a meeting, and its *pin* names the upstream
+//! that hosts the room.
+//!
+//! The *specification* is the agreed configuration. A *trial* is a change of the specification that
+//! the cluster undoes if the service fails. An *entrance* is one of two addresses of the same
+//! service. A *drill* rehearses a failure.
 
 use super::command::{read_addresses, write_addresses};
 use super::fields::{
@@ -45,11 +58,13 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         revision: state.revision.0,
         format: state.format.0,
         generation: state.generation.0,
+        // The cluster's time as of the last command.
         wall_ms: state.wall.0,
         clock_corrections: state.clock_corrections,
         spec: state.spec_as_written().map(|written| spec::write(written)),
         spec_revision: state.spec_revision.0,
         nodes: state.nodes.iter().map(write_node).collect(),
+        // Removed nodes. Their ids must not be reused, and `history` may need their names.
         retired_nodes: state.retired_nodes.iter().map(|node| node.0).collect(),
         retired_names: state
             .retired_names
@@ -62,8 +77,10 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         verdicts: state.verdicts.iter().map(write_verdict).collect(),
         drains: state.drains.iter().map(write_drain).collect(),
         floating_ips: state.floating_ips.iter().map(write_floating_ip).collect(),
+        // Number of changes of owner, over all floating IPs.
         moves: state.moves.0,
         pause: state.pause.as_ref().map(write_pause),
+        // Start times of the failovers that the breaker counts.
         automatic_failovers_ms: state.automatic_failovers.iter().map(|at| at.0).collect(),
         history: state
             .history
@@ -71,8 +88,10 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
             .map(|ended| operation::write(ended))
             .collect(),
         announced: state.announced.iter().map(write_announced).collect(),
+        // Writes of pins under an older token are refused.
         sessions_token: Some(write_token(state.sessions.token)),
         pins: state.sessions.pins.iter().map(write_pin).collect(),
+        // Recent API calls, to recognise retries. A digest tells apart calls with the same id.
         requests: state
             .requests
             .iter()
@@ -87,6 +106,7 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
             .iter()
             .map(request::write_revision)
             .collect(),
+        // The longest lease that a leader may have granted, and the wait that outlasts that lease.
         longest_lease_ns: write_nanos(state.longest_lease.lease),
         longest_wait_ns: write_nanos(state.longest_lease.wait),
         drill: state.drill.as_ref().map(drill::write),
@@ -94,8 +114,11 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         ticket_keys: state.ticket_keys.iter().map(write_ticket_key).collect(),
         earlier_specs: state.earlier_specs.iter().map(write_earlier_spec).collect(),
         redis: redis::write(&state.redis),
+        // A specification is pending while a floating IP that it changes may still be held.
         pending_spec: state.pending_spec.as_deref().map(spec::write),
+        // The revision at which a fence or a resolved address last changed the specification.
         spec_settled: state.spec_settled.0,
+        // The incarnations whose loss the breaker has already counted.
         lost_lives: state
             .lost_incarnations
             .iter()
@@ -125,6 +148,7 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
 /// cluster uses that format, so an older snapshot with it is invalid. The contents of the embedded
 /// specifications and moves are not checked.
 fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), DecodeError> {
+    // `errands` counts the provider calls so far, and `errand` is the call in progress.
     if format < Format::PROVIDER_CALLS
         && state
             .floating_ips
@@ -137,6 +161,7 @@ fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), Decod
     if format < Format::DRILLS && (state.drill.is_some() || !state.drills.is_empty()) {
         return Err(DecodeError::invalid("drills", "this format has none"));
     }
+    // `placed` is the revision at which the room was placed.
     if format < Format::PLACES && state.pins.iter().any(|pin| pin.placed.is_some()) {
         return Err(DecodeError::invalid(
             "pins",
@@ -205,6 +230,7 @@ fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), Decod
             "this format has neither outages nor trials",
         ));
     }
+    // During a closure, a second entrance refuses its clients.
     if format < Format::EXCLUSIONS && state.floating_ips.iter().any(|ip| ip.closure.is_some()) {
         return Err(DecodeError::invalid(
             "closure",
@@ -256,6 +282,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             wait: read_nanos(state.longest_wait_ns),
         },
         nodes: table(state.nodes, "nodes", |node| Ok(read_node(node)))?,
+        // The set passes through `table` to reject unsorted or repeated ids.
         retired_nodes: table(retired.collect(), "retired_nodes", |node| Ok((node, ())))?
             .into_keys()
             .collect(),

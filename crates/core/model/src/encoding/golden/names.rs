@@ -2,6 +2,9 @@
 //!
 //! An older node stops at an entry with an unknown name. So a new key, value, command or field
 //! needs a new format.
+//!
+//! A *format* is a numbered version of the replicated log and state. The *specification* is the
+//! agreed configuration, which the log stores as JSON.
 
 use crate::format::Format;
 use crate::{ClusterSpec, Command, samples};
@@ -75,6 +78,7 @@ fn add_keys(
         .as_object()
         .into_iter()
         .flat_map(|all| all.values());
+    // A boolean `additionalProperties` only allows or forbids other keys, and describes no value.
     let map_values = patterns.chain(
         schema
             .get("additionalProperties")
