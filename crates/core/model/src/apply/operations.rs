@@ -12,7 +12,13 @@
 //!
 //! The steps are `Decide`, `Drain`, `Fence`, `Move`, `Observe`, `Announce` and `Verify`, and
 //! compare in that order. Only a planned move has the *drain*, in which the old owner finishes its
-//! work. The *controller* is the leader's automation, as opposed to an operator.
+//! work. `Announce` waits until the meeting servers give their clients the right address. In
+//! `Verify`, an external probe confirms that the address answers with the new token.
+//!
+//! A *proposal* is a log entry: a command with its author `by`. The *controller* is the leader's
+//! automation, as opposed to an operator. `self.wall` is the replicated time, which follows the
+//! leader's clock. A handler returns an effect for the proposer, and events for the state's
+//! watchers.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -76,6 +82,8 @@ impl State {
             } => {
                 let entry = self.running(ip, *operation)?;
                 entry.finish(now, Step::Fence, StepResult::Done, detail)?;
+                // `fence` tells why the old owner is silent, such as a release or an expired lease.
+                // `assign` requires this record.
                 entry.fence = Some(*fence);
                 let token = entry.from.as_ref().map(|owner| owner.token);
                 let events = vec![
@@ -188,10 +196,11 @@ impl State {
 
     /// Opens the journal of a move at its drain or its fence, with the log index `revision` as its
     /// id. Also counts an automatic failover for the breaker. The breaker limits the number of such
-    /// failovers within a time window.
+    /// failovers within a time window, and is *open* at that limit.
     ///
-    /// The journal only records `overrides`, the safety rules that an operator has waived, and
-    /// `detection`, the time from the outage's start to the decision.
+    /// Three fields are only recorded. `evidence` has the observations behind the decision, and
+    /// `overrides` the safety rules that an operator has waived. `detection` is the time from the
+    /// outage's start to the decision.
     fn begin_operation(
         &mut self,
         revision: Revision,
@@ -233,7 +242,8 @@ impl State {
             && proposal.is_by_controller();
 
         // The breaker counts the loss of a process once, however many addresses it owned.
-        // `is_counted` looks the owner up in `lost_incarnations`.
+        // `is_counted` looks the owner up in `lost_incarnations`. If `reason` implies that the
+        // owner still runs, that record expires, and the owner can count again.
         let is_loss_already_counted = old_owner
             .as_ref()
             .is_some_and(|owner| self.is_counted(owner, *reason, now));
@@ -403,11 +413,13 @@ impl State {
         if operation.fence.is_none() {
             return Err(Refusal::NotFenced(id));
         }
+        // The target may have restarted during the drain or the fence.
         self.check_target(target, incarnation)?;
 
-        // `moves` counts the changes of owner of all addresses. The session store rejects a writer
-        // with an older count, because that writer has missed a move. The token uses the address's
-        // own count, and the generation, which grows with each forced recovery.
+        // `moves` counts the changes of owner of all addresses. The store of meeting placements
+        // rejects a writer with an older count, because that writer has missed a move. The token
+        // uses the address's own count, `epoch`. Its generation grows when an operator restores the
+        // cluster or forces a recovery from a lost quorum.
         self.moves = Epoch(self.moves.0 + 1);
         let entry = self.floating_ip_mut(ip)?;
         entry.epoch = Epoch(entry.epoch.0 + 1);
@@ -469,6 +481,7 @@ impl State {
         }
     }
 
+    /// Gives a move another target, which is possible until the token is issued.
     fn retarget(
         &mut self,
         ip: &FloatingIpName,

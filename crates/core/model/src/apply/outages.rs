@@ -1,7 +1,8 @@
 //! Records outages.
 //!
 //! An *outage* is a time in which the clients of a floating IP were not served. It is *lasting*
-//! while it has no end.
+//! while it has no end. The leader proposes the records. They inform operators, and no failover
+//! decision depends on them.
 
 use super::Effect;
 use crate::event::Event;

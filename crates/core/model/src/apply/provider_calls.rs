@@ -5,6 +5,9 @@
 //! even a stale one. A call without a reported outcome is therefore *recalled*, so that it can no
 //! longer start, and then *waited out* until its timeout. A *token* identifies one ownership of the
 //! address, and an *incarnation* one run of a node.
+//!
+//! Before a call, the node confirms through a quorum that the order is still valid. A recall makes
+//! that confirmation fail. The timeout runs on the node's clock, from before the confirmation.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -121,6 +124,7 @@ impl State {
         };
         entry.call = Some(call.clone());
 
+        // Despite its name, the event reports only the order. The node has yet to make the call.
         Ok((
             Effect::Done,
             vec![Event::ProviderCallSent {

@@ -4,6 +4,10 @@
 //! the writes. A *token* identifies one appointment of a primary, and its epoch grows with each.
 //! Nodes use the primary under time-limited *permits*. It is *fenced* once no node can use it any
 //! more. The *mode* says whether writes need a replica.
+//!
+//! A token also has the cluster's *generation*, which grows with each forced recovery or restore.
+//! An *incarnation* is one run of a Redis server. A restarted server has different data, and no
+//! longer counts as the appointed primary.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -20,6 +24,10 @@ impl State {
     /// `Begin` gives the primary up, `Fence` records that it is out of use, and `Appoint` names the
     /// next under a new token. `SetMode` applies only between switches. Each command names the
     /// token that its proposer saw, so an outdated one is rejected.
+    ///
+    /// `by` names the proposer, for the history. `Begin` without `to` asks for the server with the
+    /// most data. `permit` is the validity of each permit, stored so that the next switch can wait
+    /// it out.
     pub(super) fn drive_redis(
         &mut self,
         now: WallTime,
@@ -125,8 +133,8 @@ impl State {
     }
 
     /// Installs a primary, and moves the finished switch to the history. `loss` describes the
-    /// writes that the new primary may lack. The caller has checked the former token, and has given
-    /// `primary` the next one.
+    /// writes that the new primary may lack, and is `None` if no loss is possible. The caller has
+    /// checked the former token, and has given `primary` the next one.
     fn appoint_redis(&mut self, primary: RedisPrimary, loss: Option<RedisLoss>) -> HandlerResult {
         let RedisPrimary {
             node,
@@ -150,6 +158,7 @@ impl State {
         }
 
         let redis = &mut self.redis;
+        // The epoch outlives the primary's record, so that tokens never repeat.
         redis.epoch = token.epoch;
         let before = redis.primary.replace(primary);
 

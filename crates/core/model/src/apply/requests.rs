@@ -8,6 +8,9 @@
 //! A *revision* is the log index of a change. An *object* is the specification, a floating IP or an
 //! upstream. A caller names the revisions that it has read, so that its command fails after a
 //! concurrent change.
+//!
+//! A *proposal* is a log entry: a command with such conditions. Its *request id* is an API caller's
+//! idempotency key. The id's *digest* identifies the call, and so tells a retry from a reused key.
 
 use super::Admission;
 use super::refusal::Refusal;
@@ -152,6 +155,8 @@ impl State {
 
         for event in events {
             let object = match event {
+                // The upstream's health or drain has changed, or the media address that it gives to
+                // its clients.
                 Event::VerdictChanged { upstream, .. }
                 | Event::AnnouncedChanged { upstream, .. } => {
                     Some(StateObject::Upstream(upstream.clone()))
@@ -160,6 +165,7 @@ impl State {
                 Event::OutageRecorded(_) => None,
                 other => other.floating_ip().cloned().map(StateObject::FloatingIp),
             };
+            // An object outside the specification has no entry, and keeps revision 0.
             if let Some(revision) = object.and_then(|object| self.object_revisions.get_mut(&object))
             {
                 *revision = self.revision;

@@ -1,8 +1,9 @@
-//! Session placement in the replicated state. It follows the same rules as the Redis scripts.
+//! The *embedded* session store, which keeps the placement of rooms in the replicated state. The
+//! alternative store is Redis, whose scripts follow the same rules.
 //!
-//! A *room* is a meeting, and its *pin* records the upstream that hosts it. A writer presents the
-//! session *token* that it knows. The token grows when a floating IP moves, so a writer that has
-//! missed a move is rejected.
+//! A *room* is a meeting, and its *pin* records the upstream server that hosts it. A *writer* is a
+//! node that places or confirms rooms, and presents the session *token* that it knows. The token
+//! grows when a floating IP moves, so a writer that has missed a move is rejected.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -19,6 +20,7 @@ impl State {
     fn admit_session_token(&self, given: Token) -> Result<(), Refusal> {
         let seen = self.session_token();
         let is_stale = given < seen;
+        // A test can seed the bug of accepting every token. Otherwise `hook` returns `is_stale`.
         let is_stale = DisabledRule::ForgetTokenCheck.hook(is_stale, false);
         if is_stale {
             Err(Refusal::StaleToken { given, seen })
@@ -63,7 +65,8 @@ impl State {
 
         self.keep_session_token();
 
-        // Snapshots of older formats cannot hold the revision of a placement.
+        // `placed`, the command's log index, is the pin's version, which grows when the room moves.
+        // Snapshots in older versions of the cluster's data format cannot hold it.
         let placed = (self.format >= Format::PLACES).then_some(revision);
         let pin = Pin {
             upstream: upstream.clone(),
@@ -83,6 +86,7 @@ impl State {
         ))
     }
 
+    /// Confirms that rooms are still in use, so that `expire_rooms` keeps their pins.
     pub(super) fn touch_rooms(&mut self, rooms: &[RoomKey], token: Token) -> HandlerResult {
         self.admit_session_token(token)?;
         let now = self.wall;

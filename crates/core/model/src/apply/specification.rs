@@ -2,7 +2,10 @@
 //!
 //! The *wanted* specification is the one last applied. The one *in force* differs from it while a
 //! change to a held address is postponed. An address may be *held* until its owner is *fenced*,
-//! that is, known to be silent. A *token* identifies one ownership of an address.
+//! that is, known to be silent. The leader begins a move to fence the owner of such an address.
+//!
+//! A *token* identifies one ownership of an address, and its *epoch* counts the changes of owner. A
+//! *lease* is an owner's time-limited right to answer for the address.
 //!
 //! The *format* is the version of the replicated data that the cluster has agreed to use. Under an
 //! older format the older rules apply, because members with older programs must compute the same
@@ -196,6 +199,7 @@ impl State {
             return None;
         }
 
+        // Before the first specification, no address is held.
         let in_force = self.spec.as_ref()?;
         let held_names: Vec<_> = self
             .floating_ips
@@ -281,7 +285,7 @@ impl State {
     pub(super) fn install_spec(&mut self, as_written: Arc<ClusterSpec>) {
         // Leases from earlier specifications may still run, and a new leader must wait them out. So
         // a shorter lease does not lower this bound. `lease_bound` includes the outgoing
-        // specification.
+        // specification. `max_each` keeps the longer lease and the longer wait.
         self.longest_lease = self
             .lease_bound()
             .max_each(LeaseBound::of(&as_written.timing()));
@@ -308,10 +312,11 @@ impl State {
             };
         }
 
-        // Certificate orders, lasting outages and closures of entrances end if `spec` no longer has
-        // or allows them.
+        // Drop the orders of automatic certificates that `spec` no longer needs.
         self.prune_acme(&spec);
         self.end_outages_of_removed(&spec);
+        // An entrance is one of a service's addresses, and refuses clients while closed. It stays
+        // closed only if `spec` allows that.
         self.reopen_required_entrances(&spec);
     }
 

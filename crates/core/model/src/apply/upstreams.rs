@@ -1,12 +1,16 @@
 //! Commands about upstreams: verdicts, drains, resolved and announced addresses.
 //!
-//! A *verdict* is the health of an upstream that the nodes agree on. During a *drain*, an upstream
-//! gets no new work while its present work ends.
+//! An *upstream* is a server behind the proxy. Its *verdict* is the health that the nodes agree on,
+//! and the *evidence* has one line for each observing node. During a *drain*, an upstream gets no
+//! new work while its present work ends.
 //!
 //! An *instance* is an HTTP upstream that hosts meetings. It *announces* to its clients the address
 //! for their *media*, that is, audio and video. The *token* of such a record is the cluster's
 //! session token under which the address was derived. It grows whenever a floating IP changes its
 //! owner.
+//!
+//! The *specification* is the agreed configuration. `upstream_names` fails only while the cluster
+//! has none. The *format* is the agreed version of the replicated data.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -110,7 +114,8 @@ impl State {
     }
 
     /// Starts the drain of an upstream or changes its deadline; `None` ends the drain. A new
-    /// deadline also replaces the drain's start time and requester.
+    /// deadline also replaces the drain's start time and requester. The deadline is the time by
+    /// which the upstream should be empty. The record stays after that time.
     ///
     /// The event is `VerdictChanged`, because a drain turns `Healthy` into `Draining`. Its two
     /// verdicts are equal if the upstream is not healthy, or if only the deadline changes.
@@ -156,7 +161,8 @@ impl State {
 
     /// Records the media address that each meeting instance announces to its clients, as node `by`
     /// has seen it. Unchanged entries and removed upstreams are skipped. The last report wins, even
-    /// with an older token.
+    /// with an older token. The API shows these records, and nodes watch them to detect that an
+    /// instance's clients may have a stale address.
     pub(super) fn record_announced(
         &mut self,
         now: WallTime,
