@@ -35,8 +35,8 @@ const CLIENTS_PER_TURN: usize = 8;
 
 /// Runs the endpoint until it receives a termination signal.
 ///
-/// One thread serves the TCP port and the optional Unix socket. The process reports readiness once
-/// it listens, even without a route: commands then wait for one.
+/// One thread serves the TCP port and the optional Unix socket. The process reports readiness to
+/// the service manager once it listens, even without a route: commands then wait for one.
 pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let loaded = config::load(config_file)?;
     let Some(RedisEndpointConfig { listen, socket, .. }) = loaded.node.redis.clone() else {
@@ -49,7 +49,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
 
     telemetry::start(log);
 
-    // In a test cluster, this process must not outlive its parent.
+    // In a test cluster, this process exits when its input closes, so as not to outlive its parent.
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
     let _instance_lock = acquire_instance_lock(&loaded.node.data)?;
     let system = |what| move |source| NodeError::System { what, source };
@@ -90,7 +90,8 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
 }
 
 /// Starts the endpoint and its routing tasks, which need a local runtime. The caller adds the
-/// listeners. `stop` does not end the routing tasks; they end with the runtime.
+/// listeners. `stop` ends only the tasks that reload the peer certificate. The routing tasks end
+/// with the runtime.
 ///
 /// The committed settings, which the node stores in its data directory, take priority over the
 /// host's `cluster.toml`.
@@ -113,8 +114,9 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
         );
     }
 
-    // Permits expire by the boot clock. Without a primary, a command waits for up to `patience`,
-    // and cached replies are served up to the age `serve_stale`.
+    // Permits expire by the boot clock, which keeps counting during suspend. Without a primary, a
+    // command waits for up to `patience`, and cached replies are served up to the age
+    // `serve_stale`.
     let mut options = RedisEndpointOptions::new(TokioRuntime::boot_now);
     options.timeout = settings.patience;
     options.serve_stale = settings.serve_stale;
@@ -122,14 +124,17 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
         .map_err(|error| invalid(format!("redis.url: {error}")))?;
     let endpoint = RedisEndpoint::start(router.route(), options);
 
-    // All sources of the route run, because new settings can switch between them. Permits come from
-    // this host's node, or else from its peers.
+    // All sources of the route run, because new settings can switch between them.
     let handle = endpoint.clone();
     tokio::task::spawn_local(async move {
         tokio::join!(
+            // Gets permits from this host's node.
             node_link::run(&socket, &router, &endpoint),
+            // Asks the voting nodes for a permit while a renewal is overdue.
             renew_from_peers::<TokioRuntime>(&router),
+            // Applies changes of the committed settings.
             router.follow_settings(&endpoint),
+            // Polls the Sentinels, if the settings name any.
             router.follow_sentinels(),
         )
     });

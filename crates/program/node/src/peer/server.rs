@@ -1,4 +1,8 @@
 //! Server for calls from other nodes.
+//!
+//! A *proposal* is an entry for the Raft log, and a *revision* is the log index of a change. The
+//! *controller* makes the leader's decisions. A *witness* votes, but serves no traffic. A *dynamic
+//! upstream* is a backend's host name, whose resolved addresses the cluster records.
 
 use super::pb::{self, node_service_server::NodeService, node_service_server::NodeServiceServer};
 use super::report_wire;
@@ -276,8 +280,9 @@ impl NodeService for NodePeerService {
             ));
         }
 
-        // Only the command comes from the caller, so it cannot choose the time or the author. The
-        // controller supplies the time, because the wall clock may have stepped.
+        // Only the command comes from the caller, so the caller cannot choose the time or the
+        // author. The controller's time is never ahead of the cluster's. The wall clock may have
+        // stepped forward, and would then end a pause of automatic moves early.
         let at = self
             .deps
             .request_handler
@@ -287,6 +292,7 @@ impl NodeService for NodePeerService {
         let by = node_as_author(self.raft().state().node_name(caller));
         let proposal = Proposal {
             by,
+            // This constructor leaves the request id and the preconditions empty.
             ..Proposal::by_controller(at, command)
         };
 

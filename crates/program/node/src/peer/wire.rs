@@ -3,6 +3,8 @@
 //! A *room* is a meeting, and its *pin* records the upstream that hosts it. A *session command*
 //! changes pins. It carries a *token* that grows with each move, so that the state can reject a
 //! node that has missed one.
+//!
+//! The embedded *session store* keeps pins in the replicated state, and proposes those commands.
 
 use super::pb;
 use std::net::IpAddr;
@@ -308,8 +310,9 @@ pub(super) fn gossip(
 /// Converts an update of the list of client connections at a floating IP, which the wire calls a
 /// roll. The update has either changes with a checksum (`sum`), or one part of a snapshot.
 ///
-/// Changes are numbered, and a batch follows change `from`. A snapshot began at change `at`, and
-/// this part of it was read at change `until`.
+/// Changes are numbered, and a batch follows change `from`. `open` tells an opened connection from
+/// a closed one, and `sum` covers the whole list after the batch. A snapshot began at change `at`,
+/// and its part `number` was read at change `until`. `last` marks the final part.
 ///
 /// The owner replicates the list so that the next owner can reset these connections after a crash.
 /// `token` names the ownership under which the connections were accepted.
@@ -360,6 +363,7 @@ pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
 pub(super) fn sync_message(message: pb::CallRollRequest) -> Result<SyncMessage, MalformedMessage> {
     use pb::call_roll_request::Piece as Pb;
 
+    // `PIECE_MAX` is the maximum number of connections in one message.
     let too_long = |length: usize| length > PIECE_MAX;
     let piece = match message
         .piece
@@ -487,7 +491,8 @@ pub(super) fn applied(
         Pb::Placed(pin) => {
             let upstream = upstream_name(pin.upstream)?;
             let token = required_token(pin.token)?;
-            // The response carries no events, so the event of a new pin is rebuilt here.
+            // The session store recognises a new pin by its event. The response carries no events,
+            // so the event is rebuilt here.
             if message.changed
                 && let Command::PinRoom { room, .. } = command
             {
@@ -498,6 +503,7 @@ pub(super) fn applied(
                 });
             }
 
+            // A pin's version is the revision (log index) at which the room was placed.
             let placed = Some(Revision(pin.version));
             Ok(Effect::Placed(twinsite_model::Pin {
                 upstream,
@@ -513,9 +519,10 @@ pub(super) fn applied(
             seen: token(seen),
             given,
         }),
+        // The state holds its maximum number of pins.
         Pb::Full(_) => Err(Refusal::SessionsFull),
         // Any other refusal arrives only as text. The session store treats them all alike, so
-        // `NoSpec` stands for them.
+        // `NoSpec` (the cluster has no configuration yet) stands for them.
         Pb::Refused(_) => Err(Refusal::NoSpec),
     };
 

@@ -4,6 +4,8 @@
 //! A *permit* counts one connection or HTTP/2 request against a limit until it is dropped. At a
 //! full node, a newcomer may get a *provisional* permit from a small reserve. Its first request
 //! then closes a connection of a client that has many more.
+//!
+//! The *specification* is the cluster's agreed configuration. A *core* is one worker thread.
 
 use super::fair_share::{Applicant, ClientKey, FairShare, SharePermit};
 use crate::observe::overload::{Limit, OverloadRecord};
@@ -89,8 +91,9 @@ impl Admission {
     ///
     /// A provisional permit serves no request until [`Self::confirm`] has made room for it.
     ///
-    /// `core_connections` is the connection count of the core that will serve the client.
-    /// `stream` is the accepted socket. A client is one IPv4 address, or one IPv6 /64.
+    /// `core_connections` is the connection count of the core that will serve the client. These
+    /// counts balance new connections among the cores. `stream` is the accepted socket. A client is
+    /// one IPv4 address, or one IPv6 /64.
     pub(crate) fn acquire(
         self: &Arc<Self>,
         core_connections: &Arc<AtomicU32>,
@@ -209,6 +212,7 @@ impl Admission {
         true
     }
 
+    /// Records the exhausted limit and any dominant client, for the overload alarm.
     #[cold]
     fn record_full(&self, share: &FairShare, by_specification: bool) {
         let limit = if by_specification {

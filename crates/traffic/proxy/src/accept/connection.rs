@@ -6,6 +6,12 @@
 //!
 //! A connection's *permit* counts it against the node's limit. A full node revokes permits to make
 //! room for other clients.
+//!
+//! A *lease* is the node's time-limited right to answer for an address. A close is *planned* in a
+//! planned move, and *involuntary* if the lease is lost or about to be lost.
+//!
+//! A `Core` is the state of one worker thread, and its *table* has the current routes and limits. A
+//! *TCP route* passes a whole connection to a backend. A *tunnel* relays an upgraded connection.
 
 use super::admission::Admission;
 use super::client_body::ClientBody;
@@ -153,6 +159,7 @@ async fn serve_admitted(
 
     let context = Rc::new(Context {
         client,
+        // The client's address as a header value, formatted once for all requests.
         address: headers::address(client.ip().to_canonical()),
         port: local.port(),
         local_ip: local.ip(),
@@ -182,6 +189,7 @@ async fn serve_admitted(
         ))
         .await;
     } else {
+        // `answer` routes one request, and returns its response.
         let service = service_fn(|request: Request<Incoming>| {
             answer(&core, &context, request.map(ClientBody::Http1))
         });
@@ -324,7 +332,7 @@ async fn drive<C: Future>(
     None
 }
 
-/// Gives a connection a short time to end gracefully, unless it is cut off first.
+/// Gives a connection a short time to end gracefully. An involuntary close ends the wait.
 async fn finish_gracefully<C: Future>(
     connection: Pin<&mut C>,
     phases: &mut watch::Receiver<Phase>,

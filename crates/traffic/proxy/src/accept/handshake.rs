@@ -4,6 +4,9 @@
 //! A *TCP route* passes a whole connection to an upstream, without HTTP. A port's *role* follows
 //! from whether it has TLS and TCP routes: `Http` has neither, `Https` and `Tcp` have one, and
 //! `SharedTls` has both.
+//!
+//! An *upstream* is a server behind the proxy. A `Core` is the state of one worker thread, with the
+//! current routing table and the TLS settings.
 
 use super::client_hello::{self, Hello, HelloError};
 use super::client_io::{ClientIo, ClientTimeouts};
@@ -174,8 +177,8 @@ async fn closes_at_once(io: &mut ClientIo) -> bool {
 
 /// Runs the TLS handshake, and counts its outcome.
 ///
-/// `outcomes` feeds the alarm about failing clients, which compares stalled handshakes with
-/// completed ones.
+/// `outcomes` counts per client address. The counts feed the alarm about failing clients, which
+/// compares stalled handshakes (`Late`) with completed ones (`Served`).
 ///
 /// The handshake of an ACME challenge succeeds but returns an error, so that the connection closes.
 async fn accept_tls(

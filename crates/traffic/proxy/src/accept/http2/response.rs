@@ -28,13 +28,15 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A request body up to this size is sent before any response can arrive.
 const SMALL_BODY_BYTES: u64 = 16 * 1024;
 
-/// Serves one stream. It must run inside `with_stall_timeout`.
+/// Serves one stream: gets the response of the request's route, and sends it. A failure resets the
+/// stream. The future must run inside `with_stall_timeout`.
+///
+/// `core` is the state of the worker thread, and `context` is that of the connection. `buffers`
+/// creates the charges of the connection's streams.
 #[allow(
     clippy::manual_async_fn,
     reason = "the future must not store its arguments twice"
 )]
-/// Serves one stream: gets the response of the request's route, and sends it. A failure resets the
-/// stream. The future must run inside `with_stall_timeout`.
 pub(super) fn respond(
     core: Rc<Core>,
     context: Rc<Context>,
@@ -83,7 +85,7 @@ pub(super) fn respond(
                 .is_some_and(|response| response.status().as_u16() >= 300);
 
             // There is no response if the client has reset the stream, or if the node has lost its
-            // lease on the address.
+            // lease, the right to answer for the address.
             let Some((body, stream)) =
                 response.and_then(|response| send_head(&mut reply, &buffers, response, is_head))
             else {
@@ -101,9 +103,10 @@ pub(super) fn respond(
             state.start_stall_timeout();
             Box::pin(reset_after_data(&mut stream)).await;
         } else if is_large_upload && is_refused {
+            // The body's guards count the request as in flight, so the body is dropped first.
+            drop(body);
             // The client may still be uploading. It gets time to read the refusal before the end of
             // this task resets the stream.
-            drop(body);
             let reset = poll_fn(|cx| stream.poll_reset(cx));
             drop(Box::pin(tokio::time::timeout(LINGER_TIMEOUT, reset)).await);
         }
@@ -225,6 +228,7 @@ fn send_body(
                     // One byte of window is enough to queue the frame. A larger claim, or one
                     // without data, would take the connection's window from other streams.
                     stream.reserve_capacity(usize::from(!data.is_empty()));
+                    // The charge lasts until h2 has written or discarded the data.
                     unsent = Some(buffers.charge_response_data(data));
                 }
                 // This is no failure: a frame without data has the trailers, which end the stream.

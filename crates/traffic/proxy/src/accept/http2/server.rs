@@ -30,11 +30,15 @@ const SEND_BUFFER_BYTES: usize = 64 * 1024;
 type Transport = FloodGuard<ClientStream>;
 
 /// A future that serves the connection until it ends.
+///
+/// `core` is the state of the worker thread, and `context` is that of the connection.
 pub(crate) struct Http2Server {
     core: Rc<Core>,
     context: Rc<Context>,
     state: ServerState,
+    /// Events that the transport has seen. `has_read` shows that the client has sent a byte.
     traffic: Rc<TrafficReport>,
+    /// Counts the streams' buffered data towards the client's memory limit.
     buffers: Rc<StreamBuffers>,
     /// Whether a graceful shutdown has been requested and has not begun.
     must_leave: bool,
@@ -123,6 +127,7 @@ impl Http2Server {
                 continue;
             };
 
+            // From here on, the unread part of an upload counts towards the client's memory limit.
             let request = ClientBody::wrap_http2(request, &self.buffers);
             let buffers = Rc::clone(&self.buffers);
             let stream = respond(
@@ -133,6 +138,7 @@ impl Http2Server {
                 reply,
             );
 
+            // The stall timeout ends a stream whose client stops reading the response.
             let stream = with_stall_timeout(stream);
             drop(tokio::task::spawn_local(async move {
                 // A full node revokes permits to make room for other clients, which ends the
