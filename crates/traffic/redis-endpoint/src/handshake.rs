@@ -1,4 +1,7 @@
 //! The handshake at the start of every server connection.
+//!
+//! The *endpoint* is this proxy between a host's Redis clients and the current server. A
+//! `StoreDownReason` says why a server is unusable.
 
 use crate::frame::{Protocol, Scanner, command};
 use bytes::{Buf, Bytes, BytesMut};
@@ -39,6 +42,7 @@ pub(crate) async fn handshake(
     if database != 0 {
         commands.push(vec![b"SELECT", database_text.as_bytes()]);
     }
+    // The name identifies this connection in the server's `CLIENT LIST`.
     commands.push(vec![b"CLIENT", b"SETNAME", b"twinsite-endpoint"]);
     commands.push(vec![if must_be_primary { b"ROLE" } else { b"PING" }]);
     for script in scripts {
@@ -60,6 +64,7 @@ pub(crate) async fn handshake(
     let mut input = BytesMut::new();
     let mut scanner = Scanner::of_answers();
     for words in &commands {
+        // `scan` returns the length of the first reply, or `None` while that reply is incomplete.
         let end = loop {
             if let Some(end) = scanner
                 .scan(&input)

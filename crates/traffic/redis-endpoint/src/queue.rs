@@ -2,6 +2,10 @@
 //!
 //! The sent requests are at the front. Redis replies in order, so each reply belongs to the first
 //! of them, the *awaited* request. A client's *outbox* writes the replies to that client.
+//!
+//! The *endpoint* is this proxy between a host's Redis clients and the current server. A *refusal*
+//! is a temporary error from the server, such as `READONLY` or `LOADING`. The endpoint then drops
+//! the connection, and retries.
 
 use crate::frame::{Protocol, Scanner};
 use crate::outbox::Outbox;
@@ -23,7 +27,7 @@ pub(crate) struct Request {
     pub(crate) commands: usize,
     /// Number of leading commands that are already answered.
     answered: usize,
-    /// Whether the command must not be sent twice.
+    /// Whether the command must not be sent twice, because it is not known to be idempotent.
     pub(crate) once: bool,
     kind: RequestKind,
     pub(crate) received_at: Instant,
@@ -276,6 +280,8 @@ impl Queue {
     /// `commands` must not exceed the request's unanswered commands. A transaction counts as one
     /// command, and needs one call for each of its replies. A fully answered request leaves the
     /// queue.
+    ///
+    /// Without a sent request, the replies belong to no command and are ignored.
     pub(crate) fn answered(&mut self, answers: &[u8], commands: usize) {
         if !self.is_awaiting() {
             return;

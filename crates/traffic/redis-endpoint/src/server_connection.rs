@@ -5,6 +5,10 @@
 //! *permit*: the right to use that server until an expiry time, after which another may be primary.
 //! An *outage* is the time without a connection. Commands wait in the queue meanwhile, or get
 //! *stale* replies from an optional cache of earlier values.
+//!
+//! A *request* is one client's single command, batch of commands, or transaction. Redis replies in
+//! order, so each reply belongs to the oldest sent request, the *awaited* one. A client's *outbox*
+//! writes the replies to that client. The *protocol* is RESP2 or RESP3.
 
 use crate::counts::{CommandCounters, RedisEndpointStats, add};
 use crate::frame::{Protocol, Scanner};
@@ -95,6 +99,8 @@ impl ServerDisconnect {
 pub(crate) struct ServerConnection {
     database: u8,
     protocol: Protocol,
+    /// `timeout` is the command timeout, which limits a command's whole wait. `response_timeout`
+    /// limits the silence of a server that owes a reply.
     options: Cell<RedisEndpointOptions>,
     queue: RefCell<Queue>,
     /// Notified when a timeout begins, and no other runs.
@@ -103,7 +109,9 @@ pub(crate) struct ServerConnection {
     outage: RefCell<Option<(Instant, String)>>,
     /// Time until which refusals are passed to clients.
     pass_refusals_until: Cell<Option<Instant>>,
+    /// Numbers of commands by outcome, for statistics. All connections share them.
     counters: Rc<CommandCounters>,
+    /// The clients' Lua scripts, and whether the server has them. All connections share them.
     scripts: Rc<Scripts>,
     cache: SharedCache,
     /// Number of lost connections and failed attempts.
@@ -222,9 +230,10 @@ impl ServerConnection {
     /// During an outage, the request may get a stale reply at once. Otherwise it fails at once if
     /// the outage has outlasted the command timeout, or if the queue is full.
     pub(crate) fn submit(&self, request: Request) {
-        // The cache forgets the keys that this request may change, so that a logout takes effect
-        // even if it never reaches the server. The value of a single `SET` enters the cache only
-        // when the server has confirmed it.
+        // The cache forgets the keys that this request may change. A deleted login session is thus
+        // not served, even if the deletion never reaches the server. The value of a single `SET`
+        // enters the cache only when the server has confirmed it. `forget_all` forgets only the
+        // keys that a batch or a transaction names.
         if let Some(cache) = &mut *self.cache.borrow_mut() {
             if request.is_single() {
                 cache.sent(&request.message);
@@ -334,12 +343,13 @@ impl ServerConnection {
 
             self.handle_disconnect(&lost);
 
-            // An ended permit is no failure of a server, so it needs no back-off.
+            // An ended permit is no failure of a server, so the shortest pause applies.
             if matches!(lost, ServerDisconnect::Permit) {
                 pause = PAUSE_MIN;
             }
 
-            // The pause varies by a quarter in either direction. A changed route ends it early.
+            // The pause varies by a quarter in either direction, which spreads the retries of
+            // different connections. A changed route ends the pause early.
             let jitter = 0.75 + fastrand::f64() / 2.0;
             let waited = sleep(pause.mul_f64(jitter));
             tokio::select! {
@@ -369,7 +379,8 @@ impl ServerConnection {
             self.scripts.all()
         };
 
-        // A permit (`under`) is for a primary, so the handshake must check the server's role.
+        // A permit (`under`) is for a primary, so the handshake must check the server's role. A
+        // server that Redis Sentinels have named needs the check too, and has `must_be_primary`.
         let must_be_primary = under.is_some() || server.must_be_primary;
         let handshake = handshake(
             &mut stream,
@@ -628,7 +639,9 @@ impl ActiveConnection<'_> {
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), ServerDisconnect> {
         loop {
             // Without a valid permit, another server may be primary. The check waits for an empty
-            // buffer, so that it never cuts a command in two.
+            // buffer, so that it never cuts a command in two. After a partial write, further
+            // commands may thus leave unchecked. `read` discards every reply once the permit has
+            // ended.
             if self.out.is_empty()
                 && self.connection.queue.borrow().has_more()
                 && !self.is_permitted()

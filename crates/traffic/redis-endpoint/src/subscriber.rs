@@ -8,6 +8,9 @@
 //! client's *confirmations* of subscriptions itself, and drops those of the server. A confirmation
 //! waits at its *place*, a sequence number in the client's outbox, until a `PING` sent after the
 //! subscription is answered.
+//!
+//! The *endpoint* is this proxy between a host's Redis clients and the current server. The *outbox*
+//! writes a client's replies in the order of their places.
 
 use crate::frame::{CommandArguments, Protocol, Scanner, command};
 use crate::handshake::handshake;
@@ -109,6 +112,9 @@ impl Subscriber {
     ///
     /// If no server answers within the command timeout, `confirm_overdue` confirms it anyway. The
     /// confirmations of all its names share one place.
+    ///
+    /// `message` is the client's encoded command: the command's name, then the names to subscribe
+    /// to. `kind` says whether these are channels, patterns or shard channels.
     pub(crate) fn subscribe(&self, kind: ChannelKind, message: &[u8]) {
         let state = &self.state;
         let names = CommandArguments::of(message).skip(1).collect::<Vec<_>>();
@@ -283,6 +289,7 @@ impl SubscriberState {
                 return StoreDownReason::Closed;
             }
 
+            // A slow client pauses the reading. The ticks make the loop check again.
             let has_room = self.client_has_room();
             input.reserve(READ_BYTES);
             tokio::select! {
@@ -297,6 +304,7 @@ impl SubscriberState {
                         return why;
                     }
                 }
+                // The next iteration writes the queued commands.
                 () = self.has_outgoing.notified() => {}
                 _ = ticks.tick() => match last_read.elapsed() {
                     // The server is not read meanwhile, so its silence means nothing.
@@ -335,14 +343,16 @@ impl SubscriberState {
 
     /// Handles the complete replies in `input`. Messages for ended subscriptions are dropped.
     ///
-    /// The outbox collects the messages for one write, so the caller must flush it. A pong sets
-    /// `is_restored`, because the server has then answered the restoring commands.
+    /// Each message takes one place. The `true` in `answer` makes the outbox collect the messages
+    /// for one write, so the caller must flush the outbox. A pong sets `is_restored`, because the
+    /// server has then answered the restoring commands.
     fn relay_all(
         &self,
         input: &mut BytesMut,
         scanner: &mut Scanner,
         is_restored: &mut bool,
     ) -> Result<(), StoreDownReason> {
+        // `scan` returns the length of the first reply, or `None` while that reply is incomplete.
         while let Some(length) = scanner.scan(input).map_err(|_| StoreDownReason::Protocol)? {
             let reply = &mut input[..length];
             match parse(reply) {
@@ -359,7 +369,8 @@ impl SubscriberState {
                     *is_restored = true;
                     self.confirm_while(|pending| pending.number < number);
                 }
-                // The failure causes a reconnect, which sends all subscriptions again.
+                // An error such as `LOADING` means that a retry may succeed. The failure causes a
+                // reconnect, which sends all subscriptions again.
                 ServerReply::Error if is_temporary_refusal(reply) => {
                     return Err(StoreDownReason::Refusing);
                 }
