@@ -1,4 +1,9 @@
 //! Writes incident reports to the node's data directory.
+//!
+//! An *incident* is an unplanned failover, including one that was blocked or nearly happened. Its
+//! report has the format of a *drill*, a rehearsed failure. The *recorder* keeps recent
+//! observations and schedules the reports. The *controller* decides on failovers while this node
+//! leads, and its *notices* report decisions and alarms.
 
 use super::recorder::{IncidentObservation, IncidentRecorder, LocalIncarnation, is_reportable};
 use std::path::{Path, PathBuf};
@@ -76,6 +81,7 @@ impl IncidentWriter {
         stop: CancellationToken,
     ) {
         loop {
+            // This stores the time of the task's last pass in the node's table of tasks.
             record_task_progress();
             let due = self
                 .recorder

@@ -20,7 +20,8 @@ use twinsite_proxy::Proxy;
 /// A serving node's certificates and its readiness for challenges.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificateStatus {
-    /// The revision of the proxy's routing table, which includes the responses to challenges.
+    /// The revision of the replicated state from which the proxy's routing table was built. That
+    /// table includes the responses to challenges.
     pub published: Revision,
     /// The floating IPs that the node serves now.
     pub serving: BTreeSet<FloatingIpName>,
@@ -56,8 +57,10 @@ pub async fn on_store<T: Send + 'static>(
 
 impl CertificateDeps {
     /// Returns this node's status. The node that orders a certificate reads `published` and
-    /// `serving` to learn whether the cluster can respond to a challenge yet.
+    /// `serving` to learn whether the cluster can respond to a challenge yet. From `keys` and
+    /// `files`, the list of certificates tells operators which nodes lack a certificate.
     pub async fn status(&self) -> CertificateStatus {
+        // The call fails only if its task panics or is cancelled. The node then reports no keys.
         let keys = match &self.keys {
             Some(store) => on_store(store, |store| Ok(store.ids()))
                 .await

@@ -1,4 +1,8 @@
 //! Client for calls to other nodes.
+//!
+//! A *lease* is a node's time-limited right to serve a floating IP. The node renews it by calls to
+//! the leader, so a delayed call can cost the address. The *specification* is the cluster's agreed
+//! configuration.
 
 use super::caller_header::CallerHeader;
 use super::pb::{self, node_service_client::NodeServiceClient};
@@ -60,6 +64,7 @@ pub(super) enum CallPriority {
 struct Connection {
     /// Only urgent calls use the second channel.
     channels: [Option<Channel>; 2],
+    /// Tracks which channel the urgent calls use, and whether its response is overdue.
     pair: ConnectionPair<Instant>,
     /// Start of the current run of unanswered calls.
     unanswered_since: Option<Instant>,
@@ -463,6 +468,7 @@ impl PeerClient {
             .tls
             .load()
             .channel(self.0.dial.resolve(address), expected);
+        // The node has not been contacted yet, so here `Refused` stands for a local setup error.
         let channel = channel.map_err(|error| PeerError::Refused {
             node: to,
             why: error.to_string(),

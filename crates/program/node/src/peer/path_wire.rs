@@ -2,7 +2,18 @@
 //! this version does not know.
 //!
 //! An *observer* is a node that probes a floating IP from another host. A *candidate* is a node
-//! that may own the address. *Routed* clients are those that came through a router.
+//! that may own the address. The leader uses their reports to judge whether clients reach the
+//! owner. A report has three kinds of evidence about paths.
+//!
+//! `path`, which the wire calls `own`, is a candidate's check of its own way to the clients. A
+//! missing carrier is one possible fault. `bounded` truncates the explanation.
+//!
+//! `observer` has the results of probes. A *small* probe tests one port, and a *large* one reveals
+//! packet loss or a wrong MTU.
+//!
+//! The rest concerns real clients, for each port. `last_clients` is the time since the node last
+//! accepted one. `last_routed_clients` counts only *routed* clients, which came from outside the
+//! host's networks, and so prove that the way through the router works.
 
 use super::pb;
 use super::wire::{LIST_MAX, MalformedMessage, bounded};
@@ -38,8 +49,13 @@ pub(super) fn faults(message: impl IntoIterator<Item = (String, String)>) -> Nod
 /// probes of the address and of the nodes that could own it.
 ///
 /// `quality` is the result of the large probes of the address, and `ports` that of each port's last
-/// small probe. `has_reached` tells whether any probe has succeeded since the node started.
-/// `last_traffic` is the time since a routed client last acknowledged data, for each port.
+/// small probe. `has_reached` tells whether any probe has succeeded since the node started, and
+/// `beyond_router` whether the probes pass a router. `silent_for` is the time for which a port has
+/// not responded.
+///
+/// For comparison, `candidates` has the probes of the other candidates' own public addresses.
+/// `candidate_ports` adds the floating IP's remaining ports at those addresses. `last_traffic` is
+/// the time since a routed client last acknowledged data, for each port.
 pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
     let (own, why) = match &view.path {
         PathView::Unknown => ("", ""),

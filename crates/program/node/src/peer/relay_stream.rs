@@ -1,10 +1,12 @@
 //! Carries a relay's channel over TLS. It uses the peer port, but not gRPC, whose threads renew the
-//! leases.
+//! leases. A *lease* is a node's time-limited right to serve a floating IP.
 //!
 //! After a planned move, the former owner of an address (the keeper) still serves its open
 //! connections. The relay passes their packets between the keeper and the new owner.
 //!
-//! A *link* is one such stream. [`RelayMessage`] describes the fields of its messages.
+//! A *link* is one TLS stream between those two nodes. A *flow* is a client's TCP connection or UDP
+//! flow. The wire has its floating IP in `address`, and the client's address and both ports in
+//! `connection`, a `RollConnection`.
 
 use super::pb;
 use super::wire::{self, MalformedMessage};
@@ -23,6 +25,7 @@ const FRAME_BYTES_MAX: usize = 32 << 20;
 ///
 /// The stream closes with the channel. An I/O error or an invalid frame closes both.
 pub(crate) fn channel(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> RelayChannel {
+    // Each end receives what the other sends. The task uses `far_end` on behalf of the peer.
     let (own, far_end) = RelayChannel::pair();
     let RelayChannel {
         sender,
@@ -84,8 +87,16 @@ async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<RelayMe
 /// sent, because only the receiving transport sets it.
 ///
 /// `changes` update the keeper's list of connections to `version`. In `status`, the owner confirms
-/// the version whose packets its kernel diverts. `ice_checks` are clients' STUN binding requests.
-/// `delivers` tells whether packets pass each end, as far as the sender knows.
+/// the version whose packets its kernel diverts. `held` names the addresses of that list which the
+/// owner holds. `retiring` asks the keeper for a new link, because the owner's process or
+/// certificate is being replaced.
+///
+/// `packets` are whole IP packets. `received_bytes` acknowledges all packet bytes received on this
+/// link, for flow control. `delivers` tells whether packets pass each end, as far as the sender
+/// knows.
+///
+/// `ice_checks` are clients' STUN binding requests. The next owner repeats them, because a meeting
+/// server ignores media from a new source until a check has come the same way.
 fn encode(message: RelayMessage) -> Vec<u8> {
     let RelayMessage {
         changes,

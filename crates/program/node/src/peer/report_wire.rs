@@ -1,5 +1,6 @@
-//! Converts reports and their answers to and from protobuf. Incoming values are checked and
-//! bounded.
+//! Converts reports and their answers to and from protobuf. Each node reports its observations,
+//! from which the leader decides on health and failovers. Parsing checks names and addresses, and
+//! limits the length of some lists and texts.
 //!
 //! Some fields have other names on the wire. An `errand` is a call to a provider, and a `life` is
 //! the incarnation of a Redis server. A `stranger` is a foreign host that responds at a floating
@@ -9,6 +10,14 @@
 //! address, and grows with each change of owner. A meeting instance *announces* the address to
 //! which its participants must send their media. The *endpoint* is the proxy through which a host's
 //! applications reach the primary Redis.
+//!
+//! An *incarnation* is one run of a process. A *room* is a meeting, and the *session store* records
+//! which instance hosts it. That store is Redis, or is *embedded* in the replicated state. A
+//! *tunnel* is a proxied WebSocket or TCP connection.
+//!
+//! A *provider* is the hosting company that routes a floating IP to a node. A *routing* is the
+//! provider's answer about that route, and its *reader* the node that asked. `provider_requests`
+//! counts the recent requests of all nodes, which share the providers' rate limits.
 
 use super::path_wire::{
     clients, clients_to_pb, faults, faults_to_pb, paths_to_pb, port_number, with_paths,
@@ -37,9 +46,16 @@ use twinsite_model::{
 
 /// Converts a node's periodic report to the leader.
 ///
-/// `store` tells whether the node reaches the session store. `carried` counts the connections kept
-/// from before a move or reload. Both times of `quorum_gap` are ages, and `ended` is zero while the
-/// node still knows of no quorum.
+/// `sequence` lets the leader ignore an older report of the same incarnation. `format_max` is the
+/// newest data format that the node reads, and `applied` the revision of its replicated state.
+/// `not_ready` says why the node cannot take an address. A `draining` node is stopping or being
+/// emptied, and must get none. `faults` lists lesser problems.
+///
+/// `store` tells whether the node reaches the session store, and `peers_heard` which nodes it
+/// reaches. `site_reachable` tells whether any upstream of its site accepts connections. The
+/// `unannounced` instances announce no valid address. The `rooms_in_use` must not expire from the
+/// embedded store. Both times of `quorum_gap` are ages, and `ended` is zero while the node still
+/// knows of no quorum.
 pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
     let (store, store_detail) = match report.store {
         StoreView::Embedded => (pb::StoreState::Embedded, String::new()),
@@ -83,6 +99,7 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         // empty list from an omitted one, so this flag does.
         has_upstreams: report.upstreams.is_some(),
         upstreams: report.upstreams.into_iter().flatten().map(vote).collect(),
+        // These two lists replace or remove single votes.
         changed_upstreams: votes.into_iter().map(vote).collect(),
         withdrawn_upstreams: withdrawn.into_iter().map(String::from).collect(),
         addresses: addresses.collect(),
@@ -103,11 +120,18 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
             .collect(),
         rooms: report.load.rooms,
         tunnels: report.load.tunnels,
+        // Running requests at floating IPs, such as downloads.
         streams: report.load.streams,
+        // Tunnels whose forwarded media would not follow a move of the address.
         stranded_tunnels: report.load.stranded_tunnels,
+        // Connections kept from before a move or reload.
         carried: report.load.carried,
+        // Whether the node can keep connections through a planned move, and relay those of others.
         relays: report.load.relays,
+        // Whether another program uses the addresses on this host.
         has_program: report.load.has_program,
+        // Probes may fail at a node that is near its connection limit (`full`) or heavily loaded
+        // (`busy`).
         full: report.load.is_full,
         busy: report.load.is_busy,
         quorum_gap: report.quorum_gap.map(|gap| pb::ReportedQuorumGap {
@@ -132,6 +156,10 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
 ///
 /// `held` is the token under which the node serves the address, and `drained` the token whose
 /// traffic has ended. `unable` gives the reason why the node could not serve the address now.
+///
+/// `provider` tells whether the node could move the address at its provider, and is absent without
+/// credentials. `media` counts the instances that media probes reach through the address, and lists
+/// failures. `last_clients` is the time since the last accepted client, for each port.
 fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddress {
     let paths = Some(paths_to_pb(&view));
     let (outside_node, outside_token, outside_silent, silent_port) = match view.outside {
@@ -189,7 +217,12 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
 ///
 /// A token here identifies a primary. A replica is `linked` while connected to a primary, and
 /// `silence` bounds the time since their last contact. `progress` states that the server has all
-/// writes of one primary that are older than `behind`.
+/// writes of one primary that are older than `behind`. `offset` is the replication offset, `keys`
+/// the number of keys, and `age` the time since this observation.
+///
+/// `endpoint_waits` means that no server responds to the endpoint. `endpoint_silent` means that the
+/// host should run an endpoint, but none reports to the node. The leader uses these views to choose
+/// and replace the primary.
 fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
     // `Stopped` confirms that the endpoint no longer uses the primaries up to this token.
     let stopped = match view.endpoint {
@@ -345,10 +378,13 @@ const fn call_outcome(end: pb::ReportedErrandEnd) -> Option<ProviderCallOutcome>
 
 /// Converts the response to a report. It carries the leader's findings that all nodes act on.
 ///
-/// `views` has the newest reading of each address at its provider, and `routes` the target node of
-/// each settled routing. Owners should advertise the `unreached` addresses again. The next leader
-/// begins with `alarms`. `quorum_age` is the time since a quorum confirmed the leader, if that was
-/// recent.
+/// `leads` tells whether the responding node is the leader. `quorum_age` is the time since a quorum
+/// confirmed that, if the confirmation was recent.
+///
+/// `views` has the newest routing of each address. `routes` has the target nodes, except where a
+/// routing has expired or may still be changing. Owners should advertise the `unreached` addresses
+/// again, because probes of them fail. `alarms` counts the raised alarms of each name, and the next
+/// leader begins with them.
 pub(super) fn report_ack_to_pb(ack: ReportAck) -> pb::ReportResponse {
     let ProviderDigest {
         routes,
@@ -597,6 +633,7 @@ fn address(
             port: message.silent_port.map(port_number).transpose()?,
             detail,
         }),
+        // The node reports no complete probe result.
         _ => None,
     };
 
