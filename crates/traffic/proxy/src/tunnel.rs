@@ -5,6 +5,10 @@
 //! drain or close. An upstream is *given up* when its tunnels must close: it is dead and has
 //! alternatives, was removed, or is no longer the primary. A *room* is a meeting. Its tunnels are
 //! asked to close when it moves, so that its clients meet again.
+//!
+//! The *primary* is the one server of a replicated service that takes writes. An upstream is in
+//! *doubt* while health probes cannot connect to it. A *lease* is this node's time-limited right to
+//! serve a floating IP.
 
 mod copy;
 mod frames;
@@ -275,6 +279,7 @@ impl Tunnel {
                         // A full node revokes a connection's permit to make room for another
                         // client.
                         () = self.guard.permit.share.revoked() => Event::Ended(EndReason::Evicted),
+                        // The client's buffered data takes too much memory.
                         () = self.memory.exceeded() => Event::Ended(EndReason::Evicted),
                         () = sleep_until(wake_at) => Event::Timer,
                     }

@@ -5,7 +5,8 @@
 //! the order of the commands. A command that may switch the server connection is *held* until all
 //! earlier ones are answered, so that it cannot overtake them.
 //!
-//! A command is *repeatable* if it is idempotent, and so may be resent after a disconnect.
+//! The *endpoint* is this proxy between a host's applications and the primary Redis. A command is
+//! *repeatable* if it is idempotent, and so may be resent after a disconnect from the server.
 
 use crate::commands::{CommandClass, classify};
 use crate::dispatch::Dispatcher;
@@ -88,7 +89,8 @@ impl Client {
                 continue;
             }
 
-            // While no command is read, only progress of the replies can wake this task.
+            // The outbox wakes this task when there is data to write. While no command is read, it
+            // must also do so when the backlog shrinks, so that the task can resume reading or end.
             let awaits_replies = self.ended || !self.may_read_commands();
             self.outbox.register_waker(cx.waker(), awaits_replies);
 
@@ -220,7 +222,8 @@ impl Client {
             batch.bytes += length;
             batch.commands += 1;
 
-            // The cache of stale replies inspects single commands, which rules out batches.
+            // The optional stale cache keeps `GET` replies for times without a server. It inspects
+            // single commands, which rules out batches.
             if self.dispatcher.server.has_stale_cache() || batch.bytes >= BATCH_BYTES {
                 self.submit_batch(batch);
             }
@@ -257,7 +260,7 @@ impl Client {
     /// gives an empty array, which gets no reply. After an error, no more commands are read.
     fn next_line(&mut self) -> Result<Option<Bytes>, RespError> {
         let Some(end) = self.input.iter().position(|byte| *byte == b'\n') else {
-            // Fails if the line is too long.
+            // Without a line end, `line` only checks the length limit, which bounds the buffer.
             return line(&self.input).map(|_| None);
         };
 

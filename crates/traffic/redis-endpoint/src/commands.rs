@@ -1,5 +1,6 @@
-//! Classifies commands. All clients share one connection, and a command may reach a server twice
-//! after a reconnect.
+//! Classifies commands for the *endpoint*, the proxy between a host's applications and the primary
+//! Redis. Clients normally share one server connection. After a reconnect, the endpoint resends
+//! unanswered commands if their class allows it, so those may run twice.
 
 use crate::frame::CommandArguments;
 use crate::subscriptions::ChannelKind;
@@ -98,13 +99,14 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         | b"OBJECT" | b"LASTSAVE" | b"PUBSUB" | b"ZREVRANGEBYSCORE" | b"SINTER" | b"SUNION"
         | b"SDIFF" | b"SINTERCARD" | b"SRANDMEMBER" | b"HRANDFIELD" | b"LPOS" | b"SORT_RO"
         | b"LCS" | b"SUBSTR" => CommandClass::Repeatable,
-        // A condition such as `NX` makes a repetition reply or act differently. For the `EXPIRE`
-        // family, any argument after the key and the time is such a condition.
+        // A condition such as `NX` makes a repetition reply or act differently.
         b"SET" => classify_set(arguments),
+        // Any argument after the key and the time is such a condition.
         b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" if arguments.clone().count() > 2 => {
             CommandClass::Once
         }
-        // These writes have the same effect when they are repeated.
+        // These writes have the same effect when they are repeated. A count in the reply, as for
+        // `DEL`, may then be that of the repetition. That is a documented limit.
         b"SETEX" | b"PSETEX" | b"MSET" | b"DEL" | b"UNLINK" | b"TOUCH" | b"PERSIST" | b"EXPIRE"
         | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"HSET" | b"HMSET" | b"HDEL"
         | b"ZREMRANGEBYSCORE" | b"SETRANGE" => CommandClass::Repeatable,
@@ -117,6 +119,8 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
             CommandClass::DefinesScript { at: 2, once: false }
         }
         b"SCRIPT" if is_next(&arguments, "EXISTS") => CommandClass::Repeatable,
+        // Redis replicates functions, unlike scripts, so the endpoint keeps no copy. The other
+        // subcommands of `FUNCTION` and `SCRIPT` are rejected below.
         b"FUNCTION" if is_next(&arguments, "LOAD") || is_next(&arguments, "LIST") => {
             CommandClass::Once
         }

@@ -1,5 +1,9 @@
 //! Commands that concern the client's own connection. That connection terminates at the endpoint,
 //! so the endpoint answers them.
+//!
+//! The *endpoint* is the proxy between a host's applications and the primary Redis. Its
+//! *dispatcher* passes a client's other commands to a server connection, which clients with the
+//! same database and protocol normally share.
 
 use crate::commands::LocalCommand;
 use crate::frame::{CommandArguments, Protocol, bulk};
@@ -12,6 +16,7 @@ const VERSION: &str = "7.0.0";
 /// Per-connection state of a client.
 #[derive(Debug, Default)]
 pub(crate) struct ClientSession {
+    /// The endpoint's number for this connection, as `HELLO` and `CLIENT ID` report it.
     pub(crate) id: u64,
     /// The selected database.
     pub(crate) database: u8,
@@ -94,7 +99,8 @@ impl ClientSession {
     }
 
     /// Handles `HELLO [version [AUTH user password] [SETNAME name]]`: switches the protocol, and
-    /// describes the endpoint as a standalone primary.
+    /// describes the endpoint as a standalone primary. The endpoint follows failovers itself, so
+    /// clients need not know of other servers.
     fn hello(&mut self, options: &[&[u8]]) -> Vec<u8> {
         // Without arguments, `HELLO` keeps the protocol and only asks for the description.
         if let [version, options @ ..] = options {

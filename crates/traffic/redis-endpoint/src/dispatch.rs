@@ -4,6 +4,10 @@
 //! Clients normally share one server connection. A client gets a *dedicated* one for `WATCH` and
 //! blocking commands, because Redis ties those to a connection. A transaction is collected here,
 //! and sent as one block at `EXEC`.
+//!
+//! The *endpoint* is this proxy between a host's applications and the primary Redis. The *outbox*
+//! returns a client's replies in the order of its commands. A *subscriber* is a further server
+//! connection for one client, which restores its subscriptions on each new server.
 
 use crate::commands::{CommandClass, LocalCommand, TransactionCommand};
 use crate::connection_commands::ClientSession;
@@ -109,7 +113,8 @@ impl Dispatcher {
         self.answer(format!("-ERR {error}\r\n").as_bytes());
     }
 
-    /// Handles one command that is not part of a batch.
+    /// Handles one command that is not part of a batch. A *batch* is a run of repeatable commands,
+    /// which the caller submits directly to `server` as one request.
     ///
     /// The command is answered here, queued in the open transaction, or sent to the server. The
     /// order of the arms matters: those before `_ if is_subscribed` also apply in subscriber mode.
@@ -130,7 +135,8 @@ impl Dispatcher {
 
         match (class, &mut self.transaction) {
             (Nothing, _) => {}
-            // Once its script is kept, the command is an ordinary one.
+            // The argument at index `at` is the script. Once that is kept, the command is an
+            // ordinary one.
             (DefinesScript { at, once }, _) => {
                 if let Some(text) = CommandArguments::of(&message).nth(at) {
                     self.keep_script(text);
@@ -180,7 +186,8 @@ impl Dispatcher {
             }
             (Local(command), None) => self.take_local(command, &message),
             (Blocking { time, once }, None) => {
-                // On the shared connection, this command would block all other clients.
+                // The command may wait at the server for `time`. On the shared connection, it would
+                // block all other clients.
                 self.dedicate();
                 self.has_sent_blocking_command = true;
                 self.server.submit(Request::blocking(
@@ -196,6 +203,7 @@ impl Dispatcher {
                 self.server
                     .submit(Request::publish(message, received_at, &self.outbox));
             }
+            // The request has one command, and so reserves one reply in the outbox.
             (Repeatable | Once, None) => self.server.submit(Request::new(
                 message,
                 1,

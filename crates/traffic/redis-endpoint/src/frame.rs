@@ -1,8 +1,11 @@
 //! Finds message boundaries in versions 2 and 3 of the Redis protocol
 //! (<https://redis.io/docs/latest/develop/reference/protocol-spec/>).
 //!
-//! Messages are forwarded unchanged, so the endpoint and the server must agree on the boundaries.
+//! Messages are forwarded unchanged, so this proxy and the server must agree on the boundaries.
 //! Numbers must be written as Redis writes them, and lines must end in CR LF.
+//!
+//! A *value* is a string whose header line states its length, such as a bulk string. An *aggregate*
+//! is an array, set, map, push or list of attributes.
 
 /// Maximum length of a number, status, error or inline command (as in Redis).
 const LINE_BYTES_MAX: usize = 64 * 1024;

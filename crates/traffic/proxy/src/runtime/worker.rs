@@ -3,7 +3,7 @@
 //! A worker listens at the node's *own* addresses, which are all but the floating IPs. Their
 //! connections form the *group* `own`, which is drained and closed as a whole. A *permit* counts a
 //! connection against the node's limit. A listener may *hand over* a new connection to a less busy
-//! core.
+//! core. A port's *role* tells whether the port serves HTTP, HTTPS or TCP routes.
 
 use super::context::{ConnectionGuard, Core};
 use super::cores::{AcceptedConnection, Cores};
@@ -52,11 +52,15 @@ const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
 /// The configuration and shared state of a worker.
 pub(crate) struct WorkerConfig {
     pub(crate) options: Arc<ProxyOptions>,
+    /// Finds the upstream that hosts a room, that is, a meeting.
     pub(crate) rooms: Arc<dyn RoomDirectory>,
     pub(crate) table: Arc<ArcSwap<RoutingTable>>,
+    /// Names the upstreams that have failed a client, so that they are probed early.
     pub(crate) failures: broadcast::Sender<UpstreamName>,
     pub(crate) monitor: Arc<OutcomeMonitor>,
+    /// The rooms in use through this node, whose connections must close when the room moves.
     pub(crate) live: Arc<LiveRooms>,
+    /// The upstream of each Socket.IO session.
     pub(crate) sids: Arc<SidTable>,
     pub(crate) tls: Arc<Tls>,
     pub(crate) passwords: Arc<PasswordChecker>,
@@ -64,6 +68,7 @@ pub(crate) struct WorkerConfig {
     pub(crate) own: Arc<Group>,
     pub(crate) handed_over: mpsc::UnboundedReceiver<AcceptedConnection>,
     pub(crate) cores: Cores,
+    /// Issues the permits for all cores.
     pub(crate) admission: Arc<Admission>,
     /// Index of the core.
     pub(crate) number: usize,
@@ -127,6 +132,7 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
         stop,
     } = config;
 
+    // A response header names the node that served the request.
     let name_header = HeaderValue::from_str(options.name.as_str())
         // names are letters, digits and dashes
         .unwrap_or_else(|_| HeaderValue::from_static("unnamed"));
@@ -136,6 +142,8 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
     // This starts the metrics of rejected requests at zero.
     crate::accept::rejections::register();
 
+    // Each core has its own upstream connections (`pool`), round-robin positions (`turns`) and
+    // limit on retried requests (`retries`). `dial` translates the addresses to connect to.
     let core = Rc::new(Core {
         number,
         access_log,
@@ -226,7 +234,8 @@ async fn serve_handed_over(
         let guard = ConnectionGuard {
             _counted: counted,
             permit,
-            // At a floating IP, this lists the connection as open, for the address's next owner.
+            // At a floating IP, this lists the connection as open. After a crash, the address's
+            // next owner resets the listed connections.
             _open: open,
         };
 
@@ -284,6 +293,7 @@ impl CoreListener {
         // At the connection limit, a rejected client may get a permit only for an overload
         // response. That response is plain HTTP, so ports for HTTPS or TCP routes send none.
         let is_plain_http = role == PortRole::Http;
+        // The choice fails only if this core's own number is unknown to `cores`.
         let Some(core) = self.cores.for_new_connection(self.core.number) else {
             return;
         };

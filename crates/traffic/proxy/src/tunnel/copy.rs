@@ -195,6 +195,7 @@ struct Direction {
     last_read: usize,
     /// Number of bytes read.
     total: u64,
+    /// Maximum number of bytes per read; `None` unless the client holds much memory.
     read_limit: Option<usize>,
     read_ended: bool,
     /// Whether TLS may still buffer written bytes.
@@ -275,6 +276,7 @@ impl Direction {
                 continue;
             }
 
+            // The next read may wait indefinitely, so no bytes may stay in the TLS buffer.
             if self.unflushed {
                 ready!(Pin::new(&mut *writer).poll_flush(cx))?;
                 self.unflushed = false;

@@ -3,6 +3,10 @@
 //! A *TCP route* passes a whole connection to an upstream, and the *tunnel* copies its bytes. There
 //! is no protocol for an error message, so a client that cannot be served gets a reset. A *slot* is
 //! a place within an upstream's `connections_max`.
+//!
+//! `Core` is the state of this worker thread, and `Context` that of the client's connection. A
+//! *group* holds the connections of one address, and its *phase* tells them to drain or close. The
+//! *permit* and its `share` count the connection against the node's limit and for its client.
 
 use super::copy::Relay;
 use super::{EndReason, Tunnel};
@@ -58,7 +62,7 @@ pub(crate) async fn serve(
 ) {
     let table = core.table();
 
-    // A new specification may have removed the route since the handshake.
+    // A new configuration may have removed the route since the caller chose it.
     let Some(route) = table
         .tcp_routes
         .iter()
@@ -104,6 +108,7 @@ pub(crate) async fn serve(
             tokio::task::spawn_local(run((relay, tunnel), accounting));
         }
         Err(error) => {
+            // The warning is rate-limited for each route.
             if route.failure_log.should_log() {
                 tracing::warn!(
                     route = %route.spec.name,
@@ -134,8 +139,9 @@ fn sample(is_connected: bool, began: Instant) -> RequestSample {
 
 /// Tries the upstreams in turn. That is safe, because none of the client's bytes was sent.
 ///
-/// `choose` applies the route's balancing, and skips the upstreams in `tried`. It needs the
-/// client's address for `ip_hash`. If all attempts fail, the last one's error is returned.
+/// `choose` applies `selection`, the route's upstreams and balancing, and skips those in `tried`.
+/// It needs the client's address for `ip_hash`, and `turns` for round robin. If all attempts fail,
+/// the last one's error is returned.
 async fn connect(
     core: &Core,
     context: &Context,
@@ -190,8 +196,8 @@ async fn attempt(
 ) -> Result<(Tunnel, Stream), TcpError> {
     let connect_timeout = route.spec.connect_timeout.0;
 
-    // The tunnel counts in the upstream's load before it connects, so that `least_conn` spreads a
-    // rush.
+    // The tunnel counts in the upstream's load before it connects, so that balancing by least
+    // connections spreads a burst of clients.
     let mut tunnel = Tunnel::new(context, upstream, route.spec.idle_timeout.0);
     if let Some((_, slots)) = &upstream.slots {
         let Ok(Ok(slot)) = timeout(connect_timeout, Arc::clone(slots).acquire_owned()).await else {
@@ -238,7 +244,8 @@ async fn attempt(
     // A failure brings the upstream's next probe forward.
     let (stream, _) = connected.inspect_err(|_| core.suspect(upstream))?;
 
-    // The connection is not shared, so it gets the slow keep-alive of HTTP/1.1.
+    // TCP keep-alives detect a vanished host. `Http1` only selects the slower timing, which
+    // suffices because no other client shares this connection.
     enable_keep_alive(&stream, HttpVersion::Http1);
     Ok((tunnel, stream))
 }
