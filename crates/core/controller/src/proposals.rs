@@ -5,6 +5,9 @@
 //! *revocation* ends an owner's right to renew its lease. An operator *attests* that an old owner
 //! is powered off, so that the move need not wait for that lease.
 //!
+//! A *grant* extends the owner's *lease*, its time-limited right to answer at an address. A
+//! revocation that may have committed blocks grants, or that lease could overlap the next owner's.
+//!
 //! A *proposal* is a command for the replicated log. `leader_term` is the leader's memory for one
 //! Raft term, and is `None` on any other node. A `View` joins that memory with the state. The
 //! *journal* is the record of an address's move. The controller proposes nothing of its own on a
@@ -102,8 +105,8 @@ impl Controller {
         // An `Ok` outcome means that the command is in the log. The state may still have refused
         // it.
         if let Ok(applied) = &outcome {
-            // The log is ordered, so the state now shows whether earlier proposals with an unknown
-            // outcome took effect.
+            // A revocation whose outcome was already unknown at this submission precedes this entry
+            // in the log, if at all. The state now shows its effect, so its block on grants ends.
             leader_term.settle_earlier_proposals(ticket);
             note_attestation(leader_term, &pending, applied);
         }
@@ -415,7 +418,8 @@ fn track_revocation(
             leader_term.lease_manager.revocation_settled(&ip, ticket);
         }
         // It blocks them until a proposal from `next_ticket` on is in the log. The state then shows
-        // whether the revocation is there too.
+        // whether the revocation is there too. A ticket that is already pending proves nothing,
+        // because concurrent proposals may reach the log in any order.
         Err(ProposalFailure::Unknown) => proposals.revocation_unknown(ip, ticket, next_ticket),
     }
 }

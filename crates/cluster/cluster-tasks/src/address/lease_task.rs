@@ -118,6 +118,10 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     /// Turns each event into an input of the lease client: responses, timers, and changes of owner,
     /// leader or driver. `watch` supplies the address's committed owner and the current leader.
     ///
+    /// `FloatingIpSupervisor` starts this task with a driver. It replaces the driver when the
+    /// specification changes the address, its interface or its provider. It withdraws the driver
+    /// while this node may not own the address.
+    ///
     /// Cancelling `stop` begins the shutdown, in which the task releases the address. The task
     /// returns once the sockets are closed, and the cluster has reassigned the address or the wait
     /// for that has ended.
@@ -208,6 +212,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
 
             if is_replacing_driver || self.ip_driver.is_none() {
                 // Without a usable driver, any token assigned meanwhile must be given up.
+                // `Release` gives up nothing if the client has no token, or has already ended it.
                 let started = self.step(&mut client, LeaseClientInput::Release, &results);
                 pending_stop = started.or(pending_stop);
             }

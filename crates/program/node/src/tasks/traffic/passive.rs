@@ -62,7 +62,9 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
                 // If all nodes of a site fall silent, its upstreams are probably lost too.
                 silent_sites.suspect_their_upstreams(&shared);
 
-                // An upstream that accepts no probe is only busy if it still acknowledges packets.
+                // An overloaded upstream accepts no probe, and would count as gone. `doubts` lists
+                // the upstreams that accept none, and tells the probes which of them still
+                // acknowledge packets on open connections. Those then do not count as gone.
                 doubts.update(&proxy, &before, &reviewed);
                 doubts.read_acknowledgements(&proxy, &probes);
 
