@@ -44,7 +44,7 @@ impl BuildProfile {
     fn build(self) -> Result<PathBuf, TaskError> {
         if self == Self::Release {
             anstream::eprintln!(
-                "building with `release`; a first build takes over 16 min on two cores"
+                "building with `release`; a first build takes over 20 min on two cores"
             );
             run(&mut cargo(&[
                 "build",

@@ -60,7 +60,7 @@ pub fn empty_folder() -> Result<PathBuf, TaskError> {
 
 /// Builds the program as `cargo install` does. Returns its path.
 pub fn build_program() -> Result<PathBuf, TaskError> {
-    anstream::println!("building with `release`; a first build takes about 16 min on two cores");
+    anstream::println!("building with `release`; a first build takes about 20 min on two cores");
     run(&mut cargo(&[
         "build",
         "--release",
