@@ -52,11 +52,17 @@ groups:
         annotations:
           summary: "A site has no healthy upstream"
           runbook: "docs/alarms.md#twinsitesiteunhealthy"
+      - alert: TwinsiteRouteDown
+        expr: max by (job) (twinsite_alarm{alarm="route-down"}) >= 1
+        labels: { severity: critical }
+        annotations:
+          summary: "An HTTP route serves no client"
+          runbook: "docs/alarms.md#twinsiteroutedown"
       - alert: TwinsiteTcpRouteDown
         expr: max by (job) (twinsite_alarm{alarm="tcp-route-down"}) >= 1
         labels: { severity: critical }
         annotations:
-          summary: "A TCP route has no healthy upstream"
+          summary: "A TCP route serves no client"
           runbook: "docs/alarms.md#twinsitetcproutedown"
       - alert: TwinsiteProgramFails
         expr: max by (job) (twinsite_alarm{alarm="program-fails"}) >= 1

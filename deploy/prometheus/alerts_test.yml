@@ -77,6 +77,7 @@ tests:
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="node-unable", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="media-lost", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="site-unhealthy", instance="sbg-1"}', values: "1x40" }
+      - { series: 'twinsite_alarm{job="twinsite-meet", alarm="route-down", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="tcp-route-down", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="program-fails", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="redis-missing", instance="sbg-1"}', values: "1x40" }
@@ -99,6 +100,7 @@ tests:
           - { labels: '{alertname="TwinsiteDrift"}', value: 1 }
           - { labels: '{alertname="TwinsiteAddressConflict"}', value: 1 }
           - { labels: '{alertname="TwinsiteSiteUnhealthy"}', value: 1 }
+          - { labels: '{alertname="TwinsiteRouteDown"}', value: 1 }
           - { labels: '{alertname="TwinsiteTcpRouteDown"}', value: 1 }
           - { labels: '{alertname="TwinsiteProgramFails"}', value: 1 }
           - { labels: '{alertname="TwinsiteFailoverPending"}', value: 1 }

@@ -57,3 +57,31 @@ async fn a_bad_change_is_undone_and_a_good_one_outlasts_a_dead_node() {
     });
     assert_eq!(status["trial"]["outcome"], "kept", "{status:#}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_that_needs_a_confirmation_stays_only_with_one() {
+    let lab = TestCluster::start_small().await;
+    lab.wait("the service", SOON, |status| {
+        status["headline"]["severity"] == "good"
+    });
+    let before = lab.ask(&["spec", "show"]).out;
+    let file = changed(&lab, |spec| spec.health.rise += 1);
+    let output = lab.ask(&["apply", &file, "--trial", "1s", "--confirm"]);
+    assert!(
+        output.code == 1 && output.err.contains("was undone"),
+        "{output:?}"
+    );
+    assert_eq!(lab.ask(&["spec", "show"]).out, before);
+
+    lab.ask(&["apply", &file, "--trial", "5m", "--confirm", "--no-wait"])
+        .assert_success();
+    let further = changed(&lab, |spec| spec.health.rise += 2);
+    let output = lab.ask(&["apply", &further, "--dry-run"]);
+    assert!(output.err.contains("a trial is running"), "{output:?}");
+
+    let status = lab.wait("the trial", SOON, |it| it["trial"]["outcome"] == "running");
+    let trial = status["trial"]["revision"].to_string();
+    assert_ne!(lab.ask(&["spec", "confirm", "1"]).code, 0);
+    lab.ask(&["spec", "confirm", &trial]).assert_success();
+    lab.wait("its end", SOON, |it| it["trial"]["outcome"] == "kept");
+}

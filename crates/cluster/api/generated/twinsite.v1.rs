@@ -90,6 +90,25 @@ pub struct Outage {
     /// The cause, in one line.
     #[prost(string, tag = "5")]
     pub cause: ::prost::alloc::string::String,
+    /// The dead route beside working ones; absent if the whole address was not served.
+    #[prost(oneof = "outage::Route", tags = "6, 7, 8")]
+    pub route: ::core::option::Option<outage::Route>,
+}
+/// Nested message and enum types in `Outage`.
+pub mod outage {
+    /// The dead route beside working ones; absent if the whole address was not served.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Route {
+        /// The name of an HTTP route.
+        #[prost(string, tag = "6")]
+        HttpRoute(::prost::alloc::string::String),
+        /// The name of a TCP route.
+        #[prost(string, tag = "7")]
+        TcpRoute(::prost::alloc::string::String),
+        /// The program. Always true.
+        #[prost(bool, tag = "8")]
+        Program(bool),
+    }
 }
 /// How much of the recent time a floating IP was served.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -127,6 +146,9 @@ pub struct Trial {
     /// How the service failed; empty if it did not.
     #[prost(string, tag = "5")]
     pub failure: ::prost::alloc::string::String,
+    /// Whether the change is undone at the end of the trial, unless an operator confirms it.
+    #[prost(bool, tag = "6")]
+    pub needs_confirmation: bool,
 }
 /// The Redis that the cluster manages for meeting servers.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -762,11 +784,11 @@ pub enum TrialOutcome {
     Unspecified = 0,
     /// The service worked, and the change stays.
     Kept = 1,
-    /// The service failed, and the former specification is back.
+    /// The service failed or the confirmation is missing, and the former specification is back.
     Undone = 2,
     /// The service failed, but the former specification no longer fits the cluster.
     Failed = 3,
-    /// A later change ended the trial. Both changes stay.
+    /// A rollback or a further trial ended the trial. Before format 18, any later change did.
     Superseded = 4,
 }
 impl TrialOutcome {
@@ -1601,6 +1623,9 @@ pub struct Member {
     /// Only the leader sets it, for the members that report.
     #[prost(uint32, optional, tag = "8")]
     pub carried_connections: ::core::option::Option<u32>,
+    /// Why a failover cannot rely on this voter, although it reports. Only the leader sets it.
+    #[prost(string, optional, tag = "9")]
+    pub voter_fault: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Independent observations ("truths") of one address, which may disagree.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4686,6 +4711,42 @@ pub struct ApplySpecResponse {
     #[prost(message, repeated, tag = "2")]
     pub changes: ::prost::alloc::vec::Vec<SpecChange>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrySpecRequest {
+    #[prost(message, optional, tag = "1")]
+    pub mutation: ::core::option::Option<Mutation>,
+    /// The whole specification, as JSON.
+    #[prost(string, tag = "2")]
+    pub spec_json: ::prost::alloc::string::String,
+    /// Apply it even if no node could then serve a floating IP.
+    #[prost(bool, tag = "3")]
+    pub force: bool,
+    /// Time for the confirmation, in milliseconds, from a second to a day.
+    #[prost(uint64, tag = "4")]
+    pub trial_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrySpecResponse {
+    /// It identifies the trial. An unchanged specification begins no trial.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// For a dry run: the differences from the current specification.
+    #[prost(message, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<SpecChange>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfirmTrialRequest {
+    #[prost(message, optional, tag = "1")]
+    pub mutation: ::core::option::Option<Mutation>,
+    /// The revision at which the trial began.
+    #[prost(uint64, tag = "2")]
+    pub trial: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmTrialResponse {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+}
 /// One difference between two specifications.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SpecChange {
@@ -5030,6 +5091,58 @@ pub mod maintenance_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.MaintenanceService", "ApplySpec"));
             self.inner.unary(req, path, codec).await
         }
+        /// Replaces the specification on trial, and undoes the change unless `ConfirmTrial` follows in time. It needs format 18.
+        pub async fn try_spec(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TrySpecRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TrySpecResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.MaintenanceService/TrySpec",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("twinsite.v1.MaintenanceService", "TrySpec"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Ends the running trial, and keeps its change. It needs format 18.
+        pub async fn confirm_trial(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfirmTrialRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmTrialResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.MaintenanceService/ConfirmTrial",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("twinsite.v1.MaintenanceService", "ConfirmTrial"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Reports whether `ApplySpec` would accept a specification now. Read-only.
         pub async fn check_spec(
             &mut self,
@@ -5144,6 +5257,19 @@ pub mod maintenance_service_server {
             request: tonic::Request<super::ApplySpecRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ApplySpecResponse>,
+            tonic::Status,
+        >;
+        /// Replaces the specification on trial, and undoes the change unless `ConfirmTrial` follows in time. It needs format 18.
+        async fn try_spec(
+            &self,
+            request: tonic::Request<super::TrySpecRequest>,
+        ) -> std::result::Result<tonic::Response<super::TrySpecResponse>, tonic::Status>;
+        /// Ends the running trial, and keeps its change. It needs format 18.
+        async fn confirm_trial(
+            &self,
+            request: tonic::Request<super::ConfirmTrialRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmTrialResponse>,
             tonic::Status,
         >;
         /// Reports whether `ApplySpec` would accept a specification now. Read-only.
@@ -5542,6 +5668,97 @@ pub mod maintenance_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ApplySpecSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.v1.MaintenanceService/TrySpec" => {
+                    #[allow(non_camel_case_types)]
+                    struct TrySpecSvc<T: MaintenanceService>(pub Arc<T>);
+                    impl<
+                        T: MaintenanceService,
+                    > tonic::server::UnaryService<super::TrySpecRequest>
+                    for TrySpecSvc<T> {
+                        type Response = super::TrySpecResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TrySpecRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MaintenanceService>::try_spec(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TrySpecSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.v1.MaintenanceService/ConfirmTrial" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfirmTrialSvc<T: MaintenanceService>(pub Arc<T>);
+                    impl<
+                        T: MaintenanceService,
+                    > tonic::server::UnaryService<super::ConfirmTrialRequest>
+                    for ConfirmTrialSvc<T> {
+                        type Response = super::ConfirmTrialResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfirmTrialRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MaintenanceService>::confirm_trial(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfirmTrialSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -5972,6 +6189,12 @@ pub struct TimingMargins {
     /// Whether the host is a virtual machine, whose clocks may stop in a pause.
     #[prost(bool, tag = "5")]
     pub virtual_machine: bool,
+    /// The longest round trip to a voter that lasted for several pings.
+    #[prost(double, tag = "6")]
+    pub worst_round_trip_ms: f64,
+    /// The name of that voter; empty without such a measurement.
+    #[prost(string, tag = "7")]
+    pub worst_voter: ::prost::alloc::string::String,
 }
 /// A bucket of a histogram. It begins where the one before it ends; empty ones are left out.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

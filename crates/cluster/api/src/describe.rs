@@ -87,15 +87,20 @@ impl NodeNames {
 /// Describes the state of a trial in one line.
 pub fn describe_trial(
     Trial {
+        revision,
         by,
         until,
+        needs_confirmation,
         outcome,
         failure,
-        ..
     }: &Trial,
 ) -> String {
     let failure = one_line(failure);
     match outcome {
+        None if *needs_confirmation => format!(
+            "the change by {by} is on trial, and is undone at {until} without `twinsite spec \
+             confirm {revision}`"
+        ),
         None => format!("the change by {by} is on trial until {until}"),
         Some(TrialOutcome::Kept) => format!("the change by {by} has passed its trial, and stays"),
         Some(TrialOutcome::Undone) => {
@@ -108,7 +113,7 @@ pub fn describe_trial(
             )
         }
         Some(TrialOutcome::Superseded) => {
-            format!("a later change ended the trial of the change by {by}; both stay")
+            format!("a later change ended the trial of the change by {by}")
         }
     }
 }
@@ -130,14 +135,19 @@ pub fn describe_event_with(name: &dyn Fn(NodeId) -> String, event: &Event) -> St
         } => format!("{ip}: opens again: {}", one_line(why)),
         Event::EntranceChanged { ip, why, .. } => format!("{ip}: CLOSES: {}", one_line(why)),
         Event::TrialChanged(trial) => describe_trial(trial),
-        Event::OutageRecorded(Outage {
-            ip,
-            began,
-            ended: None,
-            cause,
-            ..
-        }) => {
-            format!("{ip}: DOWN since {began}: {}", one_line(cause))
+        Event::OutageRecorded(
+            outage @ Outage {
+                began,
+                ended: None,
+                cause,
+                ..
+            },
+        ) => {
+            format!(
+                "{}: DOWN since {began}: {}",
+                outage.subject(),
+                one_line(cause)
+            )
         }
         Event::OutageRecorded(outage) => {
             let length = outage_length(
@@ -146,7 +156,7 @@ pub fn describe_event_with(name: &dyn Fn(NodeId) -> String, event: &Event) -> St
             );
             format!(
                 "{}: served again after an outage of {length}: {}",
-                outage.ip,
+                outage.subject(),
                 one_line(&outage.cause)
             )
         }
@@ -193,9 +203,7 @@ pub fn describe_event_with(name: &dyn Fn(NodeId) -> String, event: &Event) -> St
         Event::NodePut(node) => format!("{} was added or changed", name(*node)),
         Event::NodeRetired(node) => format!("{} was removed permanently", name(*node)),
         Event::FormatRaised(format) => format!("the cluster uses encoding {}", format.0),
-        Event::NodeStarted { node, incarnation } => {
-            format!("{} started (incarnation {incarnation})", name(*node))
-        }
+        Event::NodeStarted { node, .. } => format!("{} started", name(*node)),
         Event::VerdictChanged {
             upstream,
             from,

@@ -33,6 +33,22 @@ fn longest_round_trip(checks: &[v1::HostCheck]) -> Worst {
     ))
 }
 
+/// Returns the longest round trip of the week. Older nodes know only the present one.
+fn worst_round_trip(checks: &[v1::HostCheck]) -> Worst {
+    let remembering = measured(checks).filter(|(_, margins)| !margins.worst_voter.is_empty());
+    let past = remembering.filter_map(|(node, margins)| {
+        let ms = margins.worst_round_trip_ms;
+        let voter = &margins.worst_voter;
+        let time = Duration::try_from_secs_f64(ms / 1e3).ok()?;
+        Some((
+            time,
+            format!("a round trip from {node} to {voter} took up to {ms:.1} ms"),
+        ))
+    });
+    past.chain(longest_round_trip(checks))
+        .max_by_key(|(time, _)| *time)
+}
+
 fn longest_delay(checks: &[v1::HostCheck]) -> Worst {
     let all = measured(checks)
         .filter_map(|(node, margins)| Some((margins.renewal_delays.last()?.max_ms, node)));
@@ -45,7 +61,7 @@ fn longest_delay(checks: &[v1::HostCheck]) -> Worst {
 
 /// Returns the assessment of each profile; none without measurements.
 pub(crate) fn assess(checks: &[v1::HostCheck]) -> Vec<v1::ProfileAssessment> {
-    let round_trip = longest_round_trip(checks);
+    let round_trip = worst_round_trip(checks);
     let delay = longest_delay(checks);
 
     let of = |profile: Profile| {
@@ -108,12 +124,27 @@ pub(crate) fn refusal(
     ))
 }
 
-/// Returns the warning about a shorter lease that a measured renewal would have missed.
+/// Returns the warning about shorter timings that would have failed in the last week.
 pub(crate) fn warning(
     former: &Timing,
     wanted: &Timing,
     checks: &[v1::HostCheck],
 ) -> Option<String> {
+    lease_warning(former, wanted, checks).or_else(|| heartbeat_warning(former, wanted, checks))
+}
+
+/// Returns the warning about a shorter heartbeat that a past round trip has exceeded.
+fn heartbeat_warning(former: &Timing, wanted: &Timing, checks: &[v1::HostCheck]) -> Option<String> {
+    let limit = Some(wanted.round_trip_max()).filter(|limit| *limit < former.round_trip_max())?;
+    let (_, what) = worst_round_trip(checks).filter(|(time, _)| *time > limit)?;
+    Some(format!(
+        "{what}; with a heartbeat of {}, such a delay may stop the service",
+        HumanDuration(limit)
+    ))
+}
+
+/// Returns the warning about a shorter lease that a measured renewal would have missed.
+fn lease_warning(former: &Timing, wanted: &Timing, checks: &[v1::HostCheck]) -> Option<String> {
     let limit =
         Some(wanted.renewal_delay_max()).filter(|limit| *limit < former.renewal_delay_max())?;
     let (_, what) = longest_delay(checks).filter(|(time, _)| *time > limit)?;
@@ -167,6 +198,23 @@ mod tests {
             assert_eq!(found, fits, "{round_trip_ms} ms, {delay_ms} ms late");
         }
         assert_eq!(assess(&[v1::HostCheck::default()]), []);
+    }
+
+    #[test]
+    fn a_past_detour_is_too_long_but_refuses_no_change() {
+        let [_, region, wan] = Profile::ALL.map(Timing::of);
+        let mut checks = checks(4.0, 10);
+        let margins = checks[0].margins.as_mut().unwrap();
+        margins.worst_voter = "sbg-1".to_owned();
+        margins.worst_round_trip_ms = 80.0;
+
+        assert_eq!(assess(&checks)[1].fit(), TooShort);
+        assert_eq!(refusal(&wan, &region, &checks), None);
+        assert!(
+            warning(&wan, &region, &checks)
+                .unwrap()
+                .contains("to sbg-1 took up to 80.0 ms")
+        );
     }
 
     #[test]

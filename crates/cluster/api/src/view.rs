@@ -232,11 +232,12 @@ impl<'a> ClusterView<'a> {
         (first.owner.as_ref()?.site == *site).then_some(site)
     }
 
-    /// Returns the recorded outage of an address that still lasts.
+    /// Returns the recorded outage of a whole address that still lasts.
     pub fn running_outage(&self, ip: &str) -> Option<&'a v1::Outage> {
         self.state
             .outages
             .iter()
+            .filter(|outage| outage.route.is_none())
             .find(|outage| outage.floating_ip == ip && outage.ended_ms == 0)
     }
 
@@ -337,7 +338,14 @@ impl v1::Availability {
         }
 
         let bound = if self.at_least { "at most " } else { "" };
-        let percent = (self.percent() * 1e4).floor() / 1e4;
+        // Further decimals matter only after leading nines.
+        let scale = match self.percent() {
+            ..99.0 => 1e1,
+            99.0..99.9 => 1e2,
+            99.9..99.99 => 1e3,
+            _ => 1e4,
+        };
+        let percent = (self.percent() * scale).floor() / scale;
         let outages = if self.outages == 1 {
             "1 outage of".to_owned()
         } else {

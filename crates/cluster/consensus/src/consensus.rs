@@ -9,7 +9,7 @@ use crate::error::{ProposeError, RaftStartError, RaftStopReason, ReadError, Wait
 use crate::identity::LocalIdentity;
 use crate::inbound::InboundHandler;
 use crate::log_store::LogStore;
-use crate::network::{Network, Peer};
+use crate::network::{Network, Peer, TimeoutFloors};
 use crate::options::RaftOptions;
 use crate::pb;
 use crate::raft_types::{Address, Command, CommittedLeaderId, Types};
@@ -61,6 +61,7 @@ pub(crate) struct RaftHandleState<RT: AsyncRuntime> {
     /// Whether the node is ready to participate.
     ready: watch::Sender<bool>,
     proposals: Semaphore,
+    timeout_floors: TimeoutFloors,
 }
 
 impl<RT: AsyncRuntime> Clone for Consensus<RT> {
@@ -122,7 +123,9 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let seen = contents.snapshot.take();
         let reads = options.format_max;
         let machine = StateMachine::new(Arc::clone(&published), Arc::clone(&disk), seen, reads)?;
-        let network = Network::<RT, T>::new(Arc::clone(&local), transport);
+        let timeout_floors = TimeoutFloors::default();
+        let network =
+            Network::<RT, T>::new(Arc::clone(&local), Arc::clone(&timeout_floors), transport);
         // A node without members asks the nodes with which it would found the cluster.
         let plan = if members.is_empty() {
             options.founding.as_slice()
@@ -158,6 +161,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             turns: Arc::new(ElectionSchedule::new(options.node)),
             node,
             membership: options.membership,
+            timeout_floors,
             instance: watch::Sender::new(instance),
             wanted_timing: watch::Sender::new(options.timing),
             published,
@@ -393,6 +397,16 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             }
             Ok(Err(RaftError::Fatal(fatal))) => Err(self.stop_reason(&fatal).into()),
         }
+    }
+
+    /// Sets the measured round trips to the peers. A request may take two of them, up to
+    /// `election_max`. A near peer keeps the short timeout, after which a lost request is repeated.
+    pub fn set_round_trips(&self, round_trips: impl IntoIterator<Item = (NodeId, Duration)>) {
+        let limit = self.timing().election_max;
+        let floors = round_trips
+            .into_iter()
+            .map(|(peer, time)| (peer, time.saturating_mul(2).min(limit)));
+        *self.shared.timeout_floors.lock() = floors.collect();
     }
 
     /// Waits until the entry at `index` is applied here, at most `timeout`.

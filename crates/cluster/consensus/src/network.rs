@@ -18,6 +18,8 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AsyncRuntime, OptionalSend};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -31,23 +33,36 @@ const APPEND_BYTES: usize = 1 << 20;
 /// crosses a slow link.
 const TIME_PER_BYTE: Duration = Duration::from_micros(4);
 
+/// The least timeout of a request to each peer, which follows from the peer's distance.
+pub(crate) type TimeoutFloors = Arc<Mutex<BTreeMap<NodeId, Duration>>>;
+
 /// Creates a [`Peer`] for each peer and traffic class.
 pub(crate) struct Network<RT, T> {
     local: Arc<LocalIdentity>,
+    timeout_floors: TimeoutFloors,
     transport: T,
     runtime: PhantomData<fn() -> RT>,
 }
 
 impl<RT, T: Transport> Clone for Network<RT, T> {
     fn clone(&self) -> Self {
-        Self::new(Arc::clone(&self.local), self.transport.clone())
+        Self::new(
+            Arc::clone(&self.local),
+            Arc::clone(&self.timeout_floors),
+            self.transport.clone(),
+        )
     }
 }
 
 impl<RT, T: Transport> Network<RT, T> {
-    pub(crate) fn new(local: Arc<LocalIdentity>, transport: T) -> Self {
+    pub(crate) fn new(
+        local: Arc<LocalIdentity>,
+        timeout_floors: TimeoutFloors,
+        transport: T,
+    ) -> Self {
         Self {
             local,
+            timeout_floors,
             transport,
             runtime: PhantomData,
         }
@@ -56,6 +71,7 @@ impl<RT, T: Transport> Network<RT, T> {
     pub(crate) fn peer(&self, node: u64, address: &Address, lane: RaftTrafficClass) -> Peer<RT, T> {
         Peer {
             local: Arc::clone(&self.local),
+            timeout_floors: Arc::clone(&self.timeout_floors),
             transport: self.transport.clone(),
             to: RaftDestination {
                 node: NodeId(node),
@@ -86,6 +102,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkFactory<Types<RT>> for Network<R
 /// Client for one peer and one traffic class.
 pub(crate) struct Peer<RT, T> {
     local: Arc<LocalIdentity>,
+    timeout_floors: TimeoutFloors,
     transport: T,
     to: RaftDestination,
     lane: RaftTrafficClass,
@@ -108,6 +125,12 @@ impl From<WireError> for RaftCallError {
 impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
     pub(crate) const fn node(&self) -> NodeId {
         self.to.node
+    }
+
+    /// Extends openraft's timeout for a distant peer. openraft accepts a late response.
+    fn timeout(&self, usual: Duration) -> Duration {
+        let floor = self.timeout_floors.lock().get(&self.to.node).copied();
+        usual.max(floor.unwrap_or_default())
     }
 
     async fn call(
@@ -296,7 +319,8 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         // Use the full timeout. A quarter less would cut the supported distance between sites by a
         // quarter (`Timing::round_trip_max`).
         let sent: usize = fitting.iter().map(|entry| wire::entry_size(entry)).sum();
-        let ttl = option.hard_ttl() + TIME_PER_BYTE * u32::try_from(sent).unwrap_or(u32::MAX);
+        let ttl = self.timeout(option.hard_ttl())
+            + TIME_PER_BYTE * u32::try_from(sent).unwrap_or(u32::MAX);
         let previous = request.prev_log_id;
         let last_sent = fitting.last().map(|entry| entry.log_id).or(previous);
         let append = pb::Append {
@@ -333,7 +357,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         request: VoteRequest<Types<RT>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types<RT>>, RPCError<Types<RT>>> {
-        let ttl = option.soft_ttl();
+        let ttl = self.timeout(option.soft_ttl());
         self.ballot(request, ttl, Ask::Vote)
             .await
             .map_err(|failed| self.error(failed, RPCTypes::Vote, ttl))
@@ -345,7 +369,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         request: VoteRequest<Types<RT>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types<RT>>, RPCError<Types<RT>>> {
-        let ttl = option.soft_ttl();
+        let ttl = self.timeout(option.soft_ttl());
         self.ballot(request, ttl, Ask::PreVote)
             .await
             .map_err(|failed| self.error(failed, RPCTypes::Vote, ttl))

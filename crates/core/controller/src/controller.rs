@@ -22,6 +22,7 @@ use crate::evidence::index::Index;
 use crate::evidence::leader_term::{LeaderTerm, ReportChange};
 use crate::evidence::verdicts::ProbeEvidence;
 use crate::evidence::view::View;
+use crate::evidence::voters::VoterCount;
 use crate::feedback::explain;
 use crate::feedback::explanation::Explanation;
 use crate::feedback::headline::{self, Summary};
@@ -152,6 +153,7 @@ impl Controller {
     ) -> Vec<ControllerEffect> {
         let mut effects = Vec::new();
         self.sync_with_state(state);
+        self.judge_routes(now, wall, state);
         self.clock
             .observe(now, wall, state, self.me, self.leading.is_some());
 
@@ -293,6 +295,15 @@ impl Controller {
         })?
     }
 
+    /// Returns which voters could carry a failover; `None` unless this node leads, and has had the
+    /// time to hear every voter.
+    pub fn voter_count(&self, now: BootTime, wall: WallTime, state: &State) -> Option<VoterCount> {
+        self.with_view(now, wall, state, |view, leads| {
+            let knows_voters = leads && view.awaits_first_reports(view.voters()).is_none();
+            knows_voters.then(|| VoterCount::of(view, self.me))
+        })?
+    }
+
     /// Returns the raised alarms. Empty on a follower.
     pub fn alarms(&self) -> Vec<Alarm> {
         self.leader_term
@@ -426,6 +437,25 @@ impl Controller {
                 .health_votes
                 .retain_nodes(|node| self.index.node(spec, node).is_some());
             leader_term.health_votes.count_all_again();
+            leader_term.routes.invalidate_all();
+        }
+    }
+
+    /// Brings the states of the routes up to date with the evidence.
+    fn judge_routes(&mut self, now: BootTime, wall: WallTime, state: &State) {
+        let Some(leader_term) = &mut self.leader_term else {
+            return;
+        };
+
+        // The view borrows the whole term, so the states leave the term meanwhile.
+        let mut routes = std::mem::take(&mut leader_term.routes);
+        if let Some(view) = self.leader_view(now, wall, state)
+            && routes.is_outdated(&view)
+        {
+            routes.refresh(&view);
+        }
+        if let Some(leader_term) = &mut self.leader_term {
+            leader_term.routes = routes;
         }
     }
 
@@ -525,6 +555,7 @@ impl Controller {
         let seen: BTreeSet<_> = report.floating_ips.keys().cloned().collect();
         let node = report.node;
         let news = leader_term.take_report(now, &self.timing, report);
+        self.judge_routes(now, wall, state);
         if news == ReportChange::None {
             return EvaluationScope::Nothing;
         }

@@ -21,6 +21,7 @@ pub use duties::leadership::election_order;
 pub use evidence::contact::{Contact, Contacts};
 pub use evidence::grade::Grade;
 pub use evidence::verdicts::ProbeEvidence;
+pub use evidence::voters::{VoterCount, VoterFault};
 pub use feedback::certificates::RENEWAL_DUE;
 pub use feedback::explanation::{
     CandidateExplanation, Explanation, Forecast, MoveExplanation, NoMoveReason, OwnerExplanation,
@@ -29,7 +30,7 @@ pub use feedback::headline::{Headline, Severity, Summary};
 pub use feedback::notice::{Alarm, Decision, Drift, Notice, Obstacle};
 pub use feedback::plan::{MovePlanStep, Plan, keeps_connections};
 pub use feedback::prediction::Prediction;
-pub use feedback::problems::{Cause, Problem, Repair};
+pub use feedback::problems::{Cause, ProbeFailure, Problem, Repair};
 pub use feedback::wording;
 pub use input::{
     CallId, ControllerEffect, Input, ProposalFailure, ProposalId, QuorumRoundError, RoundId,

@@ -1,11 +1,12 @@
 //! Refuses the removal of a voter, or the withdrawal of its certificate, unless the other voters
 //! are a quorum.
 //!
-//! Only a voter that is heard, and that no earlier request has excluded, counts for that quorum. A
+//! Only a voter that is sound, and that no earlier request has excluded, counts for that quorum. A
 //! refusal also needs the first reports of all other voters.
 
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
+use crate::evidence::voters::{VoterCount, VoterFault};
 use crate::operator::OperatorRefusal;
 use twinsite_model::{CertificateSerial, NodeId};
 
@@ -28,14 +29,21 @@ pub(crate) fn check_removal(
     }
 
     let needed = voters.len() / 2 + 1;
-    let (heard, silent): (Vec<_>, Vec<_>) =
-        voters.iter().partition(|voter| can_vote(view, me, **voter));
+    let count = VoterCount::among(view, me, voters.iter().copied());
+    let (heard, silent): (Vec<_>, Vec<_>) = voters
+        .iter()
+        .partition(|voter| can_vote(view, &count, **voter));
     if heard.len() >= needed {
         return Ok(());
     }
 
     require_first_reports(view)?;
-    let names = |nodes: Vec<NodeId>| nodes.into_iter().map(|node| view.name(node)).collect();
+    let name = |node: NodeId| view.name(node);
+    let with_fault = |node: NodeId| match count.unsound.get(&node) {
+        None | Some(VoterFault::Missing) => name(node),
+        Some(fault) => format!("{} ({})", name(node), fault.describe(&name)),
+    };
+    let names = |nodes: Vec<NodeId>| nodes.into_iter().map(with_fault).collect();
     Err(OperatorRefusal::RemovalEndsQuorum {
         node: view.name(node),
         heard: names(heard),
@@ -62,9 +70,14 @@ pub(crate) fn check_withdrawal(
     };
 
     let voters = voters(view);
+    let others = voters
+        .iter()
+        .copied()
+        .filter(|voter| !uses_certificate(*voter));
+    let count = VoterCount::among(view, me, others);
     let remaining = voters
         .iter()
-        .filter(|voter| can_vote(view, me, **voter) && !uses_certificate(**voter));
+        .filter(|voter| can_vote(view, &count, **voter));
     if remaining.count() > voters.len() / 2 {
         return Ok(());
     }
@@ -86,15 +99,15 @@ fn voters(view: &View<'_>) -> Vec<NodeId> {
     }
 }
 
-/// Whether a voter runs, and will keep its vote. The last report of an excluded voter stays fresh
-/// for a while.
-fn can_vote(view: &View<'_>, me: NodeId, voter: NodeId) -> bool {
-    let is_running = voter == me || view.contact(voter).is_heard();
+/// Whether a voter is sound, and will keep its vote. The last report of an excluded voter stays
+/// fresh for a while.
+fn can_vote(view: &View<'_>, count: &VoterCount, voter: NodeId) -> bool {
+    let is_sound = count.sound.contains(&voter);
     let is_removed = view.state.retired_nodes.contains(&voter);
     let is_withdrawn = reported_serial(view, voter)
         .is_some_and(|serial| view.state.withdrawn_certificates.contains_key(serial));
 
-    is_running && !is_removed && !is_withdrawn
+    is_sound && !is_removed && !is_withdrawn
 }
 
 /// Returns the serial number of the certificate that a voter uses, if the voter is heard.

@@ -4,6 +4,7 @@ mod faults;
 mod paths;
 mod redis;
 pub(crate) mod redis_faults;
+mod routes;
 
 pub use faults::{FaultKind, NodeFaults};
 pub use paths::{ObserverView, PathFault, PathQuality, PathView};
@@ -12,6 +13,7 @@ pub use redis::{
     RedisRole, RedisServerView, RedisView,
 };
 pub use redis_faults::redis_impairments;
+pub use routes::{FailedProbes, ProbeReply, REPORT_ROUTES_MAX, RouteView, RouteViews};
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,6 +69,9 @@ pub struct NodeReport {
     /// The other nodes that this node reaches, according to its own probes or the traffic between
     /// them.
     pub peers_heard: BTreeSet<NodeId>,
+    /// The recent round trips to the voters, as far as several pings confirm them. The entry for
+    /// the node itself is the time of a write to its disk.
+    pub round_trips: BTreeMap<NodeId, RoundTrip>,
     /// All of the node's health votes; `None` leaves them unchanged. Nodes send it before
     /// [`Format::SCALE`].
     pub upstreams: Option<Vec<UpstreamView>>,
@@ -90,10 +95,21 @@ pub struct NodeReport {
     pub certificate: Option<CertificateView>,
     /// Recent requests of all nodes to providers, as far as this node knows them.
     pub provider_requests: Box<RequestLog>,
+    /// The routes about which the node knows more than its votes tell.
+    pub routes: Box<RouteViews>,
     /// The node's lesser faults.
     pub faults: NodeFaults,
     /// The node's running or recent time without a quorum.
     pub quorum_gap: Option<QuorumGap>,
+}
+
+/// The result of a node's recent pings to a voter. A better result sorts first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RoundTrip {
+    /// The median time until the response.
+    Takes(Duration),
+    /// The pings time out.
+    Unanswered,
 }
 
 /// A time in which a node knew of no quorum and served no address. It includes a time in which the
@@ -115,6 +131,8 @@ pub struct UpstreamView {
     pub detail: String,
     /// Time since that probe.
     pub age: Duration,
+    /// How the probes fail, unless the upstream is healthy.
+    pub failed: FailedProbes,
 }
 
 /// A part of a node's health votes.
@@ -324,6 +342,12 @@ pub struct LoadView {
 }
 
 impl NodeReport {
+    /// Returns the fault of the disk, if the node is stopping with one.
+    pub fn fatal_fault(&self) -> Option<&str> {
+        let fault = self.faults.get(&FaultKind::Disk)?;
+        self.draining.then_some(fault.as_str())
+    }
+
     /// Creates a report with only the sender's identity, for the node to fill in.
     pub fn empty(node: NodeId, incarnation: Incarnation, seq: u64) -> Self {
         Self {
@@ -337,6 +361,7 @@ impl NodeReport {
             draining: false,
             store: StoreView::Embedded,
             peers_heard: BTreeSet::new(),
+            round_trips: BTreeMap::new(),
             upstreams: None,
             vote_changes: Box::default(),
             floating_ips: BTreeMap::new(),
@@ -348,6 +373,7 @@ impl NodeReport {
             redis: RedisView::default(),
             certificate: None,
             provider_requests: Box::default(),
+            routes: Box::default(),
             faults: NodeFaults::new(),
             quorum_gap: None,
         }

@@ -23,7 +23,7 @@ pub struct LogProposal {
     /// The command. Required.
     #[prost(
         oneof = "log_proposal::Command",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 70, 67, 68, 69"
     )]
     pub command: ::core::option::Option<log_proposal::Command>,
 }
@@ -155,6 +155,9 @@ pub mod log_proposal {
         /// Since format 17. Ends a trial.
         #[prost(message, tag = "66")]
         EndTrial(super::EndTrial),
+        /// From format 18 on.
+        #[prost(message, tag = "70")]
+        ConfirmTrial(super::ConfirmTrial),
         /// Since format 17. Makes a second entrance refuse its clients.
         #[prost(message, tag = "67")]
         CloseEntrance(super::CloseEntrance),
@@ -191,6 +194,25 @@ pub struct LogOutage {
     /// The cause, in one line.
     #[prost(string, tag = "5")]
     pub cause: ::prost::alloc::string::String,
+    /// The dead route beside working ones; absent if the whole address was not served.
+    #[prost(oneof = "log_outage::Route", tags = "6, 7, 8")]
+    pub route: ::core::option::Option<log_outage::Route>,
+}
+/// Nested message and enum types in `LogOutage`.
+pub mod log_outage {
+    /// The dead route beside working ones; absent if the whole address was not served.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Route {
+        /// The name of an HTTP route.
+        #[prost(string, tag = "6")]
+        Http(::prost::alloc::string::String),
+        /// The name of a TCP route.
+        #[prost(string, tag = "7")]
+        Tcp(::prost::alloc::string::String),
+        /// The program. Always true.
+        #[prost(bool, tag = "8")]
+        Program(bool),
+    }
 }
 /// Replaces the specification, and begins a trial.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -201,6 +223,9 @@ pub struct TrySpec {
     /// Length of the trial, in nanoseconds.
     #[prost(uint64, tag = "2")]
     pub duration_ns: u64,
+    /// Whether the change is undone at the end of the trial, unless an operator confirms it.
+    #[prost(bool, tag = "3")]
+    pub needs_confirmation: bool,
 }
 /// Makes a second entrance refuse its clients.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -231,6 +256,13 @@ pub struct ForgetLongerLeases {
     /// The revision at which the specification last changed. The command has no effect at another.
     #[prost(uint64, tag = "1")]
     pub spec_changed: u64,
+}
+/// Ends a trial for an operator, and keeps its change.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmTrial {
+    /// The revision at which it began.
+    #[prost(uint64, tag = "1")]
+    pub trial: u64,
 }
 /// Ends a trial.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -889,6 +921,9 @@ pub struct Snapshot {
     /// Since format 17. The running trial, or the last one.
     #[prost(message, optional, tag = "39")]
     pub trial: ::core::option::Option<SnapshotTrial>,
+    /// The ClusterSpec that the running trial would restore. From format 18 on.
+    #[prost(message, optional, tag = "40")]
+    pub spec_before_trial: ::core::option::Option<SpecJson>,
 }
 /// A trial of a specification.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -908,6 +943,9 @@ pub struct SnapshotTrial {
     /// How the service failed; empty if it did not.
     #[prost(string, tag = "5")]
     pub failure: ::prost::alloc::string::String,
+    /// Whether the change is undone at the end of the trial, unless an operator confirms it.
+    #[prost(bool, tag = "6")]
+    pub needs_confirmation: bool,
 }
 /// The name of a removed node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

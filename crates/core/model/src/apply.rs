@@ -122,8 +122,10 @@ impl State {
 
         self.revision = Revision(index);
 
-        // Several commands replace the specification, which ends the trial of the previous one.
-        events.extend(self.supersede_trial());
+        // Several commands replace the specification, which concerns a running trial.
+        if self.spec_revision == self.revision {
+            events.extend(self.adapt_trial(&proposal.command));
+        }
 
         // A specification's change to an address waits while a node may answer for that address. If
         // this command has fenced the address, the change now comes into force.
@@ -165,7 +167,12 @@ impl State {
 
         match &proposal.command {
             Command::ApplySpec { spec } => self.apply_spec(revision, spec, by),
-            Command::TrySpec { spec, duration } => self.try_spec(revision, spec, by, *duration),
+            Command::TrySpec {
+                spec,
+                duration,
+                needs_confirmation,
+            } => self.try_spec(revision, spec, by, *duration, *needs_confirmation),
+            Command::ConfirmTrial { trial } => self.confirm_trial(*trial),
             Command::EndTrial { trial, failure } => {
                 Ok(self.end_trial(revision, *trial, failure.as_deref()))
             }

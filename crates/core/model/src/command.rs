@@ -340,6 +340,13 @@ pub enum Command {
     TrySpec {
         spec: Arc<ClusterSpec>,
         duration: Duration,
+        /// Whether the change stays only if an operator confirms it.
+        needs_confirmation: bool,
+    },
+    /// Ends the running trial for an operator, and keeps its change.
+    ConfirmTrial {
+        /// The revision at which it began.
+        trial: Revision,
     },
     /// Makes a second entrance refuse its clients.
     CloseEntrance {
@@ -355,7 +362,7 @@ pub enum Command {
         /// The reason, in one line.
         why: String,
     },
-    /// Ends a trial. It has no effect after a later change of the specification.
+    /// Ends a trial. It has no effect unless that trial still runs.
     EndTrial {
         /// The revision at which it began.
         trial: Revision,
@@ -404,6 +411,10 @@ impl Command {
             Self::BeginDrill { .. } | Self::StopDrill { .. } | Self::EndDrill { .. } => {
                 Format::DRILLS
             }
+            Self::RecordOutages { outages } if outages.iter().any(|it| it.route.is_some()) => {
+                Format::ROUTE_OUTAGES
+            }
+            Self::ConfirmTrial { .. } => Format::ROUTE_OUTAGES,
             Self::RotateTicketKey { .. } => Format::EDGE,
             Self::Redis(_) => Format::REDIS,
             Self::CorrectClock { .. } | Self::Acme(AcmeCommand::SetAuthorityError { .. }) => {
@@ -434,6 +445,11 @@ impl Command {
             // started. A late member with an older program would reject the command, and its state
             // would diverge. An entry in the new format makes that member stop instead.
             Self::RaiseFormat { format } if *format >= Format::EXCLUSIONS => *format,
+            Self::TrySpec {
+                spec,
+                needs_confirmation: true,
+                ..
+            } => spec.required_format().max(Format::ROUTE_OUTAGES),
             Self::TrySpec { spec, .. } => spec.required_format().max(Format::EXCLUSIONS),
             Self::ApplySpec { spec } => spec.required_format(),
             Self::PutNode { node } => node.required_format(),

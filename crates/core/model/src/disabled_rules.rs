@@ -150,11 +150,13 @@ pub enum DisabledRule {
     EntranceNeverCloses,
     /// Second entrance: stays closed when the first is lost.
     EntranceStaysClosed,
+    /// Forecast: counts every voter that reports, whatever its disk and its links.
+    HeardVoterCounts,
 }
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 69] = [
+    pub const ALL: [Self; 70] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -224,6 +226,7 @@ impl DisabledRule {
         Self::EntrancesApart,
         Self::EntranceNeverCloses,
         Self::EntranceStaysClosed,
+        Self::HeardVoterCounts,
     ];
 
     /// Number of lease rules at the start of [`Self::ALL`]. The tests of the controller cover them.

@@ -312,17 +312,17 @@ pub fn describe_redis(event: &Event, name: impl Fn(NodeId) -> String) -> Option<
             format!("the primary Redis of {token} is not in use any more")
         }
         Event::RedisAppointed {
-            node,
-            token,
-            mode,
-            loss,
+            node, mode, loss, ..
         } => {
             // A loss names the writes that may be missing, as in "the last 140 ms".
             let loss = loss.map_or_else(String::new, |loss| format!("; it may lack {loss}"));
+            let replica = match mode {
+                RedisMode::Paired => "with a replica",
+                RedisMode::Solo => "without a replica",
+            };
             format!(
-                "the Redis beside {} is primary ({token}, {}){loss}",
-                name(*node),
-                mode.as_str()
+                "the Redis beside {} is primary, {replica}{loss}",
+                name(*node)
             )
         }
         Event::RedisModeSet {

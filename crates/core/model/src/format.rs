@@ -53,6 +53,9 @@ impl Format {
     /// second entrances and TCP routes. Adds the profile `region`, and ends the wait for the leases
     /// of earlier specifications.
     pub const EXCLUSIONS: Self = Self(17);
+    /// Adds the outages of single routes, and trials that need a confirmation. A trial outlasts
+    /// later changes, and goes back to the last specification that was not on trial.
+    pub const ROUTE_OUTAGES: Self = Self(18);
     /// The newest format that this program reads and writes.
-    pub const NEWEST: Self = Self::EXCLUSIONS;
+    pub const NEWEST: Self = Self::ROUTE_OUTAGES;
 }

@@ -746,6 +746,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         .chain(commands_of_format_16())
         .chain(commands_of_format_17())
         .chain([("begin-with-close", switchover_with_close())])
+        .chain(commands_of_format_18())
         .map(proposal)
         .chain([("resume-if-unchanged", conditional_proposal())])
         .collect()

@@ -156,6 +156,8 @@ pub struct State {
     pub outages: OutageLog,
     /// The running trial of a specification, or the last one.
     pub trial: Option<Trial>,
+    /// What the running trial would restore, from format 18 on. See [`Self::trial_base`].
+    pub spec_before_trial: Option<Arc<ClusterSpec>>,
     /// A cache for commands about upstreams.
     pub upstream_index: UpstreamIndex,
 }
@@ -342,6 +344,7 @@ impl Default for State {
             acme: AcmeState::default(),
             outages: OutageLog::default(),
             trial: None,
+            spec_before_trial: None,
             upstream_index: UpstreamIndex::default(),
         }
     }

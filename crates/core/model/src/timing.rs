@@ -177,9 +177,8 @@ impl Timing {
         self.election_max.saturating_mul(2).min(self.lease)
     }
 
-    /// Maximum round trip between two nodes. openraft allows one heartbeat interval for a request
-    /// and its response (`HeartbeatWorker::do_run`, `RPCOption::hard_ttl`). With a longer round
-    /// trip, no node can lead.
+    /// Longest round trip between two nodes for which these timings are designed. A somewhat more
+    /// distant voter still votes, but the loss of a leader may then interrupt a healthy owner.
     pub fn round_trip_max(&self) -> Duration {
         self.heartbeat
     }

@@ -11,7 +11,9 @@ function render() {
   update(byId("headline"), h("p", { class: `headline ${headline.severity}` }, fact(headline)));
   byId("cluster").className = connectionError || overview?.is_reachable === false ? "stale" : "";
   if (!overview) return;
-  update(byId("cluster"), overview.addresses.map(addressView), problemsView(overview), overview.sites.length > 0 &&
+  // On a phone, the buttons of an address would push the problems off the screen.
+  const addresses = overview.addresses.map(addressView), problems = problemsView(overview);
+  update(byId("cluster"), NARROW.matches ? [problems, addresses] : [addresses, problems], overview.sites.length > 0 &&
     h("div", { class: "columns" },
       h("div", {}, sitesView(overview), trafficView(overview)),
       h("div", {}, timelineView(overview), drillsView(overview), listView("Redis", overview.redis), listView("Certificates", overview.certificates), eventsView(overview))));
@@ -48,7 +50,7 @@ function addressView(address, index) {
   return section(`${address.name} · ${address.address}${address.joins ? ` · second entrance to ${address.joins}` : ""}`,
     h("dl", { class: "facts" }, item("Owner", address.owner), item("Served, as seen from outside", address.served), item("Failover", address.failover)),
     // Without a quorum, the running outage is not recorded yet.
-    address.availability && page.overview.has_quorum && h("p", { class: "note" }, `Availability: ${address.availability}`),
+    address.availability && page.overview.has_quorum && h("p", { class: "note" }, `Availability: ${address.availability.text}`),
     buttons.length > 0 && h("div", { class: "buttons" }, buttons));
 }
 
@@ -57,14 +59,22 @@ function lengthOf({ outage_ms, duration_ms, is_outage_lower_bound }) {
   return outage_ms === 0 ? "no outage" : `outage ${is_outage_lower_bound ? "at least " : ""}${duration(outage_ms)}`;
 }
 
+// Shows a runbook without the marks of Markdown, except those of commands.
+function runbookView({ path, lines }) {
+  if (lines.length === 0) return h("p", { class: "note" }, `Runbook: ${path}`);
+  const plain = (line) => line.replace(/^- \*(\w+:)\*/, "$1").replaceAll("**", "").replace(/\[([^\]]+)\]\([^)]+\)/g, "$1");
+  return h("details", { class: "note" }, h("summary", {}, "Runbook"), lines.map((line) => h("p", {}, withCommands(plain(line)))), h("p", {}, `From ${path}`));
+}
+
 function problemsView({ problems, addresses, headline }) {
   const labels = { resume: "Resume…", reset_breaker: "Reset the breaker…", failover: "Fail over…", rollback: "Undo the change…" };
   const unserved = addresses.find((address) => address.served.severity === "critical") ?? addresses[0];
   const firstAid = problems.find((problem) => problem.action && problem.severity === "critical");
   return problems.length > 0 && section("Problems", h("ul", {}, problems.map((problem) =>
     h("li", { class: `problem row ${problem.severity}` },
-      h("div", {}, h("h3", {}, fact({ severity: problem.severity, text: problem.title })), h("p", {}, problem.consequence !== `${headline.text}.` && `${problem.consequence} `, withCommands(problem.remedy)),
-        problem.details.map((line) => h("p", { class: "note" }, withCommands(line)))),
+      h("div", {}, h("h3", {}, fact({ severity: problem.severity, text: problem.title })), problem.consequence !== `${headline.text}.` && h("p", {}, problem.consequence),
+        h("p", {}, withCommands(problem.remedy)),
+        problem.details.map((line) => h("p", { class: "note" }, withCommands(line))), problem.runbook && runbookView(problem.runbook)),
       problem.action && button(labels[problem.action], problem.action, problem.spec_revision ?? problem.ip ?? unserved?.name, null, problem.action, problem === firstAid)))));
 }
 
@@ -89,7 +99,7 @@ function mapView({ sites, links, addresses }) {
     const dot = ({ status }, index) => {
       const cx = x + (index - (site.nodes.length - 1) / 2) * step;
       return h("g", { class: status.severity }, h("circle", { cx, cy: y + 2, r: 8 }),
-        h("text", { class: "mark", x: cx, y: y + 6 }, status.severity === "unknown" ? "?" : ({ leader: "★", down: "✕" }[status.text] ?? "✓")));
+        h("text", { class: "mark", x: cx, y: y + 6 }, { unknown: "?", warning: "!" }[status.severity] ?? ({ leader: "★", down: "✕" }[status.text] ?? "✓")));
     };
     const isDown = site.nodes.length > 0 && site.nodes.every((node) => node.status.text === "down");
     const isServed = owned.length > 0 && owned.every((address) => address.served.severity === "good");

@@ -3,6 +3,7 @@
 
 mod addresses;
 mod problems;
+mod runbook;
 mod sites;
 mod sources;
 #[cfg(test)]

@@ -22,7 +22,7 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
         screen.fact("served", &address.served);
         screen.fact("failover", &address.failover);
         if let Some(availability) = &address.availability {
-            screen.row("available", Severity::Good, availability);
+            screen.fact("available", availability);
         }
     }
 
@@ -31,16 +31,18 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
     }
 
     for problem in &overview.problems {
-        screen.row(
-            "",
-            problem.severity,
-            &format!(
-                "{}. {} {}",
-                problem.title, problem.consequence, problem.remedy
-            ),
-        );
+        let cause = format!("{}. {}", problem.title, problem.consequence);
+        screen.row("", problem.severity, &cause);
+        screen.row("", problem.severity, &problem.remedy);
         for line in &problem.details {
             screen.row("", problem.severity, &format!("- {line}"));
+        }
+        if let Some(runbook) = &problem.runbook {
+            screen.row(
+                "",
+                problem.severity,
+                &format!("- Runbook: {}", runbook.path),
+            );
         }
     }
 

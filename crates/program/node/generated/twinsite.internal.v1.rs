@@ -94,6 +94,36 @@ pub struct ReportRequest {
     /// Whether another program uses the addresses on the host.
     #[prost(bool, tag = "54")]
     pub has_program: bool,
+    /// The routes about which the node knows more than its votes tell.
+    #[prost(message, repeated, tag = "55")]
+    pub routes: ::prost::alloc::vec::Vec<ReportedRoute>,
+    /// The recent round trips to the voters.
+    #[prost(message, repeated, tag = "56")]
+    pub round_trips: ::prost::alloc::vec::Vec<ReportedRoundTrip>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedRoundTrip {
+    #[prost(uint64, tag = "1")]
+    pub voter: u64,
+    /// The median of the recent pings; absent if they time out.
+    #[prost(uint32, optional, tag = "2")]
+    pub median_us: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedRoute {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether the route is a TCP route.
+    #[prost(bool, tag = "2")]
+    pub tcp: bool,
+    #[prost(enumeration = "RouteFinding", tag = "3")]
+    pub finding: i32,
+    /// Time from the first failed request until the node reported the failures.
+    #[prost(uint32, tag = "4")]
+    pub detection_ms: u32,
+    /// Whether every upstream failed the node's probes at that time.
+    #[prost(bool, tag = "5")]
+    pub probes_fail: bool,
 }
 /// A time in which a node knew of no quorum and served no address.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -237,6 +267,15 @@ pub struct ReportedUpstream {
     /// Time since the probe.
     #[prost(uint32, tag = "4")]
     pub age_ms: u32,
+    /// Whether the upstream accepted the connection of the last failed probe.
+    #[prost(bool, tag = "5")]
+    pub reached: bool,
+    /// The status from 300 to 499 with which the upstream rejected that probe.
+    #[prost(uint32, optional, tag = "6")]
+    pub rejection: ::core::option::Option<u32>,
+    /// Time from the start of the first failed probe until the vote changed.
+    #[prost(uint32, tag = "7")]
+    pub detection_ms: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportedAddress {
@@ -927,6 +966,41 @@ pub struct RelayStatus {
     /// Whether a new process replaces this one.
     #[prost(bool, tag = "3")]
     pub retiring: bool,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RouteFinding {
+    Unspecified = 0,
+    /// Clients are served, although every upstream fails the node's probes.
+    ServesClients = 1,
+    /// Every request fails.
+    FailsClients = 2,
+    /// The root directory of the route's files is unusable.
+    LacksFiles = 3,
+}
+impl RouteFinding {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ROUTE_FINDING_UNSPECIFIED",
+            Self::ServesClients => "ROUTE_FINDING_SERVES_CLIENTS",
+            Self::FailsClients => "ROUTE_FINDING_FAILS_CLIENTS",
+            Self::LacksFiles => "ROUTE_FINDING_LACKS_FILES",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ROUTE_FINDING_UNSPECIFIED" => Some(Self::Unspecified),
+            "ROUTE_FINDING_SERVES_CLIENTS" => Some(Self::ServesClients),
+            "ROUTE_FINDING_FAILS_CLIENTS" => Some(Self::FailsClients),
+            "ROUTE_FINDING_LACKS_FILES" => Some(Self::LacksFiles),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -14,6 +14,8 @@ mod provider_wire;
 mod public_addresses;
 pub(crate) mod relay_stream;
 mod report_wire;
+mod round_trip_wire;
+mod route_wire;
 mod server;
 #[cfg(test)]
 pub(crate) mod tests;

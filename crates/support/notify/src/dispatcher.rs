@@ -113,6 +113,15 @@ impl NotificationDispatcher {
             .any(|(queue, _)| queue.outbox.lock().contains(subject))
     }
 
+    /// Whether the last message with this subject has left the queue of at least one target.
+    pub fn has_reached_any(&self, subject: &str) -> bool {
+        self.0
+            .lock()
+            .queues
+            .values()
+            .any(|(queue, _)| !queue.outbox.lock().contains(subject))
+    }
+
     /// Drops the waiting messages about alarms, so that none arrives after a newer one from another
     /// node.
     pub fn withdraw_alarms(&self) {

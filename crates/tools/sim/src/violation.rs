@@ -51,6 +51,8 @@ pub enum Rule {
     Served,
     /// The headline is not good while clients fail, and the cluster names a lasting fault.
     HeadlineIsTrue,
+    /// A failover that the leader has promised for some seconds happens in the stated time.
+    ForecastIsTrue,
     /// An address stays at a running owner unless another candidate is better.
     NoNeedlessMove,
     /// Without a fault, neither a switchover nor a reload closes a connection.

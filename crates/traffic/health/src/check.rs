@@ -37,6 +37,8 @@ pub(crate) enum FailureKind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) kind: FailureKind,
+    /// The response's status, if that blames the probe's request rather than the upstream.
+    pub(crate) rejection: Option<u16>,
     detail: String,
 }
 
@@ -44,6 +46,7 @@ impl Failure {
     fn sick(detail: String) -> Self {
         Self {
             kind: FailureKind::Sick,
+            rejection: None,
             detail,
         }
     }
@@ -56,6 +59,7 @@ impl Failure {
     pub(crate) fn busy() -> Self {
         Self {
             kind: FailureKind::Late,
+            rejection: None,
             detail: "accepts no connection, but its open ones work".to_owned(),
         }
     }
@@ -177,7 +181,13 @@ impl Checker {
         if answer.status.is_success() && self.settings.accepts(304) {
             self.etag = answer.headers.get(header::ETAG).cloned();
         }
-        judge_response(&self.settings, &answer).map_err(Failure::sick)?;
+        if let Err(detail) = judge_response(&self.settings, &answer) {
+            let blames_request = answer.status.is_redirection() || answer.status.is_client_error();
+            return Err(Failure {
+                rejection: blames_request.then_some(answer.status.as_u16()),
+                ..Failure::sick(detail)
+            });
+        }
 
         if self.handshake {
             let answer = self
@@ -256,6 +266,7 @@ fn classify(error: &ProbeError, late_streak: u32) -> Failure {
     };
     Failure {
         kind,
+        rejection: None,
         detail: error.to_string(),
     }
 }

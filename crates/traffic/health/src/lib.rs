@@ -17,4 +17,6 @@ pub use media::{
     stale_announcement_age,
 };
 pub use path::{PathProbeError, probe_handshake, probe_handshake_from, probe_padded};
-pub use upstream::{HealthStatus, HealthStatuses, SiteSilence, UpstreamProbes, UpstreamTarget};
+pub use upstream::{
+    HealthFailure, HealthStatus, HealthStatuses, SiteSilence, UpstreamProbes, UpstreamTarget,
+};

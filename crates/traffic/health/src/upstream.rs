@@ -71,6 +71,19 @@ pub struct HealthStatus {
     pub probed_at: Instant,
     /// Time of the last response, good or bad; before the first one, the start of the probes.
     pub responded_at: Instant,
+    /// How the probes fail; `None` for a healthy upstream.
+    pub failure: Option<HealthFailure>,
+}
+
+/// How the probes of an unhealthy upstream fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HealthFailure {
+    /// Whether the upstream was running at the last failed probe.
+    pub is_reached: bool,
+    /// The status from 300 to 499 with which the upstream rejected that probe.
+    pub rejection: Option<u16>,
+    /// Time from the start of the first failed probe until the upstream counted as unhealthy.
+    pub detection: Duration,
 }
 
 /// The health status of each upstream. An upstream is absent until it has been probed often enough.
@@ -324,21 +337,43 @@ struct ProbeHistory {
     responded_at: Instant,
     /// Number of probes in a row that could not reach the upstream.
     gone_streak: u32,
+    /// Start of the first probe since the last success.
+    failing_since: Option<Instant>,
+    failure: Option<HealthFailure>,
+}
+
+impl ProbeHistory {
+    /// Updates `failure` after a result has been judged.
+    fn note_failure(&mut self, outcome: &Result<(), Failure>) {
+        if outcome.is_ok() {
+            self.failing_since = None;
+        }
+
+        if self.judge.healthy() != Some(false) {
+            self.failure = None;
+        } else if let Err(failure) = outcome {
+            let elapsed = self
+                .failing_since
+                .map_or(Duration::ZERO, |since| since.elapsed());
+            self.failure = Some(HealthFailure {
+                is_reached: !failure.is_gone(),
+                rejection: failure.rejection,
+                detection: self.failure.map_or(elapsed, |known| known.detection),
+            });
+        }
+    }
 }
 
 impl Probe {
     async fn run(mut self, first: Instant) {
-        let known = self
-            .shared
-            .opinions
-            .borrow()
-            .get(&self.name)
-            .map(|status| status.healthy);
+        let known = self.shared.opinions.borrow().get(&self.name).cloned();
         let mut silences = self.signals.site_silence.subscribe();
         sleep_until(first).await;
 
         let mut history = ProbeHistory {
-            judge: RiseFallCounter::starting_at(known),
+            judge: RiseFallCounter::starting_at(known.as_ref().map(|status| status.healthy)),
+            failing_since: None,
+            failure: known.and_then(|status| status.failure),
             responded_at: Instant::now(),
             gone_streak: 0,
         };
@@ -355,6 +390,7 @@ impl Probe {
             };
 
             if let Some(failure) = Box::pin(self.loss_with_site(silence)).await {
+                history.failing_since.get_or_insert(silence.since);
                 for _ in 0..self.health.fall {
                     self.record(&mut history, &Err(failure.clone()), false);
                 }
@@ -376,6 +412,7 @@ impl Probe {
             return sleep(self.pause(true)).await;
         }
 
+        history.failing_since.get_or_insert(began);
         let acknowledged_at = *self.signals.acknowledged_at.lock();
         self.record(
             history,
@@ -404,6 +441,7 @@ impl Probe {
             judge,
             responded_at,
             gone_streak,
+            ..
         } = history;
         let probed_at = Instant::now();
         let failure = outcome.as_ref().err().map(|failure| failure.kind);
@@ -420,10 +458,12 @@ impl Probe {
         }
 
         let changed = judge.record(outcome.is_ok(), self.health.rise, self.health.fall);
-        if let Some(healthy) = judge.healthy() {
-            let gone = *gone_streak >= self.health.fall && busy.is_none();
-            let detail = detail(healthy, busy.as_ref().unwrap_or(outcome));
-            let responded_at = *responded_at;
+        let outcome = busy.as_ref().unwrap_or(outcome);
+        history.note_failure(outcome);
+
+        if let Some(healthy) = history.judge.healthy() {
+            let gone = history.gone_streak >= self.health.fall && busy.is_none();
+            let detail = detail(healthy, outcome);
             self.publish(
                 HealthStatus {
                     healthy,
@@ -431,7 +471,8 @@ impl Probe {
                     may_be_busy,
                     detail,
                     probed_at,
-                    responded_at,
+                    responded_at: history.responded_at,
+                    failure: history.failure,
                 },
                 changed,
             );

@@ -163,6 +163,19 @@ async fn a_good_response_passes_and_its_cookie_is_kept() {
 }
 
 #[tokio::test]
+async fn a_failure_tells_a_rejection_from_an_error_and_a_closed_port() {
+    for (status, rejection) in [("400 Bad Request", Some(400)), ("503 Unavailable", None)] {
+        let server = Server::start(move |_| answer(status, "", "")).await;
+        let failure = opinion_of(&server, quick()).await.failure.unwrap();
+        assert_eq!((failure.is_reached, failure.rejection), (true, rejection));
+    }
+
+    let (_socket, address) = closed_port();
+    let failure = opinion_of_target(target(&address)).await.failure.unwrap();
+    assert!(!failure.is_reached);
+}
+
+#[tokio::test]
 async fn an_incomplete_body_times_out() {
     let server = Server::start(|_| {
         b"HTTP/1.1 200 OK\r\ncontent-length: 500\r\n\r\n{\"status\":\"ok\"HANG".to_vec()
@@ -173,6 +186,7 @@ async fn an_incomplete_body_times_out() {
         (opinion.healthy, opinion.gone, &*opinion.detail),
         (false, false, "late, no whole answer within 300 ms")
     );
+    assert!(opinion.failure.unwrap().detection >= Duration::from_millis(3 * 300));
 }
 
 #[tokio::test]

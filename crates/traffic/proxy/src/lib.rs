@@ -29,6 +29,7 @@ pub use error::ProxyError;
 #[cfg(any(test, fuzzing))]
 pub use exchange::http1::fuzz;
 pub use observe::metrics_page::MetricsPage;
+pub use observe::outcomes::RouteTraffic;
 pub use observe::request_stats::RequestTotals;
 pub use options::ProxyOptions;
 pub use proxy::{AdoptedTunnel, Proxy, TunnelPlace};

@@ -358,6 +358,39 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
+    /// Like [`Self::replace_spec`] with a trial, but the change stays only if it is confirmed.
+    /// Returns the revision that identifies the trial. The cluster needs format 18.
+    pub async fn try_spec(
+        &self,
+        spec_json: String,
+        spec_revision: Revision,
+        force: bool,
+        trial: Duration,
+    ) -> Result<Revision, ApiError> {
+        let mutation = Some(v1::Mutation {
+            expected_spec_revision: Some(spec_revision.0),
+            ..new_mutation()
+        });
+        let request = v1::TrySpecRequest {
+            mutation,
+            spec_json,
+            force,
+            trial_ms: millis(trial),
+        };
+        let answer = call!(self, MaintenanceServiceClient, try_spec, request);
+        Ok(Revision(answer.await?.revision))
+    }
+
+    /// Ends the trial that began at this revision, and keeps its change.
+    pub async fn confirm_trial(&self, trial: Revision) -> Result<Revision, ApiError> {
+        let request = v1::ConfirmTrialRequest {
+            mutation: Some(new_mutation()),
+            trial: trial.0,
+        };
+        let answer = call!(self, MaintenanceServiceClient, confirm_trial, request);
+        Ok(Revision(answer.await?.revision))
+    }
+
     /// Returns the changes that a specification would make, and any refusal. A cluster that is too
     /// old to check yields an empty response.
     pub async fn check_spec(

@@ -572,11 +572,13 @@ mod tests {
                 revision: twinsite_model::Revision(4),
                 by: text(),
                 until: WallTime(9),
+                needs_confirmation: true,
                 outcome: Some(twinsite_model::TrialOutcome::Undone),
                 failure: text(),
             }),
             Event::OutageRecorded(twinsite_model::Outage {
                 ip: ip.clone(),
+                route: Some(twinsite_model::RouteId::Tcp("db".parse().unwrap())),
                 began: WallTime(3),
                 ended: None,
                 is_lower_bound: true,

@@ -3,18 +3,40 @@
 use super::UnknownWireValue;
 use super::state::millis;
 use crate::v1;
+use crate::v1::outage::Route;
 use twinsite_controller::wording::{ProblemText, QuorumLossText};
 use twinsite_controller::{Alarm, Repair, Severity, Summary};
-use twinsite_model::{Format, Outage, Revision, State, Trial, TrialOutcome, WallTime};
+use twinsite_model::{Format, Outage, Revision, RouteId, State, Trial, TrialOutcome, WallTime};
 
 pub fn outage_to_pb(outage: &Outage) -> v1::Outage {
     v1::Outage {
         floating_ip: outage.ip.to_string(),
+        route: outage.route.as_ref().map(|route| match route {
+            RouteId::Http(name) => Route::HttpRoute(name.to_string()),
+            RouteId::Tcp(name) => Route::TcpRoute(name.to_string()),
+            RouteId::Program => Route::Program(true),
+        }),
         began_ms: outage.began.0,
         ended_ms: outage.ended.map_or(0, |at| at.0),
         at_least: outage.is_lower_bound,
         cause: outage.cause.clone(),
     }
+}
+
+impl v1::Outage {
+    /// Names what was not served: the floating IP, or one of its routes.
+    pub fn subject(&self) -> String {
+        outage(self.clone()).map_or_else(|_| self.floating_ip.clone(), |it| it.subject())
+    }
+}
+
+fn route(wire: Route) -> Result<RouteId, UnknownWireValue> {
+    let route = match wire {
+        Route::HttpRoute(name) => name.parse().map(RouteId::Http),
+        Route::TcpRoute(name) => name.parse().map(RouteId::Tcp),
+        Route::Program(_) => Ok(RouteId::Program),
+    };
+    route.map_err(|_| UnknownWireValue("name"))
 }
 
 pub(super) fn outage(wire: v1::Outage) -> Result<Outage, UnknownWireValue> {
@@ -23,6 +45,7 @@ pub(super) fn outage(wire: v1::Outage) -> Result<Outage, UnknownWireValue> {
             .floating_ip
             .parse()
             .map_err(|_| UnknownWireValue("name"))?,
+        route: wire.route.map(route).transpose()?,
         began: WallTime(wire.began_ms),
         ended: (wire.ended_ms > 0).then_some(WallTime(wire.ended_ms)),
         is_lower_bound: wire.at_least,
@@ -67,6 +90,7 @@ pub(super) fn trial_to_pb(trial: &Trial) -> v1::Trial {
         revision: trial.revision.0,
         by: trial.by.clone(),
         until_ms: trial.until.0,
+        needs_confirmation: trial.needs_confirmation,
         outcome: outcome
             .map_or(v1::TrialOutcome::Unspecified, |(_, wire)| wire)
             .into(),
@@ -82,6 +106,7 @@ pub fn trial(wire: v1::Trial) -> Trial {
     Trial {
         revision: Revision(wire.revision),
         until: WallTime(wire.until_ms),
+        needs_confirmation: wire.needs_confirmation,
         outcome: outcome.map(|(outcome, _)| outcome),
         by: wire.by,
         failure: wire.failure,

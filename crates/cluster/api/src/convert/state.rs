@@ -68,15 +68,7 @@ pub fn state_to_pb(state: &State) -> v1::State {
             .iter()
             .map(|operation| operation_to_pb(state, operation))
             .collect(),
-        outages: state
-            .outages
-            .entries
-            .iter()
-            .rev()
-            .take(OUTAGES_SHOWN)
-            .rev()
-            .map(outage_to_pb)
-            .collect(),
+        outages: shown_outages(state),
         trial: state.trial.as_ref().map(trial_to_pb),
         embedded_rooms: u32::try_from(state.sessions.pins.len()).unwrap_or(u32::MAX),
         session_token: Some(token_to_pb(state.session_token())),
@@ -92,6 +84,17 @@ pub fn state_to_pb(state: &State) -> v1::State {
             .filter(|spec| !spec.redis.servers.is_empty())
             .map(|spec| redis_to_pb(state, spec)),
     }
+}
+
+/// Returns the newest outages, and all older ones that still last.
+fn shown_outages(state: &State) -> Vec<v1::Outage> {
+    let entries = &state.outages.entries;
+    let first_new = entries.len().saturating_sub(OUTAGES_SHOWN);
+    let lasting = entries.range(..first_new).filter(|it| it.ended.is_none());
+    lasting
+        .chain(entries.range(first_new..))
+        .map(outage_to_pb)
+        .collect()
 }
 
 fn redis_to_pb(state: &State, spec: &ClusterSpec) -> v1::Redis {

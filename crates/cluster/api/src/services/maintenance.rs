@@ -2,6 +2,7 @@
 
 use super::context::{Context, invalid, parsed, shortened, state};
 use super::mutation::change_requests;
+use crate::backend::Mutation;
 use crate::convert::specs_to_pb;
 use crate::error::{ApiError, ErrorReason};
 use crate::profiles;
@@ -14,16 +15,18 @@ use std::time::Duration;
 use tonic::{Request, Response, Status};
 use twinsite_controller::OperatorAction;
 use twinsite_model::spec::{self, diff, validate};
-use twinsite_model::{ClusterSpec, Command, NodeId, Proposal, Role, State};
+use twinsite_model::{ClusterSpec, Command, NodeId, Proposal, Revision, Role, State};
 
 change_requests!(
     ApplySpecRequest,
+    ConfirmTrialRequest,
     PauseRequest,
     ResetBreakerRequest,
     ResumeRequest,
     SetDrainRequest,
     SetEntranceRequest,
-    SwitchRedisRequest
+    SwitchRedisRequest,
+    TrySpecRequest
 );
 
 const TRIAL_LENGTHS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(24);
@@ -165,46 +168,50 @@ impl MaintenanceService for Service {
     ) -> Result<Response<v1::ApplySpecResponse>, Status> {
         let asks_hosts = self.0.may_try_spec(&request).is_ok();
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
-        let _turn = if given.dry_run {
-            Some(self.0.spec_check.lock().await)
-        } else {
-            None
+        let change = SpecReplacement {
+            request,
+            asks_hosts,
+            needs_confirmation: false,
         };
-        let wanted = self.parse_spec(&request.spec_json)?;
-        let trial = request.trial_ms.map(Duration::from_millis);
-        if trial.is_some_and(|duration| !TRIAL_LENGTHS.contains(&duration)) {
-            return Err(invalid(
-                "trial_ms",
-                "a trial lasts from one second to one day",
-            ));
-        }
+        Ok(Response::new(
+            self.replace_spec(&caller, given, change).await?,
+        ))
+    }
 
-        if asks_hosts {
-            self.0.backend.require_leader()?;
-            if let Some(refusal) = self.unservable(&wanted, request.force).await {
-                return Err(ApiError::new(ErrorReason::RuleForbids, refusal).into());
-            }
-        }
-
-        let changes = if given.dry_run {
-            spec_changes(&*self.0.backend.linearizable().await?, &wanted)
-        } else {
-            Vec::new()
-        };
-        let spec = Arc::new(wanted);
-        let command = match trial {
-            Some(duration) => Command::TrySpec { spec, duration },
-            None => Command::ApplySpec { spec },
+    // This is a call of its own, because an older node would ignore a new field of `ApplySpec`.
+    async fn try_spec(
+        &self,
+        request: Request<v1::TrySpecRequest>,
+    ) -> Result<Response<v1::TrySpecResponse>, Status> {
+        let asks_hosts = self.0.may_try_spec(&request).is_ok();
+        let (caller, given, request) = self.0.change(request, Role::Admin)?;
+        let request = v1::ApplySpecRequest {
+            mutation: None,
+            spec_json: request.spec_json,
+            force: request.force,
+            trial_ms: Some(request.trial_ms),
         };
 
-        let revision = self
-            .0
-            .backend
-            .change(&caller, given, OperatorAction::Propose(command))
-            .await?;
-        Ok(Response::new(v1::ApplySpecResponse {
+        let change = SpecReplacement {
+            request,
+            asks_hosts,
+            needs_confirmation: true,
+        };
+        let v1::ApplySpecResponse { revision, changes } =
+            self.replace_spec(&caller, given, change).await?;
+        Ok(Response::new(v1::TrySpecResponse { revision, changes }))
+    }
+
+    async fn confirm_trial(
+        &self,
+        request: Request<v1::ConfirmTrialRequest>,
+    ) -> Result<Response<v1::ConfirmTrialResponse>, Status> {
+        let (caller, given, request) = self.0.change(request, Role::Admin)?;
+        let trial = Revision(request.trial);
+        let action = OperatorAction::Propose(Command::ConfirmTrial { trial });
+        let revision = self.0.backend.change(&caller, given, action).await?;
+        Ok(Response::new(v1::ConfirmTrialResponse {
             revision: revision.0,
-            changes,
         }))
     }
 
@@ -283,7 +290,73 @@ impl MaintenanceService for Service {
     }
 }
 
+/// An authorised call of `ApplySpec` or `TrySpec`.
+struct SpecReplacement {
+    request: v1::ApplySpecRequest,
+    /// Whether the caller may have the nodes check the specification.
+    asks_hosts: bool,
+    needs_confirmation: bool,
+}
+
 impl Service {
+    async fn replace_spec(
+        &self,
+        caller: &str,
+        given: Mutation,
+        change: SpecReplacement,
+    ) -> Result<v1::ApplySpecResponse, Status> {
+        let SpecReplacement {
+            request,
+            asks_hosts,
+            needs_confirmation,
+        } = change;
+        let _turn = if given.dry_run {
+            Some(self.0.spec_check.lock().await)
+        } else {
+            None
+        };
+        let wanted = self.parse_spec(&request.spec_json)?;
+        let trial = request.trial_ms.map(Duration::from_millis);
+        if trial.is_some_and(|duration| !TRIAL_LENGTHS.contains(&duration)) {
+            return Err(invalid(
+                "trial_ms",
+                "a trial lasts from one second to one day",
+            ));
+        }
+
+        if asks_hosts {
+            self.0.backend.require_leader()?;
+            if let Some(refusal) = self.unservable(&wanted, request.force).await {
+                return Err(ApiError::new(ErrorReason::RuleForbids, refusal).into());
+            }
+        }
+
+        let changes = if given.dry_run {
+            spec_changes(&*self.0.backend.linearizable().await?, &wanted)
+        } else {
+            Vec::new()
+        };
+        let spec = Arc::new(wanted);
+        let command = match trial {
+            Some(duration) => Command::TrySpec {
+                spec,
+                duration,
+                needs_confirmation,
+            },
+            None => Command::ApplySpec { spec },
+        };
+
+        let revision = self
+            .0
+            .backend
+            .change(caller, given, OperatorAction::Propose(command))
+            .await?;
+        Ok(v1::ApplySpecResponse {
+            revision: revision.0,
+            changes,
+        })
+    }
+
     fn parse_spec(&self, text: &str) -> Result<ClusterSpec, Status> {
         check_json_field("spec_json", text)?;
         let state = self.0.backend.local_state();

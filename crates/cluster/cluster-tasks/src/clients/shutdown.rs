@@ -17,7 +17,9 @@ use crate::runtime::NodeRuntime;
 use futures_util::future::{join, join_all};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use twinsite_consensus::RaftStopReason;
 use twinsite_controller::LeaseStopReason;
+use twinsite_controller::report::report_interval;
 use twinsite_floating_ip::ADMISSION_DELAY;
 use twinsite_model::ClusterSpec;
 
@@ -37,6 +39,22 @@ pub enum ShutdownCause {
     Failure,
 }
 
+/// Returns the time in which reports tell the leader of a failed disk; `None` if the disk works.
+fn last_reports_time<M: NodeRuntime, P: PeerRpc>(context: &NodeContext<M, P>) -> Option<Duration> {
+    let status = context.raft.status().borrow().clone();
+    if !matches!(status.stopped, Some(RaftStopReason::Disk(_))) {
+        return None;
+    }
+
+    let timing = context.raft.timing();
+    let needs_election = status.leader.is_none_or(|leader| leader == context.me);
+    if needs_election {
+        Some(2 * timing.election_max + report_interval(&timing))
+    } else {
+        Some(timing.round_trip_max())
+    }
+}
+
 /// Shuts down in order: the leadership, the floating IPs, the connections, the primary Redis, and
 /// the consensus. Awaiting `stop_reconciler` releases the addresses. `traffic` is `None` on a
 /// witness, a node that votes and has no proxy.
@@ -50,6 +68,7 @@ pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
 
     // The leader gives a draining node no further address.
     context.set_draining(true);
+    let last_reports_sent_at = last_reports_time(context).map(|time| M::boot_now() + time);
     let keeps_connections = cause == ShutdownCause::Reload;
     // A lease task repeats its release to the leader until the address has another owner. This flag
     // shortens that wait, so that the successor can start.
@@ -81,6 +100,10 @@ pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
     stop_reconciler.await;
     if let Some(traffic) = traffic {
         traffic.end::<M>(keeps_connections).await;
+    }
+
+    if let Some(sent_at) = last_reports_sent_at {
+        M::sleep(sent_at.since(M::boot_now())).await;
     }
 
     // The consensus stops last, because the handover of the primary Redis goes through its log.

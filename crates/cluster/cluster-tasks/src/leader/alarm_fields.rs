@@ -80,7 +80,9 @@ impl<'a> AlarmFields<'a> {
                 ..Self::about(ip)
             },
             // In these two alarms, the proxy's route or the site has no healthy upstream.
-            Alarm::TcpRouteDown { route } => Self::detail(format!("route {route}")),
+            Alarm::RouteDown { route } | Alarm::TcpRouteDown { route } => {
+                Self::detail(format!("route {route}"))
+            }
             Alarm::SiteUnhealthy { site } => Self::detail(format!("site {site}")),
             // None of the Redis servers that the cluster manages is usable.
             Alarm::RedisMissing => Self::default(),

@@ -3,17 +3,26 @@
 
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
+use twinsite_controller::report::{REPORT_ROUTES_MAX, RouteView, RouteViews};
 use twinsite_controller::{FaultKind, NodeFaults};
+use twinsite_model::RouteId;
 
 /// This node's current faults. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Faults(Arc<Mutex<NodeFaults>>);
+pub struct Faults(Arc<Mutex<Findings>>);
+
+#[derive(Debug, Default)]
+struct Findings {
+    faults: NodeFaults,
+    route_traffic: RouteViews,
+    routes_without_files: Vec<RouteId>,
+}
 
 impl Faults {
     /// Sets or clears a fault, and logs a change. `why` has the cause and the remedy, and stays the
     /// same while the fault lasts.
     pub fn set(&self, kind: FaultKind, why: Option<String>) {
-        let mut faults = self.lock();
+        let faults = &mut self.lock().faults;
         match why {
             Some(why) if faults.get(&kind) != Some(&why) => {
                 tracing::warn!(kind = kind.as_str(), %why, "fault found");
@@ -28,10 +37,30 @@ impl Faults {
 
     /// Returns all current faults.
     pub fn all(&self) -> NodeFaults {
-        self.lock().clone()
+        self.lock().faults.clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, NodeFaults> {
+    /// Replaces the findings from the clients' requests.
+    pub fn set_route_traffic(&self, routes: RouteViews) {
+        self.lock().route_traffic = routes;
+    }
+
+    /// Replaces the routes whose root directory is unusable.
+    pub fn set_routes_without_files(&self, routes: Vec<RouteId>) {
+        self.lock().routes_without_files = routes;
+    }
+
+    /// Returns the findings about routes, as far as they fit into a report.
+    pub(crate) fn routes(&self) -> RouteViews {
+        let findings = self.lock();
+        let mut routes = findings.route_traffic.clone();
+        for route in &findings.routes_without_files {
+            routes.insert(route.clone(), RouteView::LacksFiles);
+        }
+        routes.into_iter().take(REPORT_ROUTES_MAX).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Findings> {
         self.0.lock()
     }
 }

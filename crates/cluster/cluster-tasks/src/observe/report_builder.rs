@@ -173,6 +173,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
             draining: context.is_draining(),
             store: self.store(),
             peers_heard,
+            round_trips: context.margins.reported_round_trips(),
             floating_ips: state
                 .spec
                 .as_ref()
@@ -192,6 +193,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
             },
             // Other tasks record these problems of the host, such as a failing disk.
             faults: context.faults.all(),
+            routes: Box::new(context.faults.routes()),
             redis: facts.redis,
             certificate: facts.certificate,
             rooms_in_use,

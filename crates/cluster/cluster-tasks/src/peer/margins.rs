@@ -5,6 +5,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+use twinsite_controller::report::RoundTrip;
 use twinsite_model::{BootTime, NodeId};
 
 /// Upper ends of the histogram's buckets, in milliseconds. They include the limits of each profile.
@@ -34,6 +35,10 @@ const DAY: Duration = Duration::from_hours(24);
 const DAYS: usize = 7;
 /// Number of pings for the median round trip to a voter.
 const PINGS: usize = 15;
+/// Number of pings for the recent round trip, which follows a change within seconds.
+const RECENT_PINGS: usize = 5;
+/// Number of unanswered pings in a row after which a voter counts as unreachable.
+const UNANSWERED_PINGS: usize = 3;
 
 /// The measurements of this process. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -45,8 +50,37 @@ struct Samples {
     days: VecDeque<(BootTime, [u64; BUCKETS_MS.len()])>,
     /// Time of the last renewal.
     renewed_at: BootTime,
-    /// The last round trips to each voter.
-    round_trips: BTreeMap<NodeId, VecDeque<Duration>>,
+    links: BTreeMap<NodeId, LinkSamples>,
+    /// This node, and the time of a write to its disk.
+    write_time: Option<(NodeId, RoundTrip)>,
+}
+
+/// The results of the pings to one voter.
+#[derive(Debug, Default)]
+struct LinkSamples {
+    /// The last round trips, the newest first.
+    round_trips: VecDeque<Duration>,
+    /// Number of pings since the last response.
+    unanswered: usize,
+    /// The start and the longest recent round trip of each day, the oldest first.
+    days: Vec<(BootTime, Duration)>,
+}
+
+impl LinkSamples {
+    /// Returns the median of the newest round trips, of `count` at most.
+    fn median(&self, count: usize) -> Option<Duration> {
+        let mut sorted: Vec<_> = self.round_trips.iter().copied().take(count).collect();
+        sorted.sort_unstable();
+        Some(sorted[sorted.len().checked_sub(1)? / 2])
+    }
+
+    /// Returns the recent round trip, once there are enough pings to outweigh a slow one.
+    fn recent(&self) -> Option<Duration> {
+        if self.round_trips.len() < RECENT_PINGS {
+            return None;
+        }
+        self.median(RECENT_PINGS)
+    }
 }
 
 /// A summary of the measurements.
@@ -59,6 +93,8 @@ pub struct MeasuredMargins {
     pub renewal_delays: Vec<(u32, u64)>,
     /// The most distant voter, and the median round trip to it.
     pub farthest_voter: Option<(NodeId, Duration)>,
+    /// The week's longest round trip that lasted for several pings, with its voter.
+    pub worst_round_trip: Option<(NodeId, Duration)>,
 }
 
 /// Returns the metric of the same delays.
@@ -87,16 +123,55 @@ impl Margins {
         }
     }
 
-    pub(crate) fn record_round_trip(&self, voter: NodeId, time: Duration) {
+    pub(crate) fn record_round_trip(&self, now: BootTime, voter: NodeId, time: Duration) {
         let mut samples = self.0.lock();
-        let last = samples.round_trips.entry(voter).or_default();
-        last.truncate(PINGS - 1);
-        last.push_front(time);
+        samples.forget_old_days(now);
+        let link = samples.links.entry(voter).or_default();
+        link.unanswered = 0;
+        link.round_trips.truncate(PINGS - 1);
+        link.round_trips.push_front(time);
+
+        let Some(recent) = link.recent() else { return };
+        match link.days.last_mut() {
+            Some((began, worst)) if now.since(*began) < DAY => *worst = recent.max(*worst),
+            _ => link.days.push((now, recent)),
+        }
+    }
+
+    /// Sets the time that several writes to this node's disk have each taken. A voter's own
+    /// acknowledgement takes that long, so reports have it as the round trip to `me`.
+    pub fn set_write_time(&self, me: NodeId, time: Duration) {
+        self.0.lock().write_time = Some((me, RoundTrip::Takes(time)));
+    }
+
+    pub(crate) fn record_unanswered(&self, voter: NodeId) {
+        self.0.lock().links.entry(voter).or_default().unanswered += 1;
+    }
+
+    /// Returns an estimate of the round trip to each voter that has ever responded.
+    pub(crate) fn estimated_round_trips(&self) -> Vec<(NodeId, Duration)> {
+        let samples = self.0.lock();
+        let links = samples.links.iter();
+        links
+            .filter_map(|(voter, link)| Some((*voter, link.median(RECENT_PINGS)?)))
+            .collect()
+    }
+
+    /// Returns the round trips that several pings confirm, and this node's time for a write.
+    pub(crate) fn reported_round_trips(&self) -> BTreeMap<NodeId, RoundTrip> {
+        let samples = self.0.lock();
+        let confirmed = samples.links.iter().filter_map(|(voter, link)| {
+            if link.unanswered >= UNANSWERED_PINGS {
+                return Some((*voter, RoundTrip::Unanswered));
+            }
+            Some((*voter, RoundTrip::Takes(link.recent()?)))
+        });
+        confirmed.chain(samples.write_time).collect()
     }
 
     /// Forgets the round trips to nodes that no longer vote.
     pub(crate) fn retain_voters(&self, is_voter: impl Fn(NodeId) -> bool) {
-        self.0.lock().round_trips.retain(|node, _| is_voter(*node));
+        self.0.lock().links.retain(|node, _| is_voter(*node));
     }
 
     /// Returns the summary of the last week.
@@ -108,11 +183,12 @@ impl Margins {
             .into_iter()
             .enumerate()
             .map(|(bucket, ms)| (ms, count(bucket)));
-        let medians = samples.round_trips.iter().map(|(voter, last)| {
-            let mut sorted = Vec::from(last.clone());
-            sorted.sort_unstable();
-            (*voter, sorted[(sorted.len() - 1) / 2])
-        });
+        let links = samples.links.iter();
+        let medians = links
+            .clone()
+            .filter_map(|(voter, link)| Some((*voter, link.median(PINGS)?)));
+        let daily_worst =
+            links.flat_map(|(voter, link)| link.days.iter().map(move |(_, time)| (*voter, *time)));
 
         MeasuredMargins {
             period: samples
@@ -122,14 +198,18 @@ impl Margins {
                 .unwrap_or_default(),
             renewal_delays: buckets.filter(|(_, count)| *count > 0).collect(),
             farthest_voter: medians.max_by_key(|(_, median)| *median),
+            worst_round_trip: daily_worst.max_by_key(|(_, time)| *time),
         }
     }
 }
 
 impl Samples {
     fn forget_old_days(&mut self, now: BootTime) {
-        self.days
-            .retain(|(began, _)| now.since(*began) < DAY * (DAYS as u32 + 1));
+        let is_kept = |began: BootTime| now.since(began) < DAY * (DAYS as u32 + 1);
+        self.days.retain(|(began, _)| is_kept(*began));
+        for link in self.links.values_mut() {
+            link.days.retain(|(began, _)| is_kept(*began));
+        }
     }
 }
 
@@ -157,12 +237,56 @@ mod tests {
     }
 
     #[test]
+    fn a_detour_counts_for_a_week_and_two_slow_pings_never() {
+        let ms = Duration::from_millis;
+        for (slow_pings, worst) in [(2, ms(4)), (3, ms(80))] {
+            let margins = Margins::default();
+            for ping in 0..100 {
+                let time = ms(if ping < slow_pings { 80 } else { 4 });
+                margins.record_round_trip(BootTime::default(), NodeId(1), time);
+            }
+
+            let on_day = |day: u32| margins.measured(BootTime(DAY * day)).worst_round_trip;
+            assert_eq!(on_day(7), Some((NodeId(1), worst)));
+            assert_eq!(on_day(8), None);
+        }
+    }
+
+    #[test]
+    fn one_slow_or_lost_ping_is_not_reported() {
+        let margins = Margins::default();
+        let ms = Duration::from_millis;
+        for time in [4, 4, 4, 4, 900] {
+            margins.record_round_trip(BootTime::default(), NodeId(1), ms(time));
+        }
+        for _ in 0..UNANSWERED_PINGS {
+            assert_eq!(
+                margins.reported_round_trips()[&NodeId(1)],
+                RoundTrip::Takes(ms(4))
+            );
+            margins.record_unanswered(NodeId(1));
+        }
+        assert_eq!(
+            margins.reported_round_trips()[&NodeId(1)],
+            RoundTrip::Unanswered
+        );
+    }
+
+    #[test]
     fn a_few_slow_pings_do_not_count_as_distance() {
         let margins = Margins::default();
         let ms = Duration::from_millis;
         for ping in 0..100 {
-            margins.record_round_trip(NodeId(1), ms(if ping % 3 == 0 { 400 } else { 1 }));
-            margins.record_round_trip(NodeId(2), ms(if ping < 90 { 200 } else { 12 }));
+            margins.record_round_trip(
+                BootTime::default(),
+                NodeId(1),
+                ms(if ping % 3 == 0 { 400 } else { 1 }),
+            );
+            margins.record_round_trip(
+                BootTime::default(),
+                NodeId(2),
+                ms(if ping < 90 { 200 } else { 12 }),
+            );
         }
         assert_eq!(
             margins.measured(BootTime::default()).farthest_voter,

@@ -42,6 +42,7 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
         let others = peers.others();
         let voters = raft.status().borrow().voters().collect::<Vec<_>>();
         margins.retain_voters(|node| voters.contains(&node));
+        raft.set_round_trips(margins.estimated_round_trips());
 
         for node in &due(&raft.state(), raft.node(), &others, &mut last_edge) {
             let peers = peers.clone();
@@ -52,8 +53,13 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
             drop(M::spawn(async move {
                 let sent_at = M::boot_now();
                 let answered = peers.ping(node, interval).await.is_ok();
-                if answered && let Some(margins) = margins {
-                    margins.record_round_trip(node, M::boot_now().since(sent_at));
+                let now = M::boot_now();
+                match margins {
+                    Some(margins) if answered => {
+                        margins.record_round_trip(now, node, now.since(sent_at));
+                    }
+                    Some(margins) => margins.record_unanswered(node),
+                    None => {}
                 }
 
                 let mut heard = heard.lock();

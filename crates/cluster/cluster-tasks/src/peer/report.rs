@@ -30,9 +30,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use twinsite_consensus::{Consensus, RaftStatus};
+use twinsite_consensus::{Consensus, RaftStatus, RaftStopReason};
 use twinsite_controller::report::report_interval;
-use twinsite_controller::{NodeReport, ProviderDigest, UpstreamView};
+use twinsite_controller::{FaultKind, NodeReport, ProviderDigest, UpstreamView};
 use twinsite_model::{BootTime, DisabledRule, Format, NodeId, State, Timing, UpstreamName};
 use votes::{Recipient, VoteTracker};
 
@@ -273,6 +273,12 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         report.quorum_gap = self
             .quorum
             .gap::<M>(timing, serves_without_quorum(state, &report));
+
+        // The node is about to exit, and its last reports tell the others why.
+        if let Some(RaftStopReason::Disk(error)) = &self.raft.status().borrow().stopped {
+            report.draining = true;
+            report.faults.insert(FaultKind::Disk, error.to_string());
+        }
         report
     }
 
@@ -323,7 +329,8 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 .age::<M>()
                 .is_some_and(|age| age < timing.lease / 2)
         };
-        if !report.may_miss_elections() || has_recent_quorum() {
+        let follows_leader = report.fatal_fault().is_none() && has_recent_quorum();
+        if !report.may_miss_elections() || follows_leader {
             return;
         }
 

@@ -52,3 +52,18 @@ async fn an_impossible_timing_changes_nothing() {
     cluster.propose("still running").await;
     assert_eq!(node.timing(), timing());
 }
+
+#[tokio::test(start_paused = true)]
+async fn voters_beyond_a_heartbeat_elect_a_leader_and_commit() {
+    let round_trip = 2 * timing().heartbeat;
+    let mut cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await.node();
+    for node in cluster.nodes.values() {
+        node.set_round_trips((1..=3).map(|peer| (twinsite_model::NodeId(peer), round_trip)));
+    }
+
+    cluster.net.delay_answers(round_trip);
+    cluster.stop(leader.0).await;
+    cluster.propose("from afar").await;
+    cluster.leader().await.read_index().await.unwrap();
+}

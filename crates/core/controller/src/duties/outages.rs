@@ -12,22 +12,25 @@
 //! instant. Evidence is dated by this host's `BootTime`. Records use `WallTime`, the *cluster's
 //! time*, which the leader corrects if its own wall clock keeps disagreeing.
 
+mod route_meter;
+
+use crate::evidence::routes::{self, RouteState};
 use crate::evidence::service::{self, Failure, Service};
 use crate::evidence::view::View;
 use crate::feedback::alarms;
 use crate::moves::provider_calls;
 use crate::report::report_interval;
+use route_meter::{OUTAGE_MIN, RouteMeter, start_before_detection};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    BootTime, Command, FloatingIpName, Format, NodeId, Outage, Step, Token, WallTime,
+    BootTime, Command, FloatingIpName, Format, NodeId, Outage, RouteId, Step, Token, WallTime,
 };
 
-/// Shortest outage that counts without a failover. A client's connection attempt outlasts a shorter
-/// gap.
-const OUTAGE_MIN: Duration = Duration::from_secs(2);
+/// Shortest time of service that separates two outages.
+const SERVICE_MIN: Duration = Duration::from_secs(1);
 /// Longest time until the probes confirm an owner that has begun to serve.
 const PROBE_DELAY_MAX: Duration = Duration::from_millis(2_500);
 /// Shortest interval between two judgements of an address that is served.
@@ -57,6 +60,7 @@ struct AddressMeter {
     /// `None` while no owner holds the address and gets its packets.
     arrival: Option<Arrival>,
     running: Option<RunningOutage>,
+    routes: RouteMeter,
 }
 
 /// The first judgement at which the owner with this token held the address and got its packets.
@@ -135,6 +139,11 @@ impl OutageMeter {
             if can_be_stored {
                 self.unrecorded.extend(outage);
             }
+
+            let of_routes = meter.routes.measure(view, ip, meter.was_served);
+            if view.state.format >= Format::ROUTE_OUTAGES {
+                self.unrecorded.extend(of_routes);
+            }
         }
 
         self.next_round
@@ -151,6 +160,14 @@ impl OutageMeter {
     /// Notes that the last command was applied.
     pub(crate) fn recorded(&mut self) {
         self.unrecorded.drain(..std::mem::take(&mut self.proposed));
+    }
+
+    /// Returns the start of a route's running outage, if this leader or an earlier one has seen it.
+    pub(crate) fn route_down_since(&self, route: &RouteId) -> Option<WallTime> {
+        self.addresses
+            .values()
+            .filter_map(|meter| meter.routes.down_since(route))
+            .min()
     }
 
     /// Returns the start of the running outage of an address, unless it may be the short gap of a
@@ -193,6 +210,7 @@ impl RunningOutage {
         Some(Self {
             outage: Outage {
                 ip: ip.name.clone(),
+                route: None,
                 began,
                 ended: None,
                 is_lower_bound: false,
@@ -231,6 +249,7 @@ impl AddressMeter {
         Self {
             awaits_first_service: awaits_first_service && running.is_none(),
             running,
+            routes: RouteMeter::new(view, ip),
             ..Self::default()
         }
     }
@@ -337,6 +356,7 @@ impl AddressMeter {
             let (OutageStart::At(began) | OutageStart::NoLaterThan(began)) = start;
             Outage {
                 ip: ip.name.clone(),
+                route: None,
                 began: began.max(last_end),
                 ended: None,
                 is_lower_bound: matches!(start, OutageStart::NoLaterThan(_)),
@@ -385,7 +405,10 @@ impl AddressMeter {
             return OutageStart::At(now);
         }
         if let Some(served_at) = self.served_at {
-            return OutageStart::At(view.wall_at(served_at));
+            let noticed = view.wall_at(served_at);
+            let first_failed_probe =
+                probe_detection(view, ip).map(|time| start_before_detection(view, ip, time));
+            return OutageStart::At(first_failed_probe.map_or(noticed, |at| at.min(noticed)));
         }
 
         // The owner fell silent together with the former leader, whose silence caused the election.
@@ -437,11 +460,45 @@ impl AddressMeter {
             .map(|at| view.wall_at(at))
             .filter(|at| *at >= running.outage.began);
         let ended = arrived.unwrap_or_else(|| view.wall());
-        running.counts(ended).then_some(Outage {
+
+        let mut outage = Outage {
             ended: Some(ended),
-            ..running.outage
-        })
+            ..running.outage.clone()
+        };
+        if running.is_recorded {
+            return Some(outage);
+        }
+
+        // The clients' evidence can arrive a moment after that of the probes, and refute it.
+        let mut troubled = routes::at_owner(view, &outage.ip)
+            .into_iter()
+            .flat_map(|it| &it.troubled);
+        let is_refuted = !running.has_failover
+            && troubled.any(|(_, state)| *state == RouteState::ServedDespiteProbes);
+        if is_refuted || !running.counts(ended) {
+            return None;
+        }
+
+        // The state extends the last record by an outage that overlaps it.
+        if let Some(last) = view.state.outages.last(&outage.ip)
+            && last
+                .ended
+                .is_some_and(|end| outage.began.since(end) < SERVICE_MIN)
+        {
+            outage.began = last.began;
+        }
+        Some(outage)
     }
+}
+
+/// Returns the time that the owner's probes took to find all routes down, if they are.
+fn probe_detection(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Duration> {
+    let routes = routes::at_owner(view, &ip.name).filter(|routes| routes.are_all_down)?;
+    let times = routes.troubled.iter().filter_map(|(_, state)| match state {
+        RouteState::Down { detection, .. } => Some(*detection),
+        _ => None,
+    });
+    times.min()
 }
 
 /// Returns the time in which none of the reporting voters knew of a quorum, if there was one.

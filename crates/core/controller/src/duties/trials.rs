@@ -1,8 +1,8 @@
-//! Ends the trial of a specification. Only a critical problem that the change can have caused
-//! undoes it.
+//! Ends the trial of a specification. A failure that the change can have caused undoes it, and so
+//! does a missing confirmation.
 //!
 //! A *trial* is the time after `apply --trial` in which the cluster watches the new specification.
-//! A trial that ends with a failure restores the former specification.
+//! A trial that ends with a failure restores the last specification that was not on trial.
 //!
 //! A *problem* groups everything that is wrong for one cause. An *operation* is a running move of
 //! an address. `view.now` is the leader's monotonic clock. `view.wall()` is the cluster's time, in
@@ -25,7 +25,7 @@ const EVIDENCE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// The leader's observation of the running trial. A new leader begins again.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct TrialJudge {
-    /// The trial, and the time since which its change has made the service fail.
+    /// The revision of the specification, and the time since which it has made the service fail.
     failing: Option<(Revision, BootTime)>,
     pub(crate) next_judgement: BootTime,
 }
@@ -40,6 +40,15 @@ impl TrialJudge {
         }
         self.next_judgement = view.now + INTERVAL;
 
+        // This needs no evidence, so it also works if the change has silenced the reports.
+        let is_time_over = view.wall() >= trial.until;
+        if is_time_over && trial.needs_confirmation {
+            return Some(Command::EndTrial {
+                trial: trial.revision,
+                failure: Some("No operator confirmed the change in time".to_owned()),
+            });
+        }
+
         // Missing reports would look like failures. The view is settled once every live node has
         // had time to report since the election.
         if !view.settled() || !alarms::hears_majority(view, me) {
@@ -52,7 +61,8 @@ impl TrialJudge {
             .floating_ips
             .iter()
             .any(|ip| view.operation(&ip.name).is_some());
-        let Some(failure) = problems::all(view, me).into_iter().find(is_failure) else {
+        let mut problems = problems::all(view, me).into_iter();
+        let Some(failure) = problems.find(|it| is_failure(it, is_time_over)) else {
             // A failure can vanish during a move, and return at the next owner. So its timer
             // restarts only while no address moves.
             if !is_moving {
@@ -67,23 +77,21 @@ impl TrialJudge {
             });
         };
 
-        // The revision identifies the trial. A failure in an earlier trial does not count.
+        // A further change may be the repair, so a failure before that change does not count.
         let since = self
             .failing
-            .filter(|(revision, _)| *revision == trial.revision)
+            .filter(|(revision, _)| *revision == view.state.spec_revision)
             .map_or(view.now, |(_, since)| since);
-        self.failing = Some((trial.revision, since));
+        self.failing = Some((view.state.spec_revision, since));
 
         // The delay of alarms outlasts a normal failover, which may still end the failure.
         if view.now < since + FAILURE_MIN.max(alarms::delay(view)) {
             return None;
         }
 
-        // The cause is the change itself. `direct` gives its first effect, which says what has
-        // failed.
         Some(Command::EndTrial {
             trial: trial.revision,
-            failure: Some(failure.cause.direct().title(view.state)),
+            failure: Some(failure.cause.title(view.state)),
         })
     }
 }
@@ -100,16 +108,11 @@ fn evidence_wait(view: &View<'_>, is_moving: bool) -> Duration {
     }
 }
 
-/// Whether a problem is critical, and blamed on the newest change, which is the one on trial. The
-/// first certificate is no failure while its order runs.
-fn is_failure(problem: &Problem) -> bool {
-    let Cause::Change {
-        effects,
-        later_changes: 0,
-    } = &problem.cause
-    else {
-        return false;
-    };
-    let is_ordering = effects[..] == [Cause::NoCertificate { has_failed: false }];
-    problem.is_critical && !is_ordering
+/// Whether a problem counts against the change on trial. The first certificate is no failure while
+/// its order runs. A route whose probes all fail has until the trial's end to serve a client.
+fn is_failure(problem: &Problem, is_time_over: bool) -> bool {
+    let is_ordering = problem.cause == Cause::NoCertificate { has_failed: false };
+    let fails_clients = problem.is_critical && !is_ordering;
+    let stays_unconfirmed = is_time_over && problem.has_unconfirmed_route;
+    problem.follows_change && (fails_clients || stays_unconfirmed)
 }

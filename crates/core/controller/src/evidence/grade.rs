@@ -21,6 +21,7 @@ pub(crate) use observer::can_probe;
 pub(crate) use outside::Outside;
 
 use super::contact::Contact;
+use super::routes;
 use super::site_health;
 use super::view::View;
 use crate::report::{FaultKind, NodeReport, PathFault, PathView};
@@ -120,35 +121,71 @@ pub(crate) fn findings(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Ve
 }
 
 fn own_findings(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Vec<Finding> {
-    let dead = |evidence, why: &str| Finding::new(Grade::Dead, evidence, Impact::NotServed, why);
-    let impaired =
-        |evidence, why: &str| Finding::new(Grade::Impaired, evidence, Impact::Served, why);
-    let unable = report
-        .floating_ips
-        .get(&ip.name)
-        .and_then(|seen| seen.unable.as_ref());
+    let mut found = Vec::new();
 
-    let found = [
-        unable.map(|why| dead(Evidence::Unable, why)),
-        own_path(view, ip, report.node),
-        (view.has_good_vote(report.node) == Some(false)).then(|| {
-            let why = format!(
-                "its own probes find no working upstream; {} has their errors",
-                NodeFaultSubject::UPSTREAM_COMMAND
-            );
-            dead(Evidence::Upstreams, &why)
-        }),
-        report
-            .faults
-            .get(&FaultKind::Files)
-            .map(|why| impaired(Evidence::Files, why)),
-        report
-            .faults
-            .get(&FaultKind::Program)
-            .map(|why| impaired(Evidence::Program, why)),
-        site_health::fault(view, ip, report.node).map(|why| impaired(Evidence::Site, &why)),
-    ];
-    found.into_iter().flatten().collect()
+    let seen = report.floating_ips.get(&ip.name);
+    if let Some(why) = seen.and_then(|seen| seen.unable.as_ref()) {
+        found.push(Finding::new(
+            Grade::Dead,
+            Evidence::Unable,
+            Impact::NotServed,
+            why,
+        ));
+    }
+    found.extend(own_path(view, ip, report.node));
+    found.extend(failing_probes(view, ip, report.node));
+
+    // These faults of the host itself take down a route each, and their texts have the remedy.
+    for (kind, evidence) in [
+        (FaultKind::Files, Evidence::Files),
+        (FaultKind::Program, Evidence::Program),
+    ] {
+        if let Some(why) = report.faults.get(&kind) {
+            found.push(Finding::new(
+                Grade::Impaired,
+                evidence,
+                Impact::RouteDown,
+                why,
+            ));
+        }
+    }
+
+    if let Some(why) = site_health::fault(view, ip, report.node) {
+        found.push(Finding::new(
+            Grade::Impaired,
+            Evidence::Site,
+            Impact::Served,
+            why,
+        ));
+    }
+    found
+}
+
+/// Grades a node by the routes whose upstreams fail its probes. A single route that fails at every
+/// candidate lowers no grade: no move repairs that route, and a lower grade would hide the
+/// differences that a move does repair.
+fn failing_probes(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Finding> {
+    let routes = routes::at(view, &ip.name, node)?;
+    let command = NodeFaultSubject::UPSTREAM_COMMAND;
+    if routes.are_all_down {
+        let why = format!("its own probes find no working upstream; {command} has their errors");
+        return Some(Finding::new(
+            Grade::Dead,
+            Evidence::Upstreams,
+            Impact::NotServed,
+            why,
+        ));
+    }
+
+    let (route, state) = routes.better_elsewhere.as_ref()?;
+    let impact = if state.fault().is_some() {
+        Impact::RouteDown
+    } else {
+        Impact::Served
+    };
+    let why =
+        format!("its own probes find no working upstream of {route}; {command} has their errors");
+    Some(Finding::new(Grade::Impaired, Evidence::Route, impact, why))
 }
 
 /// Judges a host's own facts about carrier, route, gateway and probe target. Returns `None` if

@@ -5,6 +5,7 @@
 //! the replicated state. An *upstream* is a server behind the proxy. Its *verdict* is the health
 //! that the nodes agree on.
 
+use super::routes::RouteTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -65,6 +66,7 @@ pub(crate) struct Index {
     upstream_sites: Arc<BTreeMap<UpstreamName, SiteName>>,
     /// The upstreams of TCP routes, as opposed to HTTP. They do not count for the health of a site.
     pub(crate) tcp_upstreams: Arc<BTreeSet<UpstreamName>>,
+    pub(crate) routes: Arc<RouteTable>,
     health: BTreeMap<SiteName, SiteHealth>,
     owned: BTreeMap<SiteName, u32>,
     announcements: BTreeMap<SiteName, IpAddr>,
@@ -129,6 +131,7 @@ impl Index {
             .map(|upstream| (upstream.name.clone(), upstream.site.clone()));
         self.upstream_sites = Arc::new(sites.collect());
 
+        self.routes = Arc::new(RouteTable::new(spec));
         let of_tcp = spec.upstreams.iter().filter(|upstream| upstream.is_tcp());
         self.tcp_upstreams = Arc::new(of_tcp.map(|upstream| upstream.name.clone()).collect());
 

@@ -4,12 +4,14 @@ mod alarms;
 mod placement;
 mod proposals;
 mod reports;
+mod restarts;
 mod timeline;
 
 pub(crate) use placement::DifferenceTimers;
 pub(crate) use proposals::{PendingProposal, Subject};
 pub(crate) use reports::ReportChange;
 
+use super::routes::RouteStates;
 use super::verdicts::HealthVotes;
 use crate::duties::entrances::EntranceJudge;
 use crate::duties::outages::OutageMeter;
@@ -44,6 +46,7 @@ pub(crate) struct LeaderTerm {
     pub(crate) lease_manager: LeaseManager,
     pub(crate) reports: ReportLog,
     pub(crate) health_votes: HealthVotes,
+    pub(crate) routes: RouteStates,
     pub(crate) proposals: ProposalTracker,
     pub(crate) timeline: StateTimeline,
     pub(crate) placement: PlacementMemory,
@@ -73,6 +76,7 @@ impl LeaderTerm {
             lease_manager,
             reports: ReportLog::default(),
             health_votes: HealthVotes::default(),
+            routes: RouteStates::default(),
             proposals: ProposalTracker::default(),
             timeline: StateTimeline::new(now),
             placement: PlacementMemory::default(),
@@ -95,7 +99,11 @@ impl LeaderTerm {
 
         // Only some reports carry votes, so an overtaken report may still have the newest votes.
         if known.is_none_or(|known| known.incarnation <= report.incarnation) {
+            let changes = self.health_votes.changes;
             self.health_votes.take(now, &report);
+            if self.health_votes.changes != changes {
+                self.routes.invalidate(report.node);
+            }
         }
 
         let is_stale = known.is_some_and(|known| {
@@ -103,6 +111,15 @@ impl LeaderTerm {
         });
         if is_stale {
             return ReportChange::None;
+        }
+
+        let has_same_findings = known.is_some_and(|known| {
+            known.incarnation == report.incarnation
+                && known.routes == report.routes
+                && known.faults == report.faults
+        });
+        if !has_same_findings {
+            self.routes.invalidate(report.node);
         }
 
         // The votes and the rooms can be large, and are stored only once.

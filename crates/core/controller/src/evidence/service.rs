@@ -1,5 +1,6 @@
 //! Whether the clients of an address are served now. The status headline, the record of outages and
-//! the trial of a new specification read this.
+//! the trial of a new specification read this. An address is served while any of its routes is;
+//! `routes` judges each route.
 //!
 //! For a *routed* address, the provider brings the packets to one node, the *receiver*. That may
 //! still be a former owner. Any other address is served only while its owner *holds* it under the
@@ -92,10 +93,9 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
     }
 
     // No fault is known. That proves no service before the owner holds the address and has probed
-    // its upstreams, or while nobody reaches it. `has_good_vote` is `None` while the leader has no
-    // results of those probes.
+    // its upstreams, or while nobody reaches it.
     let has_probed_upstreams =
-        view.spec.upstreams.is_empty() || view.has_good_vote(owner.node).is_some();
+        view.spec.upstreams.is_empty() || view.leader_term.health_votes.has_votes(owner.node);
     if !is_held || !has_probed_upstreams {
         return Service::Unknown;
     }

@@ -5,7 +5,7 @@
 //! The probes apply rise and fall; this module only counts votes. It recounts an upstream when one
 //! of its votes or its verdict changes, and all upstreams when the set of observers changes.
 
-use crate::report::{DETAIL_LENGTH_MAX, NodeReport, UpstreamView};
+use crate::report::{DETAIL_LENGTH_MAX, FailedProbes, NodeReport, UpstreamView};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::released_text;
@@ -24,6 +24,10 @@ pub(crate) struct HealthVotes {
     sources: BTreeMap<NodeId, (Incarnation, u64)>,
     /// Number of each observer's bad votes, and of its good ones.
     counts: BTreeMap<NodeId, [usize; 2]>,
+    /// The upstreams on which each observer's vote is bad.
+    failing: BTreeMap<NodeId, BTreeSet<UpstreamName>>,
+    /// Number of times that a vote has changed in more than its text and age.
+    pub(crate) changes: u64,
     changed: BTreeSet<UpstreamName>,
     /// The observers of the last count.
     observers: Observers,
@@ -45,9 +49,10 @@ pub(crate) struct Observers {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Vote {
-    healthy: bool,
-    detail: String,
+pub(crate) struct Vote {
+    pub(crate) healthy: bool,
+    pub(crate) failed: FailedProbes,
+    pub(crate) detail: String,
     probed_at: BootTime,
 }
 
@@ -100,6 +105,7 @@ impl HealthVotes {
             .collect();
         for (node, _) in removed {
             self.withdraw_others(node, &BTreeSet::new());
+            self.failing.remove(&node);
             self.counts.remove(&node);
         }
     }
@@ -121,6 +127,8 @@ impl HealthVotes {
             return;
         };
         if let Some(vote) = votes.remove(&node) {
+            self.changes += 1;
+            self.failing.entry(node).or_default().remove(upstream);
             self.counts.entry(node).or_default()[usize::from(vote.healthy)] -= 1;
         }
         if votes.is_empty() {
@@ -135,6 +143,7 @@ impl HealthVotes {
             node,
             Vote {
                 healthy: view.healthy,
+                failed: view.failed,
                 detail,
                 probed_at: received - view.age,
             },
@@ -145,14 +154,42 @@ impl HealthVotes {
         if let Some(before) = &before {
             counts[usize::from(before.healthy)] -= 1;
         }
-        if before.is_none_or(|before| before.healthy != view.healthy) {
-            self.changed.insert(view.upstream.clone());
+
+        if let Some(before) = before
+            && before.healthy == view.healthy
+        {
+            self.changes += u64::from(before.failed != view.failed);
+            return;
         }
+
+        self.changes += 1;
+        self.changed.insert(view.upstream.clone());
+        let failing = self.failing.entry(node).or_default();
+        if view.healthy {
+            failing.remove(&view.upstream);
+        } else {
+            failing.insert(view.upstream.clone());
+        }
+    }
+
+    /// Returns the upstreams that a node finds unhealthy.
+    pub(crate) fn failing(&self, node: NodeId) -> impl Iterator<Item = &UpstreamName> {
+        self.failing.get(&node).into_iter().flatten()
+    }
+
+    pub(crate) fn get(&self, node: NodeId, upstream: &UpstreamName) -> Option<&Vote> {
+        self.votes.get(upstream)?.get(&node)
+    }
+
+    pub(crate) fn has_votes(&self, node: NodeId) -> bool {
+        self.counts
+            .get(&node)
+            .is_some_and(|counts| *counts != [0, 0])
     }
 
     /// Returns a node's vote on an upstream.
     pub(crate) fn is_good(&self, node: NodeId, upstream: &UpstreamName) -> Option<bool> {
-        Some(self.votes.get(upstream)?.get(&node)?.healthy)
+        Some(self.get(node, upstream)?.healthy)
     }
 
     /// Whether a node finds any upstream healthy, besides the `ignored` ones; `None` if it has no
@@ -338,6 +375,7 @@ mod tests {
     fn report(node: u64, views: &[(&str, bool)]) -> NodeReport {
         let view = |(name, healthy): &(&str, bool)| UpstreamView {
             upstream: upstream(name),
+            failed: FailedProbes::default(),
             healthy: *healthy,
             detail: "probed".to_owned(),
             age: Duration::from_secs(node),

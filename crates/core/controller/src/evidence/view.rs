@@ -194,7 +194,7 @@ impl<'a> View<'a> {
 
     /// Whether a node finds any upstream healthy; `None` if it has no votes. TCP upstreams count
     /// only if there are no others.
-    pub(crate) fn has_good_vote(&self, node: NodeId) -> Option<bool> {
+    fn has_good_vote(&self, node: NodeId) -> Option<bool> {
         let votes = &self.leader_term.health_votes;
         if self.index.has_http_upstreams() {
             votes.has_good_vote(node, self.index.tcp_upstreams.iter())

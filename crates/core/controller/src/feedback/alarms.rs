@@ -17,7 +17,9 @@
 
 use super::notice::{Alarm, Drift, Obstacle};
 use crate::evidence::grade::{self, Evidence, Impact, Outside};
+use crate::evidence::routes;
 use crate::evidence::view::View;
+use crate::evidence::voters::{self, VoterCount, VoterFault};
 use crate::moves::breaker;
 use crate::moves::difference;
 use crate::moves::journal;
@@ -29,39 +31,50 @@ use crate::report::{FaultKind, OutsideView};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{NodeId, Outcome, SafetyRule, UpstreamName, Verdict};
+use twinsite_model::{NodeId, Outcome, RouteId, SafetyRule, UpstreamName, Verdict};
 
 /// Time that a condition must persist before it raises an alarm. A normal failover is shorter.
 pub(crate) fn delay(view: &View<'_>) -> Duration {
     (2 * view.timing.lease).max(Duration::from_secs(2))
 }
 
-/// Returns the voters with a fresh report, including this node, and those without one.
-pub(crate) fn voters(view: &View<'_>, me: NodeId) -> (Vec<NodeId>, Vec<NodeId>) {
-    view.voters()
-        .map(|node| node.id)
-        .partition(|node| *node == me || view.contact(*node).is_heard())
-}
-
 /// Whether a majority of the voters reports. Otherwise the others may have another leader.
 pub(crate) fn hears_majority(view: &View<'_>, me: NodeId) -> bool {
-    let (heard, missing) = voters(view, me);
-    heard.len() > missing.len()
+    let heard = view
+        .voters()
+        .filter(|node| node.id == me || view.contact(node.id).is_heard());
+    heard.count() > view.voters().count() / 2
 }
 
-/// Returns how many more voters may fail without losing the quorum.
-pub(crate) fn tolerated(heard: usize, voters: usize) -> u32 {
-    heard.saturating_sub(voters / 2 + 1) as u32
+/// Returns the alarms about missing and distant voters.
+fn voter_alarms(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
+    let mut alarms = BTreeSet::new();
+    let count = VoterCount::of(view, me);
+    let missing = count.missing();
+    if !missing.is_empty() {
+        let tolerated = count.tolerated_failures();
+        alarms.insert(Alarm::RedundancyLost { missing, tolerated });
+    }
+
+    for (node, fault) in count.unsound {
+        if let VoterFault::Distant { peer, .. } = fault {
+            // The measured time varies, and each new text would be a new alarm.
+            let why = format!(
+                "a response from {} takes more than {} ms: repair the link, or choose a profile \
+                 with `twinsite check --timing`",
+                view.name(peer),
+                voters::round_trip_limit(view.timing).as_millis()
+            );
+            let kind = FaultKind::Distance;
+            alarms.insert(Alarm::NodeDegraded { node, kind, why });
+        }
+    }
+    alarms
 }
 
 /// Returns the alarm conditions that hold now. `me` is the leader.
 pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
-    let mut alarms = BTreeSet::new();
-    let (heard, missing) = voters(view, me);
-    let tolerated = tolerated(heard.len(), heard.len() + missing.len());
-    if !missing.is_empty() {
-        alarms.insert(Alarm::RedundancyLost { missing, tolerated });
-    }
+    let mut alarms = voter_alarms(view, me);
     if let Some(until) = breaker::open_until(view.state, &view.spec.policy, view.wall()) {
         alarms.insert(Alarm::BreakerOpen { until });
     }
@@ -78,19 +91,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         });
     }
 
-    // The health of a site omits TCP upstreams, so their routes need an alarm of their own.
-    for route in &view.spec.tcp_routes {
-        if route
-            .upstreams
-            .iter()
-            .all(|name| view.state.verdict(name) == Verdict::Unhealthy)
-        {
-            alarms.insert(Alarm::TcpRouteDown {
-                route: route.name.clone(),
-            });
-        }
-    }
-
+    alarms.extend(route_alarms(view));
     alarms.extend(redis::alarms(view));
     alarms.extend(lesser_faults(view).chain(probe_warnings(view)));
 
@@ -102,6 +103,27 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     }
 
     alarms
+}
+
+/// Returns an alarm for each HTTP or TCP route that is down.
+fn route_alarms(view: &View<'_>) -> Vec<Alarm> {
+    // `NotServed` stands for the HTTP routes of an address at which all routes are down.
+    let is_part_of_outage = |route: &RouteId| {
+        view.spec.floating_ips.iter().any(|ip| {
+            routes::at_owner(view, &ip.name).is_some_and(|routes| routes.are_all_down)
+                && view.index.routes.is_at(ip, route)
+        })
+    };
+
+    let troubled = routes::met_by_clients(view).into_iter();
+    let down = troubled.filter(|(_, state)| state.fault().is_some());
+    let alarms = down.filter_map(|(id, _)| match id.clone() {
+        RouteId::Http(route) => (!is_part_of_outage(id)).then_some(Alarm::RouteDown { route }),
+        RouteId::Tcp(route) => Some(Alarm::TcpRouteDown { route }),
+        // `lesser_faults` raises this alarm, with the program's error.
+        RouteId::Program => None,
+    });
+    alarms.collect()
 }
 
 /// Adds the alarm conditions of one address. `misannounced` is the cluster's number of meeting
@@ -236,7 +258,7 @@ fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm
             Impact::NotServed => Some(Drift::OutsideSilent),
             Impact::PortSilent(port) => Some(Drift::PortSilent { port }),
             Impact::BlackHole | Impact::Lossy => Some(Drift::OutsideLossy),
-            Impact::Unconfirmed | Impact::Served => None,
+            Impact::Unconfirmed | Impact::RouteDown | Impact::Served => None,
         });
 
     let own = found
@@ -280,7 +302,7 @@ fn node_unable(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Ala
     let fault = match fault.evidence {
         Evidence::Unable => fault,
         _ if is_owner => return None,
-        Evidence::Path(_) => fault,
+        Evidence::Path(_) | Evidence::Route => fault,
         _ => grade::drawback(view, ip, node)
             .filter(|fault| !matches!(fault.evidence, Evidence::Files | Evidence::Program))?,
     };
@@ -360,26 +382,19 @@ pub(super) fn probing_time(view: &View<'_>) -> Duration {
         .saturating_add(VERDICT_DELAY_MAX)
 }
 
-/// Returns the time in which a failure is blamed on the change that has this many later ones.
-/// It is short for a rollback, because undoing that would restore a specification that was
-/// rejected.
-pub(super) fn suspect_time(view: &View<'_>, later_changes: usize) -> Duration {
-    let earlier = view
+/// Returns the time after the newest change in which a new failure points to that change. The time
+/// is short for a rollback, because undoing that would restore a specification that was rejected.
+pub(super) fn suspect_time(view: &View<'_>) -> Duration {
+    if view.state.newest_change_passed_trial() {
+        return Duration::ZERO;
+    }
+
+    let newest = view.state.wanted_spec();
+    let is_rollback = view
         .state
         .earlier_specs
         .iter()
-        .rev()
-        .map(|earlier| &earlier.spec);
-    let mut specs = view
-        .state
-        .wanted_spec()
-        .into_iter()
-        .chain(earlier)
-        .skip(later_changes);
-
-    let is_rollback = specs
-        .next()
-        .is_some_and(|new| specs.any(|former| former == new));
+        .any(|former| Some(&former.spec) == newest);
     if is_rollback {
         probing_time(view).min(BLAME_WINDOW)
     } else {
@@ -422,11 +437,10 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
         Obstacle::NoCandidate
     } else {
         // Nodes were given the address and did not serve it. A specification that was applied
-        // shortly before is the likely cause, so the alarm names its revision. The 0 selects the
-        // latest change.
+        // shortly before is the likely cause, so the alarm names its revision.
         let replaced = view.state.earlier_specs.back().map(|earlier| earlier.until);
         let is_suspect =
-            replaced.is_some_and(|replaced| failed.last.since(replaced) < suspect_time(view, 0));
+            replaced.is_some_and(|replaced| failed.last.since(replaced) < suspect_time(view));
         Obstacle::OwnersFailed {
             applied: is_suspect.then_some(view.state.spec_revision),
         }

@@ -17,19 +17,23 @@
 use super::explanation::{
     CandidateExplanation, Explanation, Forecast, MoveExplanation, NoMoveReason, OwnerExplanation,
 };
-use super::{alarms, prediction};
+use super::prediction;
 use crate::evidence::grade::{self, Impact};
 use crate::evidence::leader_term::Subject;
 use crate::evidence::site_health;
 use crate::evidence::view::View;
+use crate::evidence::voters::{VoterCount, VoterFault, round_trip_limit};
 use crate::moves::placement::{self, BlockedMove, PlacementDecision, Preference};
 use crate::moves::rules::{self, MoveUrgency};
 use crate::moves::{difference, journal, provider_calls};
 use crate::redis;
 use std::collections::BTreeMap;
+use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::failover_stats::MoveTrigger;
-use twinsite_model::{FailoverStats, FloatingIpName, NodeId, OperationKind, Owner, Reason};
+use twinsite_model::{
+    DisabledRule, FailoverStats, FloatingIpName, NodeId, OperationKind, Owner, Reason,
+};
 
 /// Explains one address. Returns `None` for an unknown address.
 pub(crate) fn explain(
@@ -41,10 +45,7 @@ pub(crate) fn explain(
     let ip = view.ip(name)?;
     let moving = moving(view, ip);
     let knows_voters = leads && view.awaits_first_reports(view.voters()).is_none();
-    let tolerated = || {
-        let (heard, missing) = alarms::voters(view, me);
-        alarms::tolerated(heard.len(), heard.len() + missing.len())
-    };
+    let tolerated = || VoterCount::of(view, me).tolerated_failures();
 
     Some(Explanation {
         ip: name.clone(),
@@ -263,9 +264,11 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
     for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
         // A real failover takes an unready or faulty node as a last resort. The forecast promises
         // service, so it rejects such a node, even for a fault that all candidates share. A shared
-        // fault with `Impact::Served`, such as an unreadable directory, is no outage.
-        let broken =
-            || grade::fault(view, ip, node.id).filter(|fault| fault.impact != Impact::Served);
+        // fault of a single route does not count, because the failover would not cause it.
+        let broken = || {
+            grade::fault(view, ip, node.id)
+                .filter(|fault| !matches!(fault.impact, Impact::RouteDown | Impact::Served))
+        };
         if let Some(unfit) = rules::absent(view, node).or_else(|| rules::unprepared(view, node)) {
             why.push(unfit);
             continue;
@@ -282,7 +285,7 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
         let candidate = placement::candidate(view, ip, node, OperationKind::Failover, urgency, &[]);
         match candidate {
             Some(candidate) if candidate.passes() && can_move => {
-                return possible_failover(view, ip, node.id);
+                return possible_failover(view, me, ip, node.id);
             }
             Some(candidate) => {
                 // Only the rule results of the best candidate are shown.
@@ -316,13 +319,26 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
 
 /// Predicts the outage of a failover to `target`. After a crash of the owner's process, its host
 /// releases the address. After a silence, the lease must run out.
-fn possible_failover(view: &View<'_>, ip: &FloatingIpSpec, target: NodeId) -> Forecast {
+fn possible_failover(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec, target: NodeId) -> Forecast {
+    let owner = view.owner(&ip.name).map(|owner| owner.node);
+    let survivors = survivors(view, me, owner);
+    let leader = (owner != Some(me)).then_some(me);
+    let delays = prediction::QuorumDelays::of(view, &survivors, leader, target);
+
     let failover_stats = FailoverStats::of(view.state);
+    let after_crash = prediction::after_release(view, ip, &failover_stats, MoveTrigger::Released);
+    let after_silence = prediction::after_silence(view, ip, &failover_stats);
     Forecast::Possible {
         target,
-        after_crash: prediction::after_release(view, ip, &failover_stats, MoveTrigger::Released),
-        after_silence: prediction::after_silence(view, ip, &failover_stats),
+        after_crash: delays.apply(after_crash, Duration::ZERO),
+        after_silence: delays.apply(after_silence, view.timing.wait()),
     }
+}
+
+/// Judges the voters that the loss of the owner would leave.
+fn survivors(view: &View<'_>, me: NodeId, owner: Option<NodeId>) -> VoterCount {
+    let voters = view.voters().map(|node| node.id);
+    VoterCount::among(view, me, voters.filter(|node| Some(*node) != owner))
 }
 
 /// Returns the reasons against a failover that do not depend on its target.
@@ -347,21 +363,31 @@ fn obstacles_to_any_failover(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -
 
 /// Returns the reason why the loss of the owner would also be the loss of the quorum.
 fn lost_quorum(view: &View<'_>, me: NodeId, owner: Option<NodeId>) -> Option<String> {
-    let (heard, missing) = alarms::voters(view, me);
-    let can_vote = |node: NodeId| {
-        !view
-            .contact(node)
-            .heard()
-            .is_some_and(crate::NodeReport::may_miss_elections)
-    };
-    let left = heard
-        .iter()
-        .filter(|node| Some(**node) != owner && can_vote(**node))
-        .count();
-    let voters = heard.len() + missing.len();
-    (left <= voters / 2).then(|| {
-        format!("without the owner, {left} of {voters} voters would be left, which is no quorum")
-    })
+    let survivors = survivors(view, me, owner);
+    let left = survivors.sound.len();
+    let voters = view.voters().count();
+    if left > voters / 2 {
+        // The sound voters elect no other leader while this one's heartbeats arrive.
+        let round_trip = survivors.quorum_round_trip(view, me);
+        let is_too_far = owner != Some(me) && round_trip > round_trip_limit(view.timing);
+        let is_too_far = DisabledRule::HeardVoterCounts.hook(is_too_far, false);
+        return is_too_far
+            .then(|| format!("the leader {} is too far from a quorum", view.name(me)));
+    }
+
+    let mut clauses = vec![format!(
+        "without the owner, {left} of {voters} voters would be left, which is no quorum"
+    )];
+    for (voter, fault) in survivors.unsound {
+        if fault != VoterFault::Missing {
+            let why = fault.describe(&|node| view.name(node));
+            clauses.push(format!(
+                "{} does not count, because {why}",
+                view.name(voter)
+            ));
+        }
+    }
+    Some(clauses.join("; "))
 }
 
 /// Returns all nodes that may own the address, best first. Ranks count from 0. The owner precedes

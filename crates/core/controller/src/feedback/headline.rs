@@ -14,9 +14,10 @@ use super::notice::{Alarm, Drift};
 use super::problems::{self, Cause, Problem};
 use super::{certificates, explain};
 use crate::evidence::grade::{self, Impact};
+use crate::evidence::routes;
 use crate::evidence::service::{self, Service};
 use crate::evidence::view::View;
-use twinsite_model::{FloatingIpName, NodeId};
+use twinsite_model::{FloatingIpName, NodeId, RouteId};
 
 /// The leader's summary of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +39,12 @@ pub struct Summary {
 pub enum Headline {
     /// Clients do not get the service at this address.
     NotServed(FloatingIpName),
+    /// These routes serve no client, although their addresses work.
+    RoutesDown(Vec<RouteId>),
+    /// All probes of this route fail, and no client shows whether the route works.
+    ProbesFail(RouteId),
+    /// A new leader awaits the first reports of some nodes.
+    NewLeader(NodeId),
     Moving(FloatingIpName, NodeId),
     /// Every TLS handshake fails.
     NoCertificate,
@@ -73,11 +80,15 @@ pub enum Severity {
 impl Headline {
     pub const fn severity(&self) -> Severity {
         match self {
-            Self::NotServed(_) | Self::NoCertificate | Self::Alarm(_) | Self::Lossy(_) => {
-                Severity::Critical
+            Self::NotServed(_)
+            | Self::RoutesDown(_)
+            | Self::NoCertificate
+            | Self::Alarm(_)
+            | Self::Lossy(_) => Severity::Critical,
+            Self::Moving(..) | Self::ProbesFail(_) | Self::NoFailover | Self::Problems(_) => {
+                Severity::Warning
             }
-            Self::Moving(..) | Self::NoFailover | Self::Problems(_) => Severity::Warning,
-            Self::Unconfirmed => Severity::Unknown,
+            Self::Unconfirmed | Self::NewLeader(_) => Severity::Unknown,
             Self::Ready | Self::Healthy => Severity::Good,
         }
     }
@@ -94,14 +105,38 @@ pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
         })
     });
 
-    let problems = problems::all(view, me);
+    let mut problems = problems::all(view, me);
+    let headline = headline(view, me, &problems);
+
+    // A warning always has its reason below it.
+    let has_reason = problems.iter().any(|it| {
+        !it.conditions.is_empty() || matches!(it.cause, Cause::Paused | Cause::Stopped { .. })
+    });
+    if headline == Headline::NoFailover
+        && !has_reason
+        && let Some(why) = failover_obstacle(view, me)
+    {
+        problems.insert(0, problems::no_failover(view, why));
+    }
+
     Summary {
-        headline: headline(view, me, &problems),
+        headline,
         problems,
         unable: unable.collect(),
         lacks_certificate: certificates::are_missing(view),
         served_entrances: served_entrances(view),
     }
+}
+
+/// Returns the first reason why an address could not fail over. A second entrance is only a further
+/// address of the same service, and need not be able to.
+fn failover_obstacle(view: &View<'_>, me: NodeId) -> Option<String> {
+    view.spec
+        .first_entrances()
+        .find_map(|ip| match explain::forecast(view, me, ip) {
+            Forecast::Impossible { why, .. } => why.into_iter().next(),
+            Forecast::Possible { .. } | Forecast::Unknown => None,
+        })
 }
 
 fn served_entrances(view: &View<'_>) -> Vec<FloatingIpName> {
@@ -125,11 +160,16 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     let ips = &view.spec.floating_ips;
 
     // `down` also finds outages that the impact may miss, such as that of a lost owner. A missing
-    // certificate is left out, because it has a headline of its own. `direct` finds that cause even
-    // if the problem attributes it to a change of the specification.
-    let down = problems.iter().find(|it| {
-        !matches!(it.cause.direct(), Cause::NoCertificate { .. }) && !it.unserved.is_empty()
-    });
+    // certificate is left out, because it has a headline of its own.
+    let down = problems
+        .iter()
+        .find(|it| !matches!(it.cause, Cause::NoCertificate { .. }) && !it.unserved.is_empty());
+
+    let down_routes: Vec<_> = problems
+        .iter()
+        .flat_map(|it| &it.down_routes)
+        .cloned()
+        .collect();
 
     // Probes are expected to fail during a move, so a moving address counts as an outage only
     // through `down`. The worst impact sorts first.
@@ -153,29 +193,30 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
         _ if let Some(ip) = down.and_then(|it| it.unserved.first()) => {
             return Headline::NotServed(ip.clone());
         }
+        _ if !down_routes.is_empty() => return Headline::RoutesDown(down_routes),
         (_, Some(operation)) => return Headline::Moving(operation.ip.clone(), operation.target),
         (Some((Impact::Lossy, ip)), _) => return Headline::Lossy(ip.clone()),
         _ => {}
     }
 
-    if let Some(alarm) = view
-        .leader_term
-        .alarms
-        .raised
-        .iter()
-        .find(|alarm| alarm.is_critical())
-    {
+    // A raised alarm outlasts its condition by a moment, and the problems have the present ones.
+    let mut conditions = problems.iter().flat_map(|it| &it.conditions);
+    // A new leader has raised no alarm yet, so the conditions alone count.
+    let is_raised = |alarm| !view.settled() || view.leader_term.alarms.raised.contains(alarm);
+    if let Some(alarm) = conditions.find(|alarm| alarm.is_critical() && is_raised(*alarm)) {
         return Headline::Alarm(alarm.clone());
     }
-    // A new leader confirms nothing until every node has had time to report (`View::settled`).
-    if !view.settled() || matches!(worst, Some((Impact::Unconfirmed, _))) {
+
+    if view.awaits_first_reports(&view.spec.nodes).is_some() {
+        return Headline::NewLeader(me);
+    }
+    if let Some(route) = routes::unconfirmed(view) {
+        return Headline::ProbesFail(route.clone());
+    }
+    if matches!(worst, Some((Impact::Unconfirmed, _))) {
         return Headline::Unconfirmed;
     }
-
-    // A second entrance is only a further address of the same service, and need not be able to fail
-    // over.
-    let can_fail_over = |ip| matches!(explain::forecast(view, me, ip), Forecast::Possible { .. });
-    if !view.spec.first_entrances().all(can_fail_over) {
+    if failover_obstacle(view, me).is_some() {
         return Headline::NoFailover;
     }
 

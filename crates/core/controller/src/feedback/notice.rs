@@ -8,7 +8,7 @@ use twinsite_model::{
     FloatingIpName, HardwareAddress, NodeId, OperationId, OperationKind, Reason, Revision,
     SiteName, Token, UpstreamName, WallTime,
 };
-use twinsite_model::{RouteName, acme::HostNames};
+use twinsite_model::{RouteId, RouteName, acme::HostNames};
 
 /// A decision to move an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -151,7 +151,9 @@ pub enum Alarm {
     },
     /// No upstream of a site is healthy.
     SiteUnhealthy { site: SiteName },
-    /// No upstream of a TCP route is healthy.
+    /// An HTTP route serves no client, although its address works.
+    RouteDown { route: RouteName },
+    /// A TCP route serves no client.
     TcpRouteDown { route: RouteName },
     /// The local program of an owner fails.
     ProgramFails {
@@ -190,7 +192,7 @@ pub enum Alarm {
 
 impl Alarm {
     /// The names of all alarms.
-    pub const NAMES: [&'static str; 22] = [
+    pub const NAMES: [&'static str; 23] = [
         "redundancy-lost",
         "no-standby",
         "not-served",
@@ -206,6 +208,7 @@ impl Alarm {
         "media-lost",
         "entrance-closed",
         "site-unhealthy",
+        "route-down",
         "tcp-route-down",
         "program-fails",
         "redis-missing",
@@ -226,6 +229,7 @@ impl Alarm {
                 | Self::Drift { .. }
                 | Self::RequestsFail { .. }
                 | Self::MediaLost { .. }
+                | Self::RouteDown { .. }
                 | Self::TcpRouteDown { .. }
                 | Self::ProgramFails { .. }
                 | Self::RedisMissing
@@ -245,6 +249,16 @@ impl Alarm {
             | Self::NodeUnable { ip, .. }
             | Self::EntranceClosed { ip, .. }
             | Self::MediaLost { ip, .. } => Some(ip),
+            _ => None,
+        }
+    }
+
+    /// Returns the route that the alarm reports as down.
+    pub fn route(&self) -> Option<RouteId> {
+        match self {
+            Self::RouteDown { route } => Some(RouteId::Http(route.clone())),
+            Self::TcpRouteDown { route } => Some(RouteId::Tcp(route.clone())),
+            Self::ProgramFails { .. } => Some(RouteId::Program),
             _ => None,
         }
     }

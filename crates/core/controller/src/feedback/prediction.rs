@@ -2,10 +2,11 @@
 //! otherwise from the timings.
 
 use crate::evidence::view::View;
+use crate::evidence::voters::{self, VoterCount};
 use std::time::Duration;
-use twinsite_model::FailoverStats;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::failover_stats::{DurationPercentiles, MoveTrigger};
+use twinsite_model::{FailoverStats, NodeId};
 
 /// A predicted duration and its basis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,5 +68,64 @@ pub(crate) fn after_silence(
     match failover_stats.arrival() {
         Some(arrival) => Prediction::measured(arrival, view.timing.wait()),
         None => Prediction::by_timings(view.timing.wait() + usual_handover(view, ip)),
+    }
+}
+
+/// Number of round trips to a quorum in a failover: three commits, and two quorum rounds for the
+/// target's first renewal. Each may first wait for a request that is in flight.
+const FAILOVER_ROUND_TRIPS: u32 = 10;
+/// Number of round trips until the target has learnt of the address, and has its lease.
+const TARGET_ROUND_TRIPS: u32 = 3;
+/// Number of round trips in an election: the pre-vote, the vote, and the first commit.
+const ELECTION_ROUND_TRIPS: u32 = 3;
+
+/// The time that the voters need for a failover now. Past moves may have had a nearer quorum, or
+/// needed no election.
+pub(crate) struct QuorumDelays(Duration);
+
+impl QuorumDelays {
+    /// `survivors` are the voters without the owner. `leader` is `None` if the owner leads.
+    pub(crate) fn of(
+        view: &View<'_>,
+        survivors: &VoterCount,
+        leader: Option<NodeId>,
+        target: NodeId,
+    ) -> Self {
+        let all = || {
+            survivors
+                .sound
+                .iter()
+                .chain(survivors.unsound.keys())
+                .copied()
+        };
+        let slowest_write = all().map(|voter| voters::write_time(view, voter)).max();
+        // The database commits in two phases.
+        let storing = 2 * slowest_write.unwrap_or_default();
+        let commit = |leader| survivors.quorum_round_trip(view, leader) + storing;
+        let failover = |leader| {
+            FAILOVER_ROUND_TRIPS * commit(leader)
+                + TARGET_ROUND_TRIPS * voters::response_time(view, leader, target)
+        };
+        if let Some(leader) = leader {
+            return Self(failover(leader));
+        }
+
+        // Any survivor may win, and the first one to stand may be refused.
+        let silence = view.timing.election_max + 2 * view.timing.heartbeat;
+        let times = all().map(|winner| ELECTION_ROUND_TRIPS * commit(winner) + failover(winner));
+        Self(silence + times.max().unwrap_or_default())
+    }
+
+    /// Extends a prediction that leaves no time for these delays beside the `wait` for the lease.
+    pub(crate) fn apply(&self, prediction: Prediction, wait: Duration) -> Prediction {
+        if prediction.moves == 0 {
+            let unusual = self.0.saturating_sub(4 * USUAL_COMMIT_TIME);
+            return Prediction::by_timings(prediction.about + unusual);
+        }
+
+        Prediction {
+            about: prediction.about.max(wait + self.0),
+            ..prediction
+        }
     }
 }

@@ -14,18 +14,23 @@
 
 mod changes;
 mod symptoms;
+mod upstreams;
+
+pub use upstreams::ProbeFailure;
 
 use super::alarms;
 use super::notice::{Alarm, Obstacle};
-use crate::evidence::grade::{self, Evidence};
+use crate::evidence::grade;
+use crate::evidence::routes::{self, RouteFault};
 use crate::evidence::service::Failure;
 use crate::evidence::view::View;
+use crate::evidence::voters::VoterCount;
 use crate::moves::{provider_calls, rules};
 use crate::report::FaultKind;
 use std::net::SocketAddr;
 use symptoms::Symptom;
 use twinsite_model::released_text::NodeFaultSubject;
-use twinsite_model::{FloatingIpName, NodeId, Revision, SiteName, UpstreamName, Verdict};
+use twinsite_model::{FloatingIpName, NodeId, Revision, RouteId, SiteName, UpstreamName, Verdict};
 
 /// A cause, and all that follows from it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +42,12 @@ pub struct Problem {
     pub ip: Option<FloatingIpName>,
     /// The addresses that it keeps from being served.
     pub unserved: Vec<FloatingIpName>,
+    /// The routes that it takes down at addresses that are otherwise served.
+    pub down_routes: Vec<RouteId>,
+    /// Whether all probes of a route fail, while it is unknown whether the route serves clients.
+    pub has_unconfirmed_route: bool,
+    /// Whether the newest change of the specification can have caused it.
+    pub follows_change: bool,
     /// The conditions of alarms that it explains, the most important first.
     pub conditions: Vec<Alarm>,
     /// The raised alarm whose notification covers all others. `None` while that is still to be
@@ -47,13 +58,14 @@ pub struct Problem {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cause {
-    /// A change of the specification came shortly before these causes, and can explain them.
-    Change {
-        effects: Vec<Cause>,
-        /// Number of changes since that one.
-        later_changes: usize,
-    },
     Paused,
+    /// The certificates of these nodes are withdrawn, so the other nodes reject them.
+    Withdrawn(Vec<NodeId>),
+    /// This node has stopped with a fault of its disk, and does not run stably yet.
+    Stopped {
+        node: NodeId,
+        why: String,
+    },
     /// These nodes do not report.
     Missing {
         nodes: Vec<NodeId>,
@@ -73,7 +85,13 @@ pub enum Cause {
         has_failed: bool,
     },
     /// These upstreams are unhealthy.
-    Upstreams(Vec<UpstreamName>),
+    Upstreams {
+        names: Vec<UpstreamName>,
+        /// One of their probes; `None` while the leader has no votes.
+        probe: Option<ProbeFailure>,
+    },
+    /// The loss of an owner's host would not be survived, for a reason that raises no alarm.
+    NoFailover(String),
     /// These nodes cannot serve clients, for the same reason.
     NodeFault {
         nodes: Vec<NodeId>,
@@ -109,15 +127,16 @@ pub(crate) fn all(view: &View<'_>, me: NodeId) -> Vec<Problem> {
         groups.push((cause, explained));
     }
 
-    let groups = changes::blame(view, groups).into_iter();
     let mut problems: Vec<_> = groups
+        .into_iter()
         .map(|(cause, symptoms)| problem(view, cause, &symptoms))
         .collect();
     problems.sort_by_key(|it| {
         (
             it.unserved.is_empty(),
+            it.down_routes.is_empty(),
             !it.is_critical,
-            !matches!(it.cause, Cause::Change { .. }),
+            !it.follows_change,
         )
     });
     problems
@@ -141,14 +160,20 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
 
     match first {
         Symptom::Paused => Cause::Paused,
+        Symptom::Stopped(node, why) => Cause::Stopped {
+            node: *node,
+            why: why.clone(),
+        },
+        Symptom::Missing(nodes) if nodes.iter().all(|node| is_withdrawn(view, *node)) => {
+            Cause::Withdrawn(nodes.clone())
+        }
         Symptom::Missing(nodes) => {
             // `tolerated` is the number of further voters that may fail. The cause omits that
             // number if no voter is missing.
-            let (heard, missing) = alarms::voters(view, me);
-            let tolerated = alarms::tolerated(heard.len(), heard.len() + missing.len());
+            let count = VoterCount::of(view, me);
             Cause::Missing {
                 nodes: nodes.clone(),
-                tolerated: (!missing.is_empty()).then_some(tolerated),
+                tolerated: (!count.missing().is_empty()).then(|| count.tolerated_failures()),
             }
         }
         Symptom::Unhealthy(_) => {
@@ -163,7 +188,11 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
                 sites.flat_map(|site| view.state.upstreams_at(site, Verdict::Unhealthy));
             // On a route to a database's primary, the replicas fail the health probe on purpose.
             let upstreams = upstreams.filter(|upstream| !view.spec.may_be_replica(&upstream.name));
-            Cause::Upstreams(upstreams.map(|upstream| upstream.name.clone()).collect())
+            let names: Vec<_> = upstreams.map(|upstream| upstream.name.clone()).collect();
+            Cause::Upstreams {
+                probe: upstreams::example(view, &names),
+                names,
+            }
         }
         Symptom::NoCertificate => {
             // This alarm shows that the order of a certificate has failed, and is not merely
@@ -200,17 +229,34 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
     }
 }
 
+/// Whether the certificate in a node's last report to this leader is withdrawn.
+fn is_withdrawn(view: &View<'_>, node: NodeId) -> bool {
+    let last = view.leader_term.reports.latest(node);
+    let certificate = last.and_then(|(_, report)| report.certificate.as_ref());
+    certificate.is_some_and(|it| view.state.withdrawn_certificates.contains_key(&it.serial))
+}
+
+/// Returns the evidence, if a symptom is a route that is down.
+fn route_fault(view: &View<'_>, symptom: &Symptom) -> Option<RouteFault> {
+    let route = symptom.alarm()?.route()?;
+    routes::met_by_clients(view).get(&route)?.fault()
+}
+
 /// Whether a symptom follows from a cause, so that operators see both as one problem.
 fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
     let alarm = symptom.alarm();
     match cause {
-        // `changes::blame` forms this cause only later, from complete groups.
-        Cause::Change { .. } => false,
+        Cause::NoFailover(_) => false,
         // The pause explains an outage only if it blocks the move that the address needs.
         Cause::Paused => symptom
             .unserved()
             .is_some_and(|ip| symptoms::waits_for_resume(view, ip)),
-        Cause::Missing { nodes, .. } => follows_from_loss(view, nodes, symptom),
+        Cause::Missing { nodes, .. } | Cause::Withdrawn(nodes) => {
+            follows_from_loss(view, nodes, symptom)
+        }
+        Cause::Stopped { node, .. } => {
+            symptom.node() == Some(*node) || follows_from_loss(view, &[*node], symptom)
+        }
         Cause::Provider { ip, nodes, .. } => match alarm {
             Some(Alarm::ProviderUnable { node, .. }) => nodes.contains(node),
             _ => {
@@ -243,7 +289,7 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
                     .is_some_and(|(_, why)| NodeFaultSubject::of(why).is_certificate())
         }
         // This cause covers the unhealthy upstreams of all sites, so the filter accepts every site.
-        Cause::Upstreams(_) => follows_from_upstreams(view, symptom, |_| true),
+        Cause::Upstreams { .. } => upstreams::explain(view, symptom, |_| true),
         // No server of the Redis that the cluster manages is usable.
         Cause::Alarm(Alarm::RedisMissing) => {
             // An upstream whose health page needs the session store fails with Redis. All upstreams
@@ -251,21 +297,52 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
             matches!(
                 alarm,
                 Some(Alarm::RedisImpaired { .. } | Alarm::RequestsFail { .. })
-            ) || (!has_healthy_upstream(view) && follows_from_upstreams(view, symptom, |_| true))
+            ) || route_fault(view, symptom) == Some(RouteFault::Requests)
+                || (!has_healthy_upstream(view) && upstreams::explain(view, symptom, |_| true))
         }
         Cause::NodeFault { nodes, why } => follows_from_node_fault(view, nodes, why, symptom),
-        // Failed TCP upstreams make a node count as faulty only if there are no HTTP upstreams.
-        // `Evidence::Upstreams` marks the fault of a node whose probes find no working upstream.
-        Cause::Alarm(Alarm::TcpRouteDown { .. }) if !view.index.has_http_upstreams() => {
-            symptom.evidence(view) == Some(Evidence::Upstreams)
+        Cause::Alarm(Alarm::RequestsFail { .. }) => {
+            route_fault(view, symptom) == Some(RouteFault::Requests)
         }
+        Cause::Alarm(Alarm::NodeDegraded {
+            kind: FaultKind::Files,
+            ..
+        }) => route_fault(view, symptom) == Some(RouteFault::Files),
+        // The remaining routes fail only the owner's probes, or lack a primary.
+        Cause::Alarm(Alarm::RouteDown { .. } | Alarm::TcpRouteDown { .. }) => {
+            route_fault(view, symptom) == Some(RouteFault::Probes)
+        }
+        Cause::Alarm(Alarm::NodeDegraded {
+            node,
+            kind: FaultKind::Disk,
+            ..
+        }) => follows_from_disk(view, *node, symptom),
         Cause::Vacant(ip) => symptom.unreached() == Some(ip),
         Cause::Alarm(alarm) => {
             // A critical alarm about an address explains why that address is unreached. Lost audio
             // or video is critical too, but keeps no client from reaching the address.
             let blocks_clients = alarm.is_critical() && !matches!(alarm, Alarm::MediaLost { .. });
-            blocks_clients && alarm.ip().is_some() && symptom.unreached() == alarm.ip()
+            // The owner's own finding is newer and more direct than such an inference.
+            let is_own_finding = symptom
+                .evidence(view)
+                .is_some_and(|it| !it.is_from_observers());
+            blocks_clients
+                && !is_own_finding
+                && alarm.ip().is_some()
+                && symptom.unreached() == alarm.ip()
         }
+    }
+}
+
+/// Whether a symptom follows from the faulty disk of a node that still runs.
+fn follows_from_disk(view: &View<'_>, node: NodeId, symptom: &Symptom) -> bool {
+    match symptom.alarm() {
+        Some(Alarm::NoStandby { ip }) => {
+            let is_owner = view.owner(ip).is_some_and(|owner| owner.node == node);
+            !is_owner && has_candidate(view, ip, &[node])
+        }
+        Some(Alarm::RedisImpaired { node: host, .. }) => *host == node,
+        _ => false,
     }
 }
 
@@ -289,6 +366,10 @@ fn follows_from_node_fault(
     match symptom {
         Symptom::Down(_, Failure::Vacant(Some(node)))
         | Symptom::Alarm(Alarm::RequestsFail { node, .. }) => nodes.contains(node),
+        Symptom::Alarm(Alarm::TcpRouteDown { .. }) => view.spec.floating_ips.iter().any(|ip| {
+            has_faulty_owner(&ip.name)
+                && routes::at_owner(view, &ip.name).is_some_and(|it| it.are_all_down)
+        }),
         // Without its fault, one of these nodes could take the address.
         Symptom::Alarm(Alarm::NoStandby { ip } | Alarm::NotServed { ip, .. }) => {
             has_candidate(view, ip, nodes)
@@ -370,33 +451,8 @@ fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> boo
         Symptom::Down(_, Failure::Vacant(Some(node))) if lost.contains(node) => true,
         _ => {
             symptom.unreached().is_some_and(gets_packets)
-                || follows_from_upstreams(view, symptom, went_with_hosts)
+                || upstreams::explain(view, symptom, went_with_hosts)
         }
-    }
-}
-
-/// Whether the unhealthy upstreams of some sites explain a symptom.
-fn follows_from_upstreams(
-    view: &View<'_>,
-    symptom: &Symptom,
-    is_meant: impl Fn(&SiteName) -> bool,
-) -> bool {
-    let is_total = || {
-        let mut sites = view
-            .spec
-            .sites
-            .iter()
-            .filter(|site| view.health(&site.name).upstreams > 0)
-            .peekable();
-        sites.peek().is_some()
-            && !has_healthy_upstream(view)
-            && sites.all(|site| is_meant(&site.name))
-    };
-
-    match symptom {
-        Symptom::Unhealthy(site) | Symptom::Alarm(Alarm::SiteUnhealthy { site }) => is_meant(site),
-        Symptom::Alarm(Alarm::RequestsFail { .. } | Alarm::NoStandby { .. }) => is_total(),
-        _ => symptom.evidence(view) == Some(Evidence::Upstreams) && is_total(),
     }
 }
 
@@ -433,10 +489,11 @@ fn problem(view: &View<'_>, cause: Cause, symptoms: &[Symptom]) -> Problem {
         .cloned()
         .collect();
 
-    // An outage comes first, and then the other critical alarms.
+    // The outage of an address or a route comes first, and then the other critical alarms.
     conditions.sort_by_key(|alarm| {
         (
             !matches!(alarm, Alarm::NotServed { .. }),
+            alarm.route().is_none(),
             !alarm.is_critical(),
         )
     });
@@ -460,8 +517,24 @@ fn problem(view: &View<'_>, cause: Cause, symptoms: &[Symptom]) -> Problem {
     } else {
         ip.as_ref()
     };
-    let repair = repair(view, &cause, unserved_ip);
+    let follows_change = changes::can_explain(view, &cause, symptoms);
+    let mut repair = repair(view, &cause, unserved_ip);
+    if follows_change && repair.is_none() {
+        repair = changes::rollback(view).map(Repair::Rollback);
+    }
+
+    let mut down_routes = Vec::new();
+    if unserved.is_empty() {
+        down_routes.extend(conditions.iter().filter_map(Alarm::route));
+        down_routes.dedup();
+    }
+    let has_unconfirmed_route =
+        matches!(cause, Cause::Upstreams { .. }) && routes::unconfirmed(view).is_some();
+
     Problem {
+        down_routes,
+        has_unconfirmed_route,
+        follows_change,
         lead: lead(view, &conditions),
         cause,
         is_critical,
@@ -491,20 +564,6 @@ fn repair(view: &View<'_>, cause: &Cause, unserved: Option<&FloatingIpName>) -> 
     match cause {
         Cause::Paused => Some(Repair::Resume),
         Cause::Alarm(Alarm::BreakerOpen { .. }) => Some(Repair::ResetBreaker),
-        Cause::Change { later_changes, .. } => {
-            // This is the specification that the blamed change has replaced. The newest comes last.
-            let former = view.state.earlier_specs.iter().nth_back(*later_changes)?;
-
-            // A rollback restores the whole specification, including its list of nodes. It is
-            // offered only if it would neither add nor remove a node.
-            let has_all = view
-                .spec
-                .nodes
-                .iter()
-                .all(|node| former.spec.node(node.id).is_some());
-            (has_all && former.spec.nodes.len() == view.spec.nodes.len())
-                .then_some(Repair::Rollback(former.revision))
-        }
         _ => {
             // The leader would refuse a failover while a move (`operation`) is running.
             let ip = view
@@ -525,12 +584,7 @@ fn repair(view: &View<'_>, cause: &Cause, unserved: Option<&FloatingIpName>) -> 
     }
 }
 
-impl Cause {
-    /// Returns the cause itself, or the first effect of a change.
-    pub fn direct(&self) -> &Self {
-        match self {
-            Self::Change { effects, .. } => effects.first().unwrap_or(self),
-            _ => self,
-        }
-    }
+/// Returns the problem for a reason against a failover.
+pub(super) fn no_failover(view: &View<'_>, why: String) -> Problem {
+    problem(view, Cause::NoFailover(why), &[])
 }

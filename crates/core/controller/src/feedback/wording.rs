@@ -5,9 +5,8 @@
 //! service. A change on *trial* is undone automatically if it makes the service fail.
 //!
 //! A `Summary` is the leader's headline with all problems, the most important first. A problem's
-//! `conditions` are its alarms, in the same order. A problem is *critical* if users notice it. A
-//! change of the specification is *blamed* for faults that follow it and concern a changed part.
-//! `later_changes` counts the changes since the blamed one.
+//! `conditions` are its alarms, in the same order. A problem is *critical* if users notice it. The
+//! newest change of the specification is mentioned beside a problem that it can have caused.
 //!
 //! The *owner* is the node to which a floating IP is assigned, and an *operation* is a move to
 //! another owner. A *provider* is a hosting company whose API routes an address to a host. An
@@ -23,11 +22,12 @@ pub use no_quorum::{QuorumLoss, QuorumLossText};
 
 use super::headline::{Headline, Severity, Summary};
 use super::notice::{Alarm, Drift};
-use super::problems::{Cause, Problem, Repair};
+use super::problems::{Cause, ProbeFailure, Problem, Repair};
+use crate::report::ProbeReply;
 use std::fmt::Display;
 use twinsite_model::released_text::{self, NodeFaultSubject};
 use twinsite_model::spec::diff;
-use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName, Verdict};
+use twinsite_model::{FloatingIpName, NodeId, RouteId, State, UpstreamName, Verdict};
 
 /// Maximum number of names in one line, and of consequences of one problem.
 const ITEMS_MAX: usize = 5;
@@ -61,6 +61,14 @@ impl Summary {
                 down(state, std::iter::once(ip).chain(others))
                     + &self.other_entrance(state, ip).unwrap_or_default()
             }
+            Headline::RoutesDown(routes) => routes_down(routes),
+            Headline::ProbesFail(route) => {
+                format!("All probes of {route} fail, and no client has confirmed it yet")
+            }
+            Headline::NewLeader(node) => format!(
+                "The new leader {} awaits the nodes' reports",
+                state.node_name(*node)
+            ),
             Headline::NoCertificate => "HTTPS is not served: every handshake fails".to_owned(),
             Headline::Moving(ip, to) => format!("{ip} is moving to {}", state.node_name(*to)),
             // The general text of `consequence` would name neither the port nor the address.
@@ -97,8 +105,7 @@ impl Summary {
     }
 
     /// Words a problem: its cause as the title, the effect on users, the further consequences and
-    /// the remedy. For a blamed change, the effect follows from the first fault that the change has
-    /// caused (`direct`).
+    /// the remedy.
     pub fn problem_text(&self, state: &State, problem: &Problem) -> ProblemText {
         let is_first = self.problems.first() == Some(problem);
         let is_down = !problem.unserved.is_empty();
@@ -106,12 +113,30 @@ impl Summary {
         // If the most important problem is an outage, the headline is its effect. The same holds
         // for a missing or faulty node that users do not notice. There the headline tells whether a
         // failover is still possible.
-        let effect = match (problem.cause.direct(), problem.conditions.first()) {
+        let effect = match (&problem.cause, problem.conditions.first()) {
             _ if is_first && is_down && self.headline.severity() == Severity::Critical => {
                 self.headline_text(state) + "."
             }
             _ if is_down => down(state, &problem.unserved) + ".",
-            (Cause::Missing { .. }, _) if !problem.is_critical => self.headline_text(state) + ".",
+            _ if !problem.down_routes.is_empty() => routes_down(&problem.down_routes) + ".",
+            (
+                Cause::Upstreams {
+                    probe: Some(probe), ..
+                },
+                _,
+            ) if probe.is_refuted => {
+                "Clients are served, but the cluster cannot tell which upstream works.".to_owned()
+            }
+            _ if problem.has_unconfirmed_route => {
+                "The upstreams still get the clients, which may or may not be served.".to_owned()
+            }
+            (
+                Cause::Missing { .. }
+                | Cause::Stopped { .. }
+                | Cause::Withdrawn(_)
+                | Cause::NoFailover(_),
+                _,
+            ) if !problem.is_critical => self.headline_text(state) + ".",
             (Cause::NodeFault { .. } | Cause::Provider { .. }, _)
                 if matches!(self.headline, Headline::NoFailover | Headline::Problems(_)) =>
             {
@@ -126,39 +151,21 @@ impl Summary {
             (_, None) => "An unhealthy upstream gets no new clients.".to_owned(),
         };
 
-        // A change's `effects` are the faults that the change has led to, and are listed as its
-        // consequences. Any other cause is the title already.
-        let causes = match &problem.cause {
-            Cause::Change { effects, .. } => &effects[..],
-            cause => std::slice::from_ref(cause),
-        };
-        let effects = causes
-            .iter()
-            .filter(|cause| **cause != problem.cause)
-            .map(|cause| cause.title(state));
-
-        let mut consequences: Vec<_> = effects
-            .chain(
-                problem
-                    .conditions
-                    .iter()
-                    .filter_map(|alarm| follows(state, causes, alarm)),
-            )
+        let conditions = problem.conditions.iter();
+        let mut consequences: Vec<_> = conditions
+            .filter_map(|alarm| follows(state, &problem.cause, alarm))
             .collect();
         consequences.dedup();
-
-        let mut title = problem.cause.title(state);
-        // The title of a change reads "It began after ...". Without an outage that "It" would refer
-        // to nothing, so the first consequence goes before it.
-        if matches!(problem.cause, Cause::Change { .. }) && !is_down && !consequences.is_empty() {
-            title = format!("{}. {title}", consequences.remove(0));
-        }
 
         let more = consequences.len().saturating_sub(ITEMS_MAX);
         consequences.truncate(ITEMS_MAX);
         consequences.extend((more > 0).then(|| format!("{more} more")));
+        if problem.follows_change {
+            consequences.extend(change(state, problem));
+        }
+
         ProblemText {
-            title,
+            title: problem.cause.title(state),
             effect,
             remedy: remedy(state, problem),
             consequences,
@@ -168,13 +175,13 @@ impl Summary {
 }
 
 impl Cause {
-    /// Words the cause, as a problem's title or as the reason for which a trial has failed. The
-    /// text stays the same while the cause does.
+    /// Words the cause, as a problem's title or as the reason for which a trial has failed.
     pub(crate) fn title(&self, state: &State) -> String {
         let names = |nodes: &[NodeId]| list(nodes.iter().map(|node| state.node_name(*node)));
         match self {
-            Self::Change { later_changes, .. } => change(state, *later_changes)
-                .unwrap_or_else(|| "The specification was changed".to_owned()),
+            Self::NoFailover(why) => format!("A failover would not keep the service: {why}"),
+            Self::Stopped { node, why } => format!("{} has stopped: {why}", state.node_name(*node)),
+            Self::Withdrawn(nodes) => format!("The certificate of {} is withdrawn", names(nodes)),
             Self::Paused => state.pause.as_ref().map_or_else(String::new, |pause| {
                 let reason = twinsite_diagnostics::one_line(&pause.reason);
                 let reason = if reason.is_empty() {
@@ -223,7 +230,7 @@ impl Cause {
                     |error| format!("There is no certificate: {error}"),
                 )
             }
-            Self::Upstreams(upstreams) => unhealthy(state, upstreams),
+            Self::Upstreams { names, probe } => unhealthy(state, names, probe.as_ref()),
             Self::NodeFault { nodes, why } => {
                 format!("{} cannot serve clients: {why}", names(nodes))
             }
@@ -251,23 +258,16 @@ impl Cause {
 /// and help, if the leader has found one.
 fn remedy(state: &State, problem: &Problem) -> String {
     let text = match &problem.cause {
-        // No rollback is offered if it would change the cluster's members.
-        Cause::Change { .. } if problem.repair.is_none() => {
-            "`twinsite spec history` lists the changes. Apply a file without that one."
+        Cause::NoFailover(_) => "`twinsite explain` lists all reasons.",
+        Cause::Withdrawn(_) => {
+            "`twinsite members remove NAME` takes such a node out of the quorum."
         }
-        Cause::Change {
-            later_changes: 1.., ..
-        } if let Some(Repair::Rollback(revision)) = problem.repair => {
-            return format!(
-                "`twinsite spec rollback --revision {revision}` undoes that, and the changes \
-                 after it."
-            );
+        // A new leader does not know the certificate of a silent node.
+        Cause::Missing { .. } if !state.withdrawn_certificates.is_empty() => {
+            "`systemctl status twinsite-node` on each missing host shows the cause. A host whose \
+             certificate is withdrawn needs `twinsite members remove NAME` instead."
         }
-        // The blamed change is the newest here, because the arm above takes the older ones.
-        Cause::Change { .. } if state.running_trial().is_some() && problem.is_critical => {
-            "The trial undoes that in a moment; so does `twinsite spec rollback`."
-        }
-        Cause::Change { .. } => "`twinsite spec rollback` undoes that.",
+        Cause::Stopped { .. } => "`df` and `dmesg` on that host show the state of its disk.",
         Cause::Paused => "`twinsite resume` ends the pause.",
         Cause::Missing { .. } => {
             "`systemctl status twinsite-node` on each missing host shows the cause."
@@ -279,7 +279,15 @@ fn remedy(state: &State, problem: &Problem) -> String {
             "`twinsite certificate list` shows the order, and `twinsite certificate renew` \
              repeats it."
         }
-        Cause::Upstreams(_) => "`twinsite upstream list` shows each probe.",
+        Cause::Upstreams {
+            probe: Some(probe), ..
+        } if let Some(keys) = helpful_keys(probe) => {
+            return format!(
+                "If the upstream works, correct the probe with {keys}. `twinsite upstream list` \
+                 shows each probe."
+            );
+        }
+        Cause::Upstreams { .. } => "`twinsite upstream list` shows each probe.",
         // For the remaining causes, a failover that would end the outage comes before the
         // diagnosis.
         _ if problem.repair == Some(Repair::Failover)
@@ -299,12 +307,26 @@ fn remedy(state: &State, problem: &Problem) -> String {
     text.to_owned()
 }
 
-/// Words an alarm as a consequence, without its reason. Returns `None` if one of the causes says as
-/// much.
-fn follows(state: &State, causes: &[Cause], alarm: &Alarm) -> Option<String> {
-    let is_said = |cause: &Cause| match (cause, alarm) {
+/// Returns the keys that repair a probe which may itself be wrong.
+const fn helpful_keys(probe: &ProbeFailure) -> Option<&'static str> {
+    match probe.reply {
+        // Servers respond in these ways to a host name that they do not know.
+        ProbeReply::Rejection(400 | 403 | 421) => Some("health.host or health.status"),
+        ProbeReply::Rejection(_) => Some("health.path or health.status"),
+        ProbeReply::Error if probe.is_refuted => Some("health.path, health.port or health.timeout"),
+        ProbeReply::Error | ProbeReply::Unreached => None,
+    }
+}
+
+/// Words an alarm as a consequence, without its reason. Returns `None` if the cause says as much.
+fn follows(state: &State, cause: &Cause, alarm: &Alarm) -> Option<String> {
+    let is_said = match (cause, alarm) {
         (Cause::Alarm(own), _) => own == alarm,
-        (Cause::Upstreams(_), Alarm::SiteUnhealthy { .. })
+        (Cause::NodeFault { why: own, .. }, Alarm::NodeDegraded { why, .. }) => own == why,
+        (Cause::Stopped { .. }, Alarm::NodeDegraded { kind, .. }) => {
+            *kind == crate::FaultKind::Disk
+        }
+        (Cause::Upstreams { .. }, Alarm::SiteUnhealthy { .. })
         | (Cause::NoCertificate { .. }, Alarm::CertificateNotRenewed { .. }) => true,
         _ => false,
     };
@@ -318,14 +340,7 @@ fn follows(state: &State, causes: &[Cause], alarm: &Alarm) -> Option<String> {
             what: Drift::OutsideSilent,
             ..
         } => None,
-        Alarm::NodeDegraded { why, .. }
-            if causes
-                .iter()
-                .any(|it| matches!(it, Cause::NodeFault { why: own, .. } if own == why)) =>
-        {
-            None
-        }
-        _ if causes.iter().any(is_said) => None,
+        _ if is_said => None,
         Alarm::RequestsFail { node, .. } => {
             Some(format!("Requests through {} fail", state.node_name(*node)))
         }
@@ -333,18 +348,18 @@ fn follows(state: &State, causes: &[Cause], alarm: &Alarm) -> Option<String> {
     }
 }
 
-/// Describes a change of the specification.
-fn change(state: &State, later_changes: usize) -> Option<String> {
-    let mut earlier = state.earlier_specs.iter().rev();
-    let new = earlier
-        .by_ref()
-        .take(later_changes)
-        .last()
-        .map(|it| &*it.spec)
-        .or(state.wanted_spec().map(AsRef::as_ref))?;
+/// Describes the newest change of the specification, and how it is undone.
+fn change(state: &State, problem: &Problem) -> Option<String> {
+    let undo = if state.running_trial().is_some() && problem.is_critical {
+        "The trial undoes that if the problem lasts"
+    } else if matches!(problem.repair, Some(Repair::Rollback(_))) {
+        "`twinsite spec rollback` undoes that"
+    } else {
+        "`twinsite spec history` lists the changes"
+    };
 
-    let former = earlier.next()?;
-    let changes = diff::changes(&former.spec, new);
+    let former = state.earlier_specs.back()?;
+    let changes = diff::changes(&former.spec, state.wanted_spec()?);
     let more = if changes.len() > 1 {
         format!(" and {} more", changes.len() - 1)
     } else {
@@ -353,7 +368,7 @@ fn change(state: &State, later_changes: usize) -> Option<String> {
     let by = author(&former.replaced_by);
     let at = former.until.to_minute();
     Some(format!(
-        "It began after {by} changed the specification at {at}: {}{more}",
+        "It began after {by} changed the specification at {at}: {}{more}. {undo}",
         changes.first()?.key
     ))
 }
@@ -365,16 +380,14 @@ fn author(by: &str) -> &str {
         .map_or(by, |(_, rest)| rest)
 }
 
-fn unhealthy(state: &State, upstreams: &[UpstreamName]) -> String {
+fn unhealthy(state: &State, upstreams: &[UpstreamName], probe: Option<&ProbeFailure>) -> String {
+    let example = probe.map(|probe| format!(" ({}: {})", probe.upstream, probe.detail));
+    let may_be_wrong = probe.and_then(helpful_keys).is_some();
+
     let mut all = state.spec.iter().flat_map(|spec| &spec.upstreams);
-    let failure = |upstream: &UpstreamName| {
-        let mut lines = state.verdicts.get(upstream)?.evidence.iter();
-        lines.find_map(|line| released_text::error_of_vote(line))
-    };
-    let example = upstreams
-        .iter()
-        .find_map(|upstream| Some(format!(" ({upstream}: {})", failure(upstream)?)));
-    let subject = if all.all(|it| state.verdict(&it.name) == Verdict::Unhealthy) {
+    let subject = if may_be_wrong {
+        format!("The probes of {} fail", list(upstreams))
+    } else if all.all(|it| state.verdict(&it.name) == Verdict::Unhealthy) {
         released_text::NO_HEALTHY_UPSTREAM.to_owned()
     } else {
         format!("Unhealthy: {}", list(upstreams))
@@ -409,6 +422,20 @@ fn down<'a>(state: &State, ips: impl IntoIterator<Item = &'a FloatingIpName>) ->
         "DOWN: {} {} not served",
         list(&ips),
         if ips.len() == 1 { "is" } else { "are" }
+    )
+}
+
+fn routes_down(routes: &[RouteId]) -> String {
+    let verb = if routes.len() == 1 { "is" } else { "are" };
+    // The leader lists only some routes, so their number is unknown.
+    let more = if routes.len() > ITEMS_MAX {
+        " and others"
+    } else {
+        ""
+    };
+    format!(
+        "DOWN: {}{more} {verb} not served",
+        list(routes.iter().take(ITEMS_MAX))
     )
 }
 

@@ -16,6 +16,7 @@
 
 use crate::evidence::grade::{self, Evidence, Finding, Outside};
 use crate::evidence::leader_term::DifferenceTimers;
+use crate::evidence::routes;
 use crate::evidence::view::View;
 use crate::report::PathFault;
 use std::collections::BTreeMap;
@@ -65,18 +66,17 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
                 || (is_held && view.state.format >= Format::AVAILABILITY))
     };
 
+    let routes_down = |node| routes::at(view, &ip.name, node).map_or(0, |it| it.down_count);
     let differences = grade::findings(view, ip, owner.node)
         .into_iter()
         .filter(may_move)
         .map(|finding| {
             let is_better = |node: &NodeId| {
                 let found = grade::findings(view, ip, *node);
-                // A candidate at an unhealthy site still serves all clients, through the other
-                // site's upstreams. So its site counts against it only if the owner's fault is the
-                // site too.
-                let mut found = found.iter().filter(|it| {
-                    it.evidence != Evidence::Site || finding.evidence == Evidence::Site
-                });
+                let serves_more_routes = routes_down(*node) < routes_down(owner.node);
+                let mut found = found
+                    .iter()
+                    .filter(|it| weighs_against(it.evidence, finding.evidence, serves_more_routes));
                 let is_better = found.all(|it| it.grade > finding.grade);
                 DisabledRule::MovesWithoutDifference.hook(is_better, true)
             };
@@ -89,6 +89,18 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
             }
         });
     differences.collect()
+}
+
+/// Whether a candidate's finding counts in the comparison with a fault of the owner.
+fn weighs_against(candidate: Evidence, owner: Evidence, serves_more_routes: bool) -> bool {
+    match candidate {
+        // A candidate at an unhealthy site still serves all clients, through the other site.
+        Evidence::Site => owner == Evidence::Site,
+        // A fault of the owner's host outweighs the candidate's dead routes. Between faults of
+        // upstreams, the number of dead routes decides.
+        Evidence::Route => matches!(owner, Evidence::Route | Evidence::Site) && !serves_more_routes,
+        _ => true,
+    }
 }
 
 /// Returns the timers of an address after a report; `None` if its owner has no fault.
@@ -143,7 +155,9 @@ fn delay(view: &View<'_>, ip: &FloatingIpSpec, evidence: Evidence) -> Duration {
         Evidence::UnlocatedSilence => ATTEMPT_DELAY,
         // The long delay is never less than the time within which all nodes notice a shared fault.
         Evidence::Path(PathFault::GatewaySilent) => long.max(GATEWAY_DELAY),
-        Evidence::Upstreams | Evidence::Site => long.max(view.index.probe_round()),
+        Evidence::Upstreams | Evidence::Route | Evidence::Site => {
+            long.max(view.index.probe_round())
+        }
         // A third of it has passed when an observer reports a loss.
         Evidence::Loss => long / 3 * 2,
         _ => long,

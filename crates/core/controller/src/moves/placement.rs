@@ -22,7 +22,7 @@ use super::owner_state::{self, OwnerState, has_successor};
 use super::rule_result::RuleResult;
 use super::rules::{self, MoveUrgency};
 use super::wait_reason::WaitReason;
-use crate::evidence::grade::{self, Evidence, Grade};
+use crate::evidence::grade::{self, Evidence, Grade, Impact};
 use crate::evidence::view::View;
 use crate::feedback::notice::Decision;
 use crate::lease::messages::ReleaseSource;
@@ -74,13 +74,11 @@ impl Cause {
         }
     }
 
-    /// Whether the address, or one of its ports, serves no client.
+    /// Whether the address, or one of its ports or routes, serves no client.
     fn is_outage(&self) -> bool {
+        let impact = self.difference.as_ref().map(|found| found.finding.impact);
         self.unserved
-            || self
-                .difference
-                .as_ref()
-                .is_some_and(|found| found.finding.impact.is_outage())
+            || impact.is_some_and(|impact| impact.is_outage() || impact == Impact::RouteDown)
     }
 }
 
@@ -302,8 +300,9 @@ fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bo
     };
     let is_unready = |node: &NodeSpec| {
         is_starting(node)
-            || grade::drawback(view, ip, node.id)
-                .is_some_and(|found| found.evidence == Evidence::Upstreams)
+            || grade::drawback(view, ip, node.id).is_some_and(|found| {
+                matches!(found.evidence, Evidence::Upstreams | Evidence::Route)
+            })
     };
     let is_first = view.state.history.is_empty() && view.owner(&ip.name).is_none();
     let lacks_verdicts = view.state.verdicts.len() < view.spec.upstreams.len();
@@ -818,7 +817,7 @@ impl ProposedMove {
         }
 
         if let Some(found) = &self.cause.difference {
-            if !self.cause.is_outage() {
+            if !found.finding.impact.is_outage() {
                 return None;
             }
             return found.lasted(view, ip, self.target.node);

@@ -10,8 +10,8 @@
 use super::rule_result::RuleResult;
 use super::{breaker, provider_calls};
 use crate::evidence::contact::Contact;
-use crate::evidence::grade;
 use crate::evidence::view::View;
+use crate::evidence::{grade, routes};
 use crate::redis;
 use crate::report::{FaultKind, StoreView};
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
@@ -39,7 +39,7 @@ pub(crate) fn evaluate(
     overrides: &[SafetyRule],
 ) -> Vec<RuleResult> {
     let answer = |rule| match rule {
-        SafetyRule::TargetHealthy => target_healthy(view, target, urgency),
+        SafetyRule::TargetHealthy => target_healthy(view, ip, target, urgency),
         SafetyRule::TargetReachesStore
             if kind.drains() && !urgency.unserved && redis::logins_are_unavailable(view) =>
         {
@@ -69,7 +69,12 @@ const NO_LOGINS: &str = "the Redis of the logins does not respond, so every part
 /// Suffix for a finding that does not block the move, because the address is unserved.
 const UNSERVED_SUFFIX: &str = "; allowed because the address is currently unserved";
 
-fn target_healthy(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (bool, String) {
+fn target_healthy(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    target: &NodeSpec,
+    urgency: MoveUrgency,
+) -> (bool, String) {
     let site = &target.site;
     let healthy = view.health(site).healthy;
     let wanted = view.healthy_min();
@@ -78,12 +83,38 @@ fn target_healthy(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (
         return (true, found);
     }
 
+    if are_probes_misleading(view, ip, target) {
+        return (
+            true,
+            found + "; allowed because the probes fail at every site, and no route is down",
+        );
+    }
+
     let is_exempt = DisabledRule::UnhealthySiteNeverOwns.hook(urgency.unserved, false);
     if is_exempt {
         (true, found + UNSERVED_SUFFIX)
     } else {
         (false, found)
     }
+}
+
+/// Whether the probes fail at every site without showing that the target would fail any client.
+fn are_probes_misleading(view: &View<'_>, ip: &FloatingIpSpec, target: &NodeSpec) -> bool {
+    let Some(routes) = routes::at(view, &ip.name, target.id) else {
+        return false;
+    };
+
+    let fail_everywhere = view.health(&target.site).all_bad()
+        && view
+            .spec
+            .sites
+            .iter()
+            .all(|site| view.health(&site.name).healthy == 0);
+    fail_everywhere
+        && routes
+            .troubled
+            .iter()
+            .all(|(_, state)| state.fault().is_none())
 }
 
 fn target_ready(

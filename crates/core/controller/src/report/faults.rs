@@ -12,7 +12,7 @@ pub type NodeFaults = BTreeMap<FaultKind, String>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum FaultKind {
-    /// A write to the data directory blocks or fails.
+    /// A write to the data directory blocks or fails, or its disk is full.
     Disk,
     /// The wall clock differs from that of a majority.
     Clock,
@@ -38,10 +38,14 @@ pub enum FaultKind {
     Relay,
     /// A command of the node's `[program]` fails.
     Program,
+    /// The disk of the data directory is nearly full.
+    DiskSpace,
+    /// A voter responds too late to another voter. The leader finds this fault.
+    Distance,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 15] = [
         Self::Disk,
         Self::Clock,
         Self::Descriptors,
@@ -55,6 +59,8 @@ impl FaultKind {
         Self::Probes,
         Self::Relay,
         Self::Program,
+        Self::DiskSpace,
+        Self::Distance,
     ];
 
     /// Returns the name in messages between nodes, and in logs.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use twinsite_controller::in_memory::{
     InMemoryCluster, Output, ProviderCalls, release, start_command,
 };
-use twinsite_controller::report::QuorumGap;
+use twinsite_controller::report::{FailedProbes, QuorumGap};
 use twinsite_controller::{
     CallId, CertificateView, ControllerEffect, Explanation, FloatingIpView, Input, NodeReport,
     Notice, OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest, OutsideView, Plan,
@@ -120,6 +120,8 @@ pub(crate) struct Cluster {
     pub(crate) redis: Servers,
     /// Partial failures, and the places from which the nodes probe.
     pub(crate) network: Network,
+    /// The last change of each report.
+    pub(crate) adjust_report: fn(&mut NodeReport),
     /// Start and end of the last time in which no node knew of a quorum.
     pub(crate) quorum_gap: Option<(Duration, Duration)>,
     /// The emitted notices.
@@ -219,6 +221,7 @@ impl Cluster {
             },
             redis: Servers::default(),
             network: Network::default(),
+            adjust_report: |_| {},
             quorum_gap: None,
             notices: Vec::new(),
             proposed: Vec::new(),
@@ -431,6 +434,7 @@ impl Cluster {
                 healthy: !self.sick.contains(upstream.name.as_str())
                     && (!self.cut_off.contains(&node)
                         || upstream.site == spec.node(node).unwrap().site),
+                failed: FailedProbes::default(),
                 detail: "probed".to_owned(),
                 age: Duration::ZERO,
             };
@@ -474,6 +478,7 @@ impl Cluster {
         }
         self.network
             .observe(&self.core.state, self.now, &mut report);
+        (self.adjust_report)(&mut report);
         report
     }
 

@@ -1,5 +1,7 @@
 //! Tests of the results of `explain`.
 
+mod voters;
+
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS};
 use std::time::Duration;
 use twinsite_controller::{Forecast, NoMoveReason, NodeReport, OperatorAction};

@@ -26,6 +26,7 @@ mod placement;
 mod provider_calls;
 mod quorum_guard;
 mod redis;
+mod routes;
 mod services;
 mod situations;
 mod trials;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use twinsite_controller::report::{FailedProbes, RouteViews};
 use twinsite_controller::{
     FaultKind, FloatingIpView, NodeReport, ObserverView, OutsideView, PathFault, PathQuality,
     PathView,
@@ -33,6 +34,12 @@ pub(crate) struct Network {
     pub(crate) failing_programs: BTreeSet<NodeId>,
     /// The upstreams that fail the probes of all nodes.
     pub(crate) replicas: Vec<twinsite_model::UpstreamName>,
+    /// Upstreams that single nodes do not reach.
+    pub(crate) unreached_upstreams: BTreeSet<(NodeId, &'static str)>,
+    /// How the probes of all unhealthy upstreams fail.
+    pub(crate) failed_probes: FailedProbes,
+    /// Each node's findings about routes.
+    pub(crate) routes: BTreeMap<NodeId, RouteViews>,
     /// Time until which open connections carry data.
     pub(crate) traffic_until: Option<Duration>,
     /// Time of a single visit from beyond the router.
@@ -67,7 +74,12 @@ impl Network {
             vote.healthy &= !self.replicas.contains(&vote.upstream);
             vote.healthy &=
                 !self.without_upstreams.contains(&me) && (is_local || !self.are_sites_apart);
+            vote.healthy &= !self
+                .unreached_upstreams
+                .contains(&(me, vote.upstream.as_str()));
+            vote.failed = self.failed_probes;
         }
+        *report.routes = self.routes.get(&me).cloned().unwrap_or_default();
 
         if self.far_observer.is_none() {
             return;

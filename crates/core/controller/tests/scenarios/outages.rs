@@ -58,6 +58,21 @@ fn dead_upstreams_are_an_outage_without_a_move() {
 }
 
 #[test]
+fn a_moment_of_service_does_not_split_an_outage() {
+    let mut cluster = healthy();
+    for _ in 0..2 {
+        cluster.fail_upstreams("gra");
+        cluster.fail_upstreams("sbg");
+        cluster.run(4 * SECOND);
+        cluster.sick.clear();
+        cluster.run(SECOND / 2);
+    }
+
+    assert!(recorded(&mut cluster).0 > 8 * SECOND);
+    assert_eq!(cluster.core.state.outages.entries.len(), 1);
+}
+
+#[test]
 fn a_planned_move_is_no_outage() {
     let mut cluster = healthy();
     let request = move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[]);

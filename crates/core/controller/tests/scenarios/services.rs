@@ -2,13 +2,13 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip};
 use std::time::Duration;
-use twinsite_controller::{Alarm, Headline};
+use twinsite_controller::Headline;
 use twinsite_model::spec::{TcpRouteSpec, UpstreamProtocol, UpstreamSpec};
-use twinsite_model::{BootTime, ClusterSpec, NodeId};
+use twinsite_model::{BootTime, ClusterSpec, NodeId, RouteId};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn cluster(edit: impl FnOnce(&mut ClusterSpec)) -> Cluster {
+pub(crate) fn cluster(edit: impl FnOnce(&mut ClusterSpec)) -> Cluster {
     let mut cluster = Cluster::new(edit);
     cluster.network.far_observer = Some(WITNESS);
     cluster.run_until("a good headline", |cluster| {
@@ -17,7 +17,7 @@ fn cluster(edit: impl FnOnce(&mut ClusterSpec)) -> Cluster {
     cluster
 }
 
-fn headline(cluster: &Cluster) -> Headline {
+pub(crate) fn headline(cluster: &Cluster) -> Headline {
     cluster
         .core
         .leader
@@ -30,7 +30,7 @@ fn owner(cluster: &Cluster) -> NodeId {
     cluster.core.state.owner(&ip()).unwrap().node
 }
 
-fn add_database(spec: &mut ClusterSpec) {
+pub(crate) fn add_database(spec: &mut ClusterSpec) {
     for site in ["gra", "sbg"] {
         let upstream = UpstreamSpec::new(
             format!("db-{site}").parse().unwrap(),
@@ -76,9 +76,7 @@ fn a_replica_is_normal_and_a_missing_primary_is_critical() {
     cluster.run(20 * SECOND);
     assert_eq!(
         headline(&cluster),
-        Headline::Alarm(Alarm::TcpRouteDown {
-            route: "db".parse().unwrap()
-        })
+        Headline::RoutesDown(vec![RouteId::Tcp("db".parse().unwrap())])
     );
     assert_eq!(cluster.core.state.moves, moves);
 }
@@ -102,15 +100,16 @@ fn a_healthy_database_does_not_keep_the_address_at_a_site_without_instances() {
 fn a_program_that_fails_on_every_host_moves_nothing() {
     let mut cluster = cluster(|_| {});
     let moves = cluster.core.state.moves;
-    let node = owner(&cluster);
+
     cluster
         .network
         .failing_programs
         .extend([GRA_1, GRA_2, SBG_1, SBG_2]);
     cluster.run(120 * SECOND);
     assert_eq!(cluster.core.state.moves, moves);
-    assert!(
-        matches!(headline(&cluster), Headline::Alarm(Alarm::ProgramFails { node: named, .. }) if named == node)
+    assert_eq!(
+        headline(&cluster),
+        Headline::RoutesDown(vec![RouteId::Program])
     );
 }
 
@@ -132,4 +131,14 @@ fn a_program_that_fails_at_each_owner_moves_the_address_only_as_the_back_off_all
 
     // Each of four nodes gets the address back after one minute, and then only after four.
     assert!((4..=7).contains(&moves), "{moves}");
+}
+
+#[test]
+fn the_breaker_does_not_hold_the_address_at_a_dead_program() {
+    let mut cluster = cluster(|spec| spec.policy.failovers_max = 1);
+    for _ in 0..2 {
+        let broken = owner(&cluster);
+        cluster.network.failing_programs = [broken].into();
+        cluster.run_until("a move", |it| it.is_settled() && owner(it) != broken);
+    }
 }

@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2};
 use std::time::Duration;
-use twinsite_controller::{Cause, OperatorAction, Repair};
+use twinsite_controller::OperatorAction;
 use twinsite_model::{BootTime, ClusterSpec, Command, Profile, TrialOutcome};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -27,6 +27,7 @@ fn on_trial(change: impl FnOnce(ClusterSpec) -> ClusterSpec) -> (Cluster, Cluste
     let command = Command::TrySpec {
         spec: change(former.clone()).into(),
         duration: 60 * SECOND,
+        needs_confirmation: false,
     };
     cluster.request(OperatorAction::Propose(command)).unwrap();
     (cluster, former)
@@ -85,20 +86,47 @@ fn a_failure_that_the_change_cannot_cause_undoes_nothing() {
 }
 
 #[test]
-fn a_later_change_is_never_undone() {
+fn a_second_bad_trial_goes_back_to_the_version_before_the_first() {
     let (mut cluster, former) = on_trial(|spec| with_port(spec, "3444"));
-    let later = with_port(former, "3445");
-    cluster
-        .request(OperatorAction::Propose(Command::ApplySpec {
-            spec: later.clone().into(),
-        }))
-        .unwrap();
     fail_all_upstreams(&mut cluster);
-    cluster.run(70 * SECOND);
+    cluster.run(2 * SECOND);
+
+    let command = Command::TrySpec {
+        spec: with_port(former.clone(), "3445").into(),
+        duration: 10 * SECOND,
+        needs_confirmation: false,
+    };
+    cluster.request(OperatorAction::Propose(command)).unwrap();
+    cluster.run(30 * SECOND);
     assert_eq!(
         (spec(&cluster), outcome(&cluster)),
-        (later, Some(&TrialOutcome::Superseded))
+        (former, Some(&TrialOutcome::Undone))
     );
+}
+
+#[test]
+fn the_next_leader_undoes_a_working_change_unless_it_is_confirmed() {
+    for is_confirmed in [false, true] {
+        let (mut cluster, former) = on_trial(|spec| with_port(spec, "3444"));
+        let changed = with_port(former.clone(), "3445");
+        let command = Command::TrySpec {
+            spec: changed.clone().into(),
+            duration: 20 * SECOND,
+            needs_confirmation: true,
+        };
+        cluster.request(OperatorAction::Propose(command)).unwrap();
+        cluster.run(SECOND);
+        cluster.elect();
+        cluster.run(15 * SECOND);
+
+        let trial = cluster.core.state.running_trial().unwrap().revision;
+        if is_confirmed {
+            let command = Command::ConfirmTrial { trial };
+            cluster.request(OperatorAction::Propose(command)).unwrap();
+        }
+        cluster.run(6 * SECOND);
+        assert_eq!(spec(&cluster), if is_confirmed { changed } else { former });
+    }
 }
 
 #[test]
@@ -111,6 +139,7 @@ fn no_trial_passes_beside_an_older_failure_that_it_could_cause() {
     let command = Command::TrySpec {
         spec: with_port(spec(&cluster), "3445").into(),
         duration: 30 * SECOND,
+        needs_confirmation: false,
     };
     cluster.request(OperatorAction::Propose(command)).unwrap();
     cluster.run(29 * SECOND);
@@ -120,10 +149,9 @@ fn no_trial_passes_beside_an_older_failure_that_it_could_cause() {
 }
 
 #[test]
-fn a_harmless_change_neither_hides_a_bad_one_nor_takes_its_blame() {
+fn a_harmless_change_does_not_end_the_trial_of_a_bad_one() {
     for pause in [Duration::ZERO, 3 * SECOND] {
-        let (mut cluster, _) = on_trial(|spec| with_port(spec, "3444"));
-        let good = cluster.core.state.earlier_specs.back().unwrap().revision;
+        let (mut cluster, former) = on_trial(|spec| with_port(spec, "3444"));
         fail_all_upstreams(&mut cluster);
         cluster.run(pause);
 
@@ -135,19 +163,9 @@ fn a_harmless_change_neither_hides_a_bad_one_nor_takes_its_blame() {
             }))
             .unwrap();
         cluster.run(20 * SECOND);
-
-        let state = &cluster.core.state;
-        let summary = cluster
-            .core
-            .leader
-            .summary(BootTime(cluster.now), cluster.wall(), state)
-            .unwrap();
-        let problem = &summary.problems[0];
-        let text = summary.problem_text(state, &summary.problems[0]);
-        assert_eq!(problem.repair, Some(Repair::Rollback(good)));
-        assert!(
-            text.title.contains(".address") && text.remedy.contains(&format!("--revision {good}`")),
-            "{text:?}"
+        assert_eq!(
+            (spec(&cluster), outcome(&cluster)),
+            (former, Some(&TrialOutcome::Undone))
         );
     }
 }
@@ -181,7 +199,7 @@ fn a_repair_is_not_blamed_for_a_later_failure() {
 }
 
 #[test]
-fn only_a_change_that_is_no_rollback_is_blamed_for_a_late_fault_of_the_nodes() {
+fn neither_a_passed_change_nor_a_rollback_is_blamed_for_a_late_fault_of_the_nodes() {
     for is_rolled_back in [false, true] {
         let (mut cluster, former) = on_trial(|mut spec| {
             spec.proxy.connections_max /= 2;
@@ -200,7 +218,7 @@ fn only_a_change_that_is_no_rollback_is_blamed_for_a_late_fault_of_the_nodes() {
             .expired
             .extend(spec(&cluster).nodes.iter().map(|node| node.id));
         cluster.run(20 * SECOND);
-        assert_eq!(is_change_blamed(&cluster), !is_rolled_back);
+        assert!(!is_change_blamed(&cluster), "{is_rolled_back}");
     }
 }
 
@@ -210,5 +228,5 @@ fn is_change_blamed(cluster: &Cluster) -> bool {
             .core
             .leader
             .summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state);
-    matches!(summary.unwrap().problems[0].cause, Cause::Change { .. })
+    summary.unwrap().problems[0].follows_change
 }

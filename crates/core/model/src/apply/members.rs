@@ -149,6 +149,10 @@ impl State {
         if self.format < Format::EXCLUSIONS && format >= Format::EXCLUSIONS {
             self.outages.since = self.wall;
         }
+        // A trial that began under an older format has its base only in the history.
+        if format >= Format::ROUTE_OUTAGES {
+            self.spec_before_trial = self.trial_base().cloned();
+        }
         self.format = format;
         Ok((Effect::Done, vec![Event::FormatRaised(format)]))
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 impl State {
     /// Adds outages, except those of addresses that the specification lacks. An outage that
-    /// overlaps the last recorded one of its address only extends that record. So a repeated
+    /// overlaps the last record of its address and route only extends that one. So a repeated
     /// command changes nothing. A lasting outage gets its end in the same way. After a change, the
     /// oldest ended outages are dropped if they exceed the limits on age and number.
     pub(super) fn record_outages(&mut self, outages: &[Outage]) -> (Effect, Vec<Event>) {
@@ -28,7 +28,9 @@ impl State {
             }
 
             let entries = Arc::make_mut(&mut self.outages.entries);
-            let last = entries.iter_mut().rfind(|known| known.ip == new.ip);
+            let last = entries
+                .iter_mut()
+                .rfind(|known| known.is_of(&new.ip, new.route.as_ref()));
             let overlapped = last.filter(|last| last.ended.is_none_or(|ended| new.began < ended));
             let recorded = match overlapped {
                 Some(last) if !brings_later_end(new, last) => continue,

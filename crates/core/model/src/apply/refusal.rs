@@ -224,6 +224,12 @@ pub enum Refusal {
          the quorum: apply that change without a trial"
     )]
     TrialChangesMembers,
+    /// A confirmation came too late, or names another trial.
+    #[error(
+        "trial {0} is not running: `twinsite status` shows a running trial, and `twinsite spec \
+         history` what became of the change"
+    )]
+    TrialNotRunning(Revision),
     /// Only a second entrance can close.
     #[error("`{0}` must stay open: it joins no other address, or only it serves clients with IPv4")]
     EntranceMustStayOpen(FloatingIpName),

@@ -180,9 +180,14 @@ pub(super) fn write(command: &Command) -> Wire {
         Command::RecordOutages { outages } => Wire::RecordOutages(wire::RecordOutages {
             outages: outages.iter().map(records::write_outage).collect(),
         }),
-        Command::TrySpec { spec, duration } => Wire::TrySpec(wire::TrySpec {
+        Command::TrySpec {
+            spec,
+            duration,
+            needs_confirmation,
+        } => Wire::TrySpec(wire::TrySpec {
             spec: Some(spec::write(spec)),
             duration_ns: write_nanos(*duration),
+            needs_confirmation: *needs_confirmation,
         }),
         Command::CloseEntrance { ip, why, is_manual } => Wire::CloseEntrance(wire::CloseEntrance {
             ip: write_name(ip),
@@ -193,6 +198,9 @@ pub(super) fn write(command: &Command) -> Wire {
             ip: write_name(ip),
             why: why.clone(),
         }),
+        Command::ConfirmTrial { trial } => {
+            Wire::ConfirmTrial(wire::ConfirmTrial { trial: trial.0 })
+        }
         Command::EndTrial { trial, failure } => Wire::EndTrial(wire::EndTrial {
             trial: trial.0,
             failure: failure.clone(),
@@ -408,6 +416,7 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
         Wire::TrySpec(c) => Command::TrySpec {
             spec: spec::read(&required(c.spec, "spec")?)?,
             duration: read_nanos(c.duration_ns),
+            needs_confirmation: c.needs_confirmation,
         },
         Wire::CloseEntrance(c) => Command::CloseEntrance {
             ip: read_name(c.ip, "ip")?,
@@ -417,6 +426,9 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
         Wire::OpenEntrance(c) => Command::OpenEntrance {
             ip: read_name(c.ip, "ip")?,
             why: c.why,
+        },
+        Wire::ConfirmTrial(c) => Command::ConfirmTrial {
+            trial: Revision(c.trial),
         },
         Wire::EndTrial(c) => Command::EndTrial {
             trial: Revision(c.trial),

@@ -91,6 +91,7 @@ fn states() -> Vec<(&'static str, State)> {
             samples::state_with_exposed_account(),
         ),
         ("state-outages", samples::state_with_outages()),
+        ("state-route-outages", samples::state_with_route_outages()),
     ]
 }
 

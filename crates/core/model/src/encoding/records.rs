@@ -1,16 +1,22 @@
 //! Outages and trials.
 
 use super::fields::{WireEnum, read_name, write_name};
+use super::wire::log_outage::Route;
 use super::{DecodeError, wire};
 use crate::ids::Revision;
 use crate::state::closure::Closure;
-use crate::state::outage::Outage;
+use crate::state::outage::{Outage, RouteId};
 use crate::state::trial::{Trial, TrialOutcome};
 use crate::time::WallTime;
 
 pub(super) fn write_outage(outage: &Outage) -> wire::LogOutage {
     wire::LogOutage {
         ip: write_name(&outage.ip),
+        route: outage.route.as_ref().map(|route| match route {
+            RouteId::Http(name) => Route::Http(write_name(name)),
+            RouteId::Tcp(name) => Route::Tcp(write_name(name)),
+            RouteId::Program => Route::Program(true),
+        }),
         began_ms: outage.began.0,
         ended_ms: outage.ended.map(|at| at.0),
         lower_bound: outage.is_lower_bound,
@@ -21,6 +27,12 @@ pub(super) fn write_outage(outage: &Outage) -> wire::LogOutage {
 pub(super) fn read_outage(outage: wire::LogOutage) -> Result<Outage, DecodeError> {
     Ok(Outage {
         ip: read_name(outage.ip, "ip")?,
+        route: match outage.route {
+            Some(Route::Http(name)) => Some(RouteId::Http(read_name(name, "http")?)),
+            Some(Route::Tcp(name)) => Some(RouteId::Tcp(read_name(name, "tcp")?)),
+            Some(Route::Program(_)) => Some(RouteId::Program),
+            None => None,
+        },
         began: WallTime(outage.began_ms),
         ended: outage.ended_ms.map(WallTime),
         is_lower_bound: outage.lower_bound,
@@ -33,6 +45,7 @@ pub(super) fn write_trial(trial: &Trial) -> wire::SnapshotTrial {
         revision: trial.revision.0,
         by: trial.by.clone(),
         until_ms: trial.until.0,
+        needs_confirmation: trial.needs_confirmation,
         outcome: trial.outcome.map_or(0, WireEnum::write),
         failure: trial.failure.clone(),
     }
@@ -43,6 +56,7 @@ pub(super) fn read_trial(trial: wire::SnapshotTrial) -> Result<Trial, DecodeErro
         revision: Revision(trial.revision),
         by: trial.by,
         until: WallTime(trial.until_ms),
+        needs_confirmation: trial.needs_confirmation,
         outcome: TrialOutcome::read(trial.outcome)?,
         failure: trial.failure,
     })

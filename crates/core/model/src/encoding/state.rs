@@ -139,6 +139,7 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
             .map(records::write_outage)
             .collect(),
         trial: state.trial.as_ref().map(records::write_trial),
+        spec_before_trial: state.spec_before_trial.as_deref().map(spec::write),
     }
 }
 
@@ -230,6 +231,17 @@ fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), Decod
             "this format has neither outages nor trials",
         ));
     }
+
+    let has_route_outage = state.outages.iter().any(|outage| outage.route.is_some());
+    let has_newer_trial = state.spec_before_trial.is_some()
+        || state.trial.as_ref().is_some_and(|it| it.needs_confirmation);
+    if format < Format::ROUTE_OUTAGES && (has_route_outage || has_newer_trial) {
+        return Err(DecodeError::invalid(
+            "outages",
+            "this format has no outages of routes, and its trials have no base or confirmation",
+        ));
+    }
+
     // During a closure, a second entrance refuses its clients.
     if format < Format::EXCLUSIONS && state.floating_ips.iter().any(|ip| ip.closure.is_some()) {
         return Err(DecodeError::invalid(
@@ -351,6 +363,11 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             entries: Arc::new(outages),
         },
         trial: state.trial.map(records::read_trial).transpose()?,
+        spec_before_trial: state
+            .spec_before_trial
+            .as_ref()
+            .map(spec::read)
+            .transpose()?,
         upstream_index: UpstreamIndex::default(),
     };
 

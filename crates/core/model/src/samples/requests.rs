@@ -9,7 +9,7 @@ use crate::request::{CallDigest, Precondition, RequestId, StateObject};
 use crate::spec::AnnounceMode;
 use crate::state::State;
 use crate::state::closure::Closure;
-use crate::state::outage::{Outage, OutageLog};
+use crate::state::outage::{Outage, OutageLog, RouteId};
 use crate::state::trial::{Trial, TrialOutcome};
 use crate::time::WallTime;
 use std::sync::Arc;
@@ -152,6 +152,7 @@ pub(crate) fn switchover_with_close() -> Command {
 fn outages() -> Vec<Outage> {
     let outage = |began, ended: Option<u64>| Outage {
         ip: "public".parse().unwrap(),
+        route: None,
         began: WallTime(began),
         ended: ended.map(WallTime),
         is_lower_bound: ended.is_some(),
@@ -166,6 +167,7 @@ pub(crate) fn state_with_outages() -> State {
         revision: Revision(40),
         by: "admin anna".to_owned(),
         until: WallTime(60_000),
+        needs_confirmation: false,
         outcome: Some(TrialOutcome::Undone),
         failure: "no upstream is healthy".to_owned(),
     };
@@ -255,6 +257,7 @@ pub(crate) fn commands_of_format_17() -> [(&'static str, Command); 9] {
             Command::TrySpec {
                 spec: Arc::new(spec()),
                 duration: Duration::from_mins(2),
+                needs_confirmation: false,
             },
         ),
         (
@@ -297,5 +300,48 @@ pub(crate) fn commands_of_format_17() -> [(&'static str, Command); 9] {
                 failure,
             },
         ),
+    ]
+}
+
+fn route_outages() -> Vec<Outage> {
+    let routes = [
+        RouteId::Http("api".parse().unwrap()),
+        RouteId::Tcp("db".parse().unwrap()),
+        RouteId::Program,
+    ];
+    let outage = |route| Outage {
+        route: Some(route),
+        ..outages().remove(0)
+    };
+    routes.map(outage).into()
+}
+
+/// A state with outages of routes, and a trial that awaits its confirmation.
+pub(crate) fn state_with_route_outages() -> State {
+    let mut state = state_with_outages();
+    state.format = Format::ROUTE_OUTAGES;
+    state.outages.entries = Arc::new(route_outages().into());
+    state.spec_before_trial = Some(Arc::new(spec()));
+
+    let trial = state.trial.as_mut().unwrap();
+    trial.needs_confirmation = true;
+    trial.outcome = None;
+    trial.failure.clear();
+    state
+}
+
+/// The commands for outages of routes, and for confirmations.
+pub(crate) fn commands_of_format_18() -> [(&'static str, Command); 3] {
+    let outages = route_outages();
+    let trial = Revision(40);
+    let try_spec = Command::TrySpec {
+        spec: Arc::new(spec()),
+        duration: Duration::from_mins(2),
+        needs_confirmation: true,
+    };
+    [
+        ("record-route-outages", Command::RecordOutages { outages }),
+        ("try-spec-until-confirmed", try_spec),
+        ("confirm-trial", Command::ConfirmTrial { trial }),
     ]
 }

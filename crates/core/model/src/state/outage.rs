@@ -1,5 +1,5 @@
-//! The record of outages: times in which clients of a floating IP were not served. No decision
-//! depends on it.
+//! The record of outages: times in which clients of a floating IP, or of one of its routes, were
+//! not served. No decision depends on it.
 //!
 //! An *operation* is one move of a floating IP, and its *journal* has the times of its steps. A
 //! *first placement* is a move without a former owner.
@@ -9,11 +9,12 @@
 //! replicated state, and `Format::EXCLUSIONS` introduced this record.
 
 use crate::format::Format;
-use crate::ids::FloatingIpName;
+use crate::ids::{FloatingIpName, RouteName};
 use crate::operation::Operation;
 use crate::state::State;
 use crate::time::WallTime;
 use std::collections::VecDeque;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,10 +25,33 @@ pub const OUTAGES_MAX: usize = 1_024;
 /// Maximum length of a cause, in characters.
 pub const CAUSE_LENGTH_MAX: usize = 300;
 
-/// The time from the last evidence that an address was served to the next.
+/// One part of the service, as its clients meet it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum RouteId {
+    /// A `[[route]]`.
+    Http(RouteName),
+    /// A `[[tcp_route]]`.
+    Tcp(RouteName),
+    /// The `[program]`.
+    Program,
+}
+
+impl fmt::Display for RouteId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Http(name) => write!(f, "the route {name}"),
+            Self::Tcp(name) => write!(f, "the TCP route {name}"),
+            Self::Program => f.write_str("the program"),
+        }
+    }
+}
+
+/// The time from the last evidence that an address or a route was served to the next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outage {
     pub ip: FloatingIpName,
+    /// The dead route beside working ones; `None` if the whole address was not served.
+    pub route: Option<RouteId>,
     pub began: WallTime,
     /// `None` while it lasts.
     pub ended: Option<WallTime>,
@@ -38,6 +62,19 @@ pub struct Outage {
 }
 
 impl Outage {
+    /// Whether this is an outage of that route, or with `None` of the whole address.
+    pub fn is_of(&self, ip: &FloatingIpName, route: Option<&RouteId>) -> bool {
+        self.ip == *ip && self.route.as_ref() == route
+    }
+
+    /// Names what was not served, such as "public" or "the route api at public".
+    pub fn subject(&self) -> String {
+        match &self.route {
+            Some(route) => format!("{route} at {}", self.ip),
+            None => self.ip.to_string(),
+        }
+    }
+
     /// Returns its length so far.
     pub fn length(&self, now: WallTime) -> Duration {
         self.ended.unwrap_or(now).since(self.began)
@@ -49,7 +86,7 @@ impl Outage {
 pub struct OutageLog {
     /// Time from which the record is complete.
     pub since: WallTime,
-    /// The outages of each address are in order, and do not overlap.
+    /// The outages with the same address and route are in order, and do not overlap.
     pub entries: Arc<VecDeque<Outage>>,
 }
 
@@ -58,17 +95,30 @@ pub struct OutageLog {
 pub struct Availability {
     /// The time that is covered: [`OUTAGES_WINDOW`], or less if the record is younger.
     pub window: Duration,
-    /// The sum of the outages in that time.
+    /// The time in which the address or any of its routes was down.
     pub down: Duration,
+    /// Number of outages. Those that overlap count as one.
     pub outages: u32,
     /// Whether `down` is only a lower bound.
     pub is_lower_bound: bool,
 }
 
 impl OutageLog {
-    /// Returns the newest outage of an address.
+    /// Returns the newest outage of a whole address.
     pub fn last(&self, ip: &FloatingIpName) -> Option<&Outage> {
-        self.entries.iter().rfind(|outage| outage.ip == *ip)
+        self.entries.iter().rfind(|outage| outage.is_of(ip, None))
+    }
+
+    /// Returns the newest outage of one route at an address.
+    pub fn last_of_route(&self, ip: &FloatingIpName, route: &RouteId) -> Option<&Outage> {
+        self.entries
+            .iter()
+            .rfind(|outage| outage.is_of(ip, Some(route)))
+    }
+
+    /// Returns the outages that have not ended.
+    pub fn lasting(&self) -> impl Iterator<Item = &Outage> {
+        self.entries.iter().filter(|outage| outage.ended.is_none())
     }
 
     pub fn availability(&self, ip: &FloatingIpName, now: WallTime) -> Availability {
@@ -83,13 +133,18 @@ impl OutageLog {
 
         let recent =
             |outage: &&Outage| outage.ip == *ip && outage.ended.is_none_or(|ended| ended > from);
-        for outage in self.entries.iter().filter(recent) {
-            total.down += outage
-                .ended
-                .unwrap_or(now)
-                .min(now)
-                .since(outage.began.max(from));
-            total.outages += 1;
+        let mut outages: Vec<_> = self.entries.iter().filter(recent).collect();
+        outages.sort_by_key(|outage| outage.began);
+
+        let mut counted_until = from;
+        for outage in outages {
+            let began = outage.began.max(from);
+            let ended = outage.ended.unwrap_or(now).min(now);
+            if began >= counted_until {
+                total.outages += 1;
+            }
+            total.down += ended.since(began.max(counted_until));
+            counted_until = counted_until.max(ended);
             total.is_lower_bound |= outage.is_lower_bound;
         }
         total
@@ -106,6 +161,7 @@ impl State {
         let ended = operation.ended.map(|(at, _)| at);
         let outage_of_length = |length| Outage {
             ip: operation.ip.clone(),
+            route: None,
             began,
             ended: Some(began.plus(length)),
             is_lower_bound: false,
@@ -131,7 +187,7 @@ impl State {
         }
 
         let overlaps = |outage: &&Outage| {
-            outage.ip == operation.ip
+            outage.is_of(&operation.ip, None)
                 && ended.is_none_or(|ended| outage.began <= ended)
                 && outage.ended.is_none_or(|ended| began <= ended)
         };

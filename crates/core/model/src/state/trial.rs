@@ -11,8 +11,10 @@ pub struct Trial {
     pub revision: Revision,
     /// The requester.
     pub by: String,
-    /// Time at which a change that works is kept.
+    /// Time at which a change that works is kept, or an unconfirmed one is undone.
     pub until: WallTime,
+    /// Whether the change stays only if an operator confirms it.
+    pub needs_confirmation: bool,
     /// `None` while it runs.
     pub outcome: Option<TrialOutcome>,
     /// How the service failed, in one line; empty if it did not.
@@ -25,11 +27,11 @@ pub struct Trial {
 pub enum TrialOutcome {
     /// The service worked, and the change stays.
     Kept,
-    /// The service failed, and the former specification is back.
+    /// The service failed or the confirmation is missing, and the former specification is back.
     Undone,
     /// The service failed, but the former specification no longer fits the cluster.
     Failed,
-    /// A later change ended the trial. Both changes stay.
+    /// A rollback or a further trial ended the trial. Before format 18, any later change did.
     Superseded,
 }
 

@@ -387,8 +387,8 @@ fn print_timing(timing: &Timing, rules: &[Inequality]) -> Result<(), CliError> {
          2*lease + W = {:.1} s.\n\
          Add {:.1} s if the owner runs but is unreachable, {:.1} s for each standby that fails, \
          and a provider's time.\n\
-         The round trip between any two nodes must take less than {:.1} ms, or no node can \
-         lead.\n\
+         The round trip between any two nodes must take less than {:.1} ms, or leases may \
+         expire.\n\
          Assumptions for every machine: its clock drifts by at most r; its disks keep synced \
          data; its kernel ends\n\
          a process within the slack after SIGKILL; all holders of a loopback address share one \

@@ -99,6 +99,7 @@ impl HostProbes {
 
         let opinions = self.opinions.borrow();
         let upstreams = opinions.iter().map(|(upstream, opinion)| UpstreamView {
+            failed: twinsite_controller::report::FailedProbes::default(),
             upstream: upstream.clone(),
             healthy: opinion.healthy,
             detail: opinion.detail.clone(),

@@ -320,6 +320,7 @@ mod tests {
                 from_toml(include_str!("../../../../../deploy/example/cluster.toml")).unwrap();
             change(&mut spec);
             let well = |upstream: &twinsite_model::spec::UpstreamSpec| UpstreamView {
+                failed: twinsite_controller::report::FailedProbes::default(),
                 age: Duration::ZERO,
                 upstream: upstream.name.clone(),
                 healthy: true,

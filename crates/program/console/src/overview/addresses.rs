@@ -5,6 +5,9 @@ use serde::Serialize;
 use twinsite_api::v1;
 use twinsite_api::view::ClusterView;
 
+/// Lowest availability that is marked as good, in percent.
+const GOOD_AVAILABILITY_MIN: f64 = 99.9;
+
 /// The state of one floating IP.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct AddressSummary {
@@ -25,7 +28,7 @@ pub(crate) struct AddressSummary {
     /// Whether a failover by an operator has a target.
     pub has_able_standby: bool,
     /// The share of the last 30 days in which the address was served.
-    pub availability: Option<String>,
+    pub availability: Option<Fact>,
     /// The target of the running move.
     pub moving: Option<String>,
 }
@@ -43,13 +46,22 @@ pub(super) fn summaries(view: &ClusterView<'_>, now_ms: u64) -> Vec<AddressSumma
         joins: (!ip.joins.is_empty()).then(|| ip.joins.clone()),
         is_fixed: ip.fixed,
         has_able_standby: view.has_able_standby(ip),
-        availability: ip.availability.as_ref().map(v1::Availability::text),
+        availability: ip.availability.as_ref().map(availability),
         moving: ip
             .operation
             .as_ref()
             .map(|operation| operation.target_name.clone()),
     };
     view.state.floating_ips.iter().map(summary).collect()
+}
+
+fn availability(availability: &v1::Availability) -> Fact {
+    let severity = if availability.percent() >= GOOD_AVAILABILITY_MIN {
+        Severity::Good
+    } else {
+        Severity::Warning
+    };
+    severity.of(availability.text())
 }
 
 fn owner(view: &ClusterView<'_>, ip: &v1::FloatingIpState, now_ms: u64) -> Fact {
@@ -101,6 +113,14 @@ fn served(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
 
     if truth.is_some_and(|truth| truth.lacks_certificate) {
         return Severity::Critical.of("Not by HTTPS: there is no certificate");
+    }
+
+    let is_dead_route =
+        |it: &&v1::Outage| it.floating_ip == ip.name && it.route.is_some() && it.ended_ms == 0;
+    if let Some(outage) = view.state.outages.iter().find(is_dead_route)
+        && view.running_outage(&ip.name).is_none()
+    {
+        return Severity::Warning.of(format!("In part: {} is down", outage.subject()));
     }
 
     let reached = probes

@@ -1,5 +1,6 @@
 //! Conditions that need an operator, each with its remedy.
 
+use super::runbook::Runbook;
 use super::sources::{Observations, Severity, duration};
 use serde::Serialize;
 use twinsite_api::v1;
@@ -15,8 +16,9 @@ pub(crate) struct Problem {
     pub title: String,
     pub consequence: String,
     pub remedy: String,
-    /// The consequences of the cause, one line each, and then the runbook.
+    /// The consequences of the cause, one line each.
     pub details: Vec<String>,
+    pub runbook: Option<Runbook>,
     /// The floating IP that it concerns, if there is exactly one.
     pub ip: Option<String>,
     /// The page's action that repairs it.
@@ -43,6 +45,7 @@ fn problem(severity: Severity, title: String, consequence: &str, remedy: &str) -
         consequence: consequence.to_owned(),
         remedy: remedy.to_owned(),
         details: Vec::new(),
+        runbook: None,
         ip: None,
         action: None,
         spec_revision: None,
@@ -80,9 +83,10 @@ fn of_cluster(known: &v1::Problem) -> Problem {
         v1::Repair::Unspecified => None,
     };
 
-    let runbook = (!known.runbook.is_empty()).then(|| format!("Runbook: {}", known.runbook));
+    let runbook = (!known.runbook.is_empty()).then(|| Runbook::at(&known.runbook));
     Problem {
-        details: known.consequences.iter().cloned().chain(runbook).collect(),
+        details: known.consequences.clone(),
+        runbook,
         ip: (!known.floating_ip.is_empty()).then(|| known.floating_ip.clone()),
         action,
         spec_revision: (action == Some(Repair::Rollback)).then_some(known.spec_revision),

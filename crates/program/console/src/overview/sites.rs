@@ -141,6 +141,8 @@ fn node(
 ) -> NodeSummary {
     let status = if !view.is_up(node.id) {
         Severity::Critical.of("down")
+    } else if has_fault(view, node.id) {
+        Severity::Warning.of("up, with a fault")
     } else if view
         .leader_health()
         .is_some_and(|health| health.node == node.id)
@@ -163,6 +165,16 @@ fn node(
         connections: counts.map(|counts| counts.upstreams.iter().map(|it| it.connections).sum()),
         carrying: view.carried(node.id).map(twinsite_api::view::carrying),
     }
+}
+
+/// Whether a node reports a fault of its own, or the leader finds it unable to serve or vote.
+fn has_fault(view: &ClusterView<'_>, node: u64) -> bool {
+    let mut healths = view.healths.iter();
+    let truths = view.leader_health().into_iter().flat_map(|it| &it.truths);
+    let mut unable = truths.flat_map(|truth| &truth.unable);
+    healths.any(|it| it.node == node && !it.diagnosis.is_empty())
+        || unable.any(|it| it.node == node)
+        || view.member(node).is_some_and(|it| it.voter_fault.is_some())
 }
 
 fn upstream(upstream: &v1::UpstreamState, connections: Option<u32>) -> UpstreamSummary {

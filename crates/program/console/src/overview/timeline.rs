@@ -84,7 +84,7 @@ pub(super) fn entries(view: &ClusterView<'_>, now_ms: u64) -> Vec<TimelineEntry>
     let outages = state
         .outages
         .iter()
-        .filter(|it| !has_move(it))
+        .filter(|it| it.route.is_some() || !has_move(it))
         .map(|it| of_outage(it, now_ms));
     let mut entries: Vec<_> = moves.chain(switches).chain(outages).collect();
     entries.sort_unstable_by_key(|entry| Reverse((entry.is_running, entry.began_ms)));
@@ -156,7 +156,7 @@ fn of_outage(outage: &v1::Outage, now_ms: u64) -> TimelineEntry {
     let is_running = outage.ended_ms == 0;
     let duration_ms = outage.length_ms(now_ms);
     TimelineEntry {
-        title: format!("{}: outage", outage.floating_ip),
+        title: format!("{}: not served", outage.subject()),
         evidence: vec![outage.cause.clone()],
         outcome: if is_running {
             Severity::Critical.of("still down")

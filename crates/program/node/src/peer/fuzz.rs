@@ -63,6 +63,9 @@ fn report() -> Vec<u8> {
         peers_heard: vec![2, 3],
         has_upstreams: true,
         upstreams: vec![pb::ReportedUpstream {
+            reached: true,
+            rejection: Some(400),
+            detection_ms: 500,
             age_ms: 250,
             upstream: upstream(),
             healthy: true,

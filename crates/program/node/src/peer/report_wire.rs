@@ -24,6 +24,8 @@ use super::path_wire::{
 };
 use super::pb;
 use super::provider_wire::{requests, requests_to_pb, routing, routing_to_pb};
+use super::round_trip_wire::{round_trips, round_trips_to_pb};
+use super::route_wire::{routes, routes_to_pb, vote, vote_to_pb};
 use super::wire::{
     LIST_MAX, MalformedMessage, bounded, ip_name, nanos, required_token, room, token, token_to_pb,
     upstream_name,
@@ -37,7 +39,7 @@ use twinsite_controller::report::{
 use twinsite_controller::{
     Alarm, AnnouncedView, CertificateView, EndpointView, FloatingIpView, HealthDigest, LoadView,
     MediaView, NodeReport, OutsideView, ProviderDigest, ProviderView, QuorumGap, RedisRole,
-    RedisServerView, RedisView, StoreView, UpstreamView, VoteChanges,
+    RedisServerView, RedisView, StoreView, VoteChanges,
 };
 use twinsite_model::{
     FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, ProviderCallId,
@@ -61,12 +63,6 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         StoreView::Embedded => (pb::StoreState::Embedded, String::new()),
         StoreView::Reachable => (pb::StoreState::Reachable, String::new()),
         StoreView::Unreachable { detail } => (pb::StoreState::Unreachable, detail),
-    };
-    let vote = |view: UpstreamView| pb::ReportedUpstream {
-        upstream: view.upstream.into(),
-        healthy: view.healthy,
-        detail: view.detail,
-        age_ms: u32::try_from(view.age.as_millis()).unwrap_or(u32::MAX),
     };
 
     let VoteChanges { votes, withdrawn } = *report.vote_changes;
@@ -98,9 +94,14 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         // A complete list replaces all earlier votes, even if it is empty. Protobuf cannot tell an
         // empty list from an omitted one, so this flag does.
         has_upstreams: report.upstreams.is_some(),
-        upstreams: report.upstreams.into_iter().flatten().map(vote).collect(),
+        upstreams: report
+            .upstreams
+            .into_iter()
+            .flatten()
+            .map(vote_to_pb)
+            .collect(),
         // These two lists replace or remove single votes.
-        changed_upstreams: votes.into_iter().map(vote).collect(),
+        changed_upstreams: votes.into_iter().map(vote_to_pb).collect(),
         withdrawn_upstreams: withdrawn.into_iter().map(String::from).collect(),
         addresses: addresses.collect(),
         announced: announced.collect(),
@@ -138,6 +139,8 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
             began_ms: u64::try_from(gap.began.as_millis()).unwrap_or(u64::MAX),
             ended_ms: u64::try_from(gap.ended.as_millis()).unwrap_or(u64::MAX),
         }),
+        round_trips: round_trips_to_pb(&report.round_trips),
+        routes: routes_to_pb(*report.routes),
         faults: faults_to_pb(report.faults),
         redis: Some(redis_to_pb(report.redis)),
         certificate: report
@@ -504,19 +507,10 @@ pub(super) fn report(message: pb::ReportRequest) -> Result<NodeReport, Malformed
         },
     };
 
-    let upstream = |view: pb::ReportedUpstream| {
-        let upstream = upstream_name(view.upstream)?;
-        Ok(UpstreamView {
-            upstream,
-            healthy: view.healthy,
-            detail: view.detail,
-            age: Duration::from_millis(view.age_ms.into()),
-        })
-    };
     let upstreams: Vec<_> = message
         .upstreams
         .into_iter()
-        .map(upstream)
+        .map(vote)
         .collect::<Result<_, MalformedMessage>>()?;
 
     let announcement = |view: pb::ReportedAnnouncement| {
@@ -534,6 +528,8 @@ pub(super) fn report(message: pb::ReportRequest) -> Result<NodeReport, Malformed
         node: NodeId(message.node),
         incarnation: Incarnation(message.incarnation),
         seq: message.sequence,
+        round_trips: round_trips(&message.round_trips),
+        routes: Box::new(routes(&message.routes)?),
         quorum_gap: message.quorum_gap.map(|gap| QuorumGap {
             began: Duration::from_millis(gap.began_ms),
             ended: Duration::from_millis(gap.ended_ms),
@@ -550,7 +546,7 @@ pub(super) fn report(message: pb::ReportRequest) -> Result<NodeReport, Malformed
             votes: message
                 .changed_upstreams
                 .into_iter()
-                .map(upstream)
+                .map(vote)
                 .collect::<Result<_, MalformedMessage>>()?,
             withdrawn: message
                 .withdrawn_upstreams

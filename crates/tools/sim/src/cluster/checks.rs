@@ -6,6 +6,7 @@ mod conditions;
 mod convergence;
 pub(super) mod excuses;
 mod fingerprints;
+mod forecast;
 pub(crate) mod headlines;
 pub(crate) mod liveness;
 pub(crate) mod oracle;

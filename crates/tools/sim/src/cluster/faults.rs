@@ -44,6 +44,10 @@ impl SimulationRun {
 
     pub(super) fn inject_fault(&mut self, number: u64, which: ClusterFault) {
         let node = self.random.usize(..self.nodes.len());
+        self.inject_fault_at(node, number, which);
+    }
+
+    pub(super) fn inject_fault_at(&mut self, node: usize, number: u64, which: ClusterFault) {
         let id = self.nodes[node].id;
         self.note(|| format!("#{number} {which:?} ({id})"));
         if let Some(name) = name(which) {
@@ -123,6 +127,8 @@ impl SimulationRun {
                     .set_health(|health| health.is_full = true);
                 self.undo_later(node, FaultRepair::FastDisk, 2_000 * MS);
             }
+            ClusterFault::SlowLink => self.slow_link(node),
+            ClusterFault::DeadRoute => self.fail_route(),
             ClusterFault::LostDisk => self.lose_disk(node),
             // Keep disasters rare, because little is left to test afterwards.
             ClusterFault::Disaster if self.random.u32(..8) == 0 => self.disaster(),
@@ -145,6 +151,22 @@ impl SimulationRun {
             | ClusterFault::RedisRefuses => self.inject_redis_fault(which),
             ClusterFault::Managed(which) => self.inject_managed_redis_fault(which),
         }
+    }
+
+    fn slow_link(&mut self, node: usize) {
+        let id = self.nodes[node].id;
+        let heartbeat = nanos(self.plan.spec.timing().heartbeat);
+        let detour = self.random.u64(heartbeat / 2..=3 * heartbeat);
+        self.note(|| format!("round trips of {id} take {} ms longer", detour / MS));
+        self.net.set_detour(id, detour);
+        self.undo_later(node, FaultRepair::FastLink(id), 4_000 * MS);
+    }
+
+    /// Fails the upstreams of the first route.
+    fn fail_route(&self) {
+        let upstreams = self.plan.spec.routes[0].upstreams.iter();
+        self.sight
+            .change(|health| health.extend(upstreams.map(|name| (name.clone(), false))));
     }
 
     fn some_site(&mut self) -> SiteSpec {
@@ -195,7 +217,7 @@ impl SimulationRun {
         }
     }
 
-    fn power_loss(&mut self, node: usize) {
+    pub(super) fn power_loss(&mut self, node: usize) {
         self.count_loss(node);
         self.resume_machine(node);
         let lost = self.nodes[node].power_off();
@@ -465,7 +487,9 @@ impl SimulationRun {
     pub(super) fn undo_later(&mut self, node: usize, undo: FaultRepair, max_delay: TrueTime) {
         self.numbers += 1;
         let after = self.random.u64(MS..=max_delay);
-        let at = if self.plan.lasting.is_some() {
+        // The service manager keeps restarting a node whose disk stays full.
+        let is_crash_loop = matches!(undo, FaultRepair::Start) && self.nodes[node].disk.is_full();
+        let at = if self.plan.lasting.is_some() && !is_crash_loop {
             TrueTime::MAX
         } else {
             Executor::now() + after
@@ -495,6 +519,7 @@ impl SimulationRun {
             FaultRepair::Thaw => self.nodes[node].freeze(false),
             FaultRepair::GoOn => self.resume_machine(node),
             FaultRepair::CutOne(from, to) => self.net.cut(from, to, false),
+            FaultRepair::FastLink(slow) => self.net.set_detour(slow, 0),
             FaultRepair::Rejoin => self.net.mend(),
             FaultRepair::ReachProvider => self.provider.set_away_from(BTreeSet::new()),
             FaultRepair::FastDisk => {
@@ -527,6 +552,8 @@ const fn name(injected_fault: ClusterFault) -> Option<&'static str> {
         ClusterFault::Ring => "rings",
         ClusterFault::SlowDisk => "slow disks",
         ClusterFault::FullDisk => "full disks",
+        ClusterFault::SlowLink => "slow links",
+        ClusterFault::DeadRoute => "dead routes",
         ClusterFault::LostDisk => "lost disks",
         ClusterFault::Disaster => "disasters that were near",
         ClusterFault::Upstreams => "upstreams that changed",

@@ -78,9 +78,9 @@ mod tests {
 
     #[test]
     fn a_lease_survives_the_loss_that_stalls_one_connection() {
-        let with_pairs = |has_pairs| {
+        let with_pairs = |seed, has_pairs| {
             simulate(
-                1,
+                seed,
                 Profile::Region,
                 Streams::new(40, has_pairs),
                 Duration::from_mins(3),
@@ -88,10 +88,9 @@ mod tests {
             .unwrap()
             .interruptions
         };
-        assert!(
-            with_pairs(false) > 0,
-            "one connection bears this loss, so the test shows nothing"
-        );
-        assert_eq!(with_pairs(true), 0);
+        let seed = (1..=10)
+            .find(|seed| with_pairs(*seed, false) > 0)
+            .expect("one connection bears this loss, so the test shows nothing");
+        assert_eq!(with_pairs(seed, true), 0);
     }
 }

@@ -17,6 +17,7 @@ pub(super) enum FaultRepair {
     CutOne(NodeId, NodeId),
     Rejoin,
     FastDisk,
+    FastLink(NodeId),
     ReachProvider,
     StartRedis,
     ThawRedis,

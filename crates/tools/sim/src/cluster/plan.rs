@@ -18,7 +18,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use twinsite_model::spec::{
-    AnnounceMode, Failback, HumanDuration, ProviderKind, ServerName, SessionStoreKind, from_json,
+    AnnounceMode, Failback, HumanDuration, ProviderKind, RouteSpec, ServerName, SessionStoreKind,
+    from_json,
 };
 use twinsite_model::{ClusterSpec, DisabledRule, Format, Profile};
 
@@ -351,8 +352,17 @@ impl Plan {
                     }
                 });
             }
-            return plan;
+            return plan.with_hidden_faults(&mut apart);
         };
+
+        if mistake == SeededBug::Rule(DisabledRule::HeardVoterCounts) {
+            let lasting = Some(ClusterFault::SlowLink);
+            return Self {
+                lasting,
+                ..Self::draw(random, false)
+            }
+            .without_random_failures();
+        }
 
         if let Some(failure) = PartialFailure::exposing(mistake) {
             let plan = Self {
@@ -441,6 +451,21 @@ impl Plan {
             }
             _ => plan,
         }
+    }
+
+    /// Adds faults with which every node still reports. In some plans, one of them lasts.
+    fn with_hidden_faults(mut self, random: &mut fastrand::Rng) -> Self {
+        use ClusterFault::{DeadRoute, FullDisk, SlowLink};
+
+        self.fault_kinds
+            .extend(random_subset([SlowLink, DeadRoute], || {
+                random.u32(..4) == 0
+            }));
+        if self.lasting.is_none() && random.u32(..6) == 0 {
+            self.lasting = random.choice([SlowLink, SlowLink, FullDisk, DeadRoute]);
+            return self.without_random_failures();
+        }
+        self
     }
 
     pub(super) fn has_fault(&self, fault: ClusterFault) -> bool {
@@ -539,6 +564,7 @@ fn draw_provider_behaviour(random: &mut fastrand::Rng) -> ProviderBehaviour {
 /// Two sites and a witness, with one or two nodes at each site.
 fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec {
     let mut spec = base();
+    spec.routes.insert(0, api_route(&spec));
     if redis {
         spec.sessions.store = SessionStoreKind::Redis;
         spec.sessions.url = Some("redis://10.9.0.1:6379/0".to_owned());
@@ -592,6 +618,16 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
     }
 
     spec
+}
+
+/// Returns a route that uses only one of the two upstreams of each site.
+fn api_route(spec: &ClusterSpec) -> RouteSpec {
+    let upstreams = spec.upstreams.iter().step_by(2);
+    RouteSpec {
+        path: "/api/*".to_owned(),
+        upstreams: upstreams.map(|upstream| upstream.name.clone()).collect(),
+        ..RouteSpec::new("api".parse().expect("the name is valid"))
+    }
 }
 
 /// Returns the specification in `cluster.json`.

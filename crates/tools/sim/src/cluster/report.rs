@@ -5,7 +5,7 @@ use crate::violation::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 139] = [
+pub(super) const COUNTED: [&str; 142] = [
     "entrances that closed in a cut",
     "entrances that opened after a repair",
     "entrances that opened when the first was lost",
@@ -121,6 +121,9 @@ pub(super) const COUNTED: [&str; 139] = [
     "rooms placed without the store",
     "rooms that were not placed",
     "slow disks",
+    "slow links",
+    "dead routes",
+    "forecasts that were tested",
     "splits",
     "snapshots installed",
     "snapshots installed in the middle of a move",

@@ -33,6 +33,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use twinsite_cluster_tasks::ShutdownCause;
 use twinsite_consensus::{ElectionBias, FoundingPlan, RaftOptions, RaftStopReason};
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{
@@ -328,20 +329,24 @@ impl SimulationRun {
         let settled = self.liveness.takeover() + 3_000 * MS;
         self.run_with_requests(settled);
         self.count("misfortunes that nothing healed", 1);
-        if let ClusterFault::Partial(which) = injected_fault {
-            self.event(|run, number| run.check_lasting_partial_failure(number, which));
-            self.plan.lasting = None;
-            return;
-        }
-        if let ClusterFault::Managed(ManagedRedisFault::Impaired(which)) = injected_fault {
-            self.event(|run, number| run.check_lasting_impairment(number, which));
-            self.plan.lasting = None;
-            return;
+        match injected_fault {
+            ClusterFault::Partial(which) => {
+                self.event(|run, number| run.check_lasting_partial_failure(number, which));
+            }
+            ClusterFault::Managed(ManagedRedisFault::Impaired(which)) => {
+                self.event(|run, number| run.check_lasting_impairment(number, which));
+            }
+            _ => {
+                self.event(|run, number| run.inject_fault(number, injected_fault));
+                let owner_runs = matches!(injected_fault, ClusterFault::Obstacle(_));
+                self.run_with_requests(settled + self.liveness.longest(owner_runs) + 1_000 * MS);
+            }
         }
 
-        self.event(|incarnation, number| incarnation.inject_fault(number, injected_fault));
-        let owner_runs = matches!(injected_fault, ClusterFault::Obstacle(_));
-        self.run_with_requests(settled + self.liveness.longest(owner_runs) + 1_000 * MS);
+        if injected_fault == ClusterFault::DeadRoute {
+            self.check_dead_routes_are_named();
+        }
+        self.event(|run, _| run.check_forecast());
         self.plan.lasting = None;
     }
 
@@ -613,6 +618,7 @@ impl SimulationRun {
     /// Restarts nodes that have stopped, for example because of a full disk.
     pub(super) fn supervise(&mut self) {
         for node in 0..self.nodes.len() {
+            self.nodes[node].measure_disk();
             if let Some(why) = self.nodes[node].broken() {
                 let id = self.nodes[node].id;
                 self.oracle
@@ -625,6 +631,11 @@ impl SimulationRun {
             } else if self.nodes[node].is_damaged() {
                 // Damage is never repaired by guessing: an operator replaces the disk.
                 self.replace_disk(node);
+            } else if self.runs_with_failed_disk(node) {
+                if !self.nodes[node].is_ending() {
+                    self.count("nodes that stopped", 1);
+                    self.nodes[node].stop(ShutdownCause::Failure);
+                }
             } else if self.has_stopped(node) && !self.repair_founding(node) {
                 self.check_stop(node);
                 self.count("nodes that stopped", 1);
@@ -647,6 +658,12 @@ impl SimulationRun {
             self.oracle
                 .report(Rule::Readable, Executor::now(), format!("{id}: {why}"));
         }
+    }
+
+    /// Whether a failed write has stopped the consensus of a process that has yet to shut down.
+    fn runs_with_failed_disk(&self, node: usize) -> bool {
+        let node = &self.nodes[node];
+        node.running().is_some() && matches!(node.stop_reason(), Some(RaftStopReason::Disk(_)))
     }
 
     pub(super) fn has_stopped(&self, node: usize) -> bool {

@@ -1,19 +1,22 @@
 //! Counts how real requests end, and finds the routes and upstreams at which clients fail.
 //!
-//! Clients can cause every outcome on purpose, so the result is only good for an alarm.
+//! Clients can cause every outcome on purpose, so no failure here moves an address.
 //!
 //! | module | purpose |
 //! |---|---|
 //! | `counters` | one core's sample of the current second |
 //! | `judgement` | pure: whether the recent seconds show a fault |
+//! | `route_log` | pure: whether the clients of a whole route fail, or are served despite its probes |
 //! | `monitor` | collects the samples of all cores, and describes the fault |
 
 mod counters;
 mod judgement;
 mod monitor;
+mod route_log;
 
 pub(crate) use counters::{OutcomeCounters, TunnelClient};
 pub(crate) use monitor::OutcomeMonitor;
+pub use route_log::RouteTraffic;
 
 use crate::respond::direct_response::RequestError;
 use http::StatusCode;
@@ -38,6 +41,8 @@ pub(crate) enum Outcome {
     /// The client left without a response head, or has long been waiting for it. A long poll looks
     /// the same.
     Unanswered,
+    /// A response that blames the request. That is no failure, but a wrong server gives one too.
+    Rejected,
 }
 
 impl Outcome {
@@ -50,8 +55,9 @@ impl Outcome {
 
     pub(crate) const fn of_status(status: StatusCode) -> Self {
         match status.as_u16() {
-            // These two blame the client's method or version.
-            ..=499 | 501 | 505 => Self::Served,
+            ..=399 => Self::Served,
+            // 501 and 505 blame the client's method or version.
+            400..=499 | 501 | 505 => Self::Rejected,
             _ => Self::ErrorStatus,
         }
     }
@@ -89,7 +95,7 @@ pub(crate) struct OutcomeKey {
 
 /// The number of each [`Outcome`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct OutcomeCounts([u32; Outcome::FAILURES.len() + 1]);
+struct OutcomeCounts([u32; Outcome::FAILURES.len() + 2]);
 
 impl OutcomeCounts {
     fn failures(self) -> u32 {

@@ -2,14 +2,26 @@
 //! room.
 
 use super::Proxy;
+use crate::observe::outcomes::RouteTraffic;
 use std::collections::BTreeSet;
-use twinsite_model::UpstreamName;
+use twinsite_model::{RouteId, UpstreamName};
 
 impl Proxy {
     /// Judges the outcomes of recent requests. Returns one line with cause and remedy while a high
     /// share of clients fails. Call it once a second.
     pub fn review_requests(&self) -> Option<String> {
         self.inner.outcomes.review(&self.inner.table.load())
+    }
+
+    /// Returns the routes on which all clients fail, or are served although every upstream fails
+    /// its probes. Call it after each [`Self::review_requests`].
+    pub fn review_routes(
+        &self,
+        fails_probes: &dyn Fn(&UpstreamName) -> bool,
+    ) -> Vec<(RouteId, RouteTraffic)> {
+        self.inner
+            .outcomes
+            .review_routes(&self.inner.table.load(), fails_probes)
     }
 
     /// Returns one line with cause and remedy while the node rejects clients at one of its limits,

@@ -343,6 +343,13 @@ impl RoutingTable {
             .then(|| &self.upstreams[index])
     }
 
+    /// All upstreams of a selection.
+    pub(crate) fn members(&self, selection: &Selection) -> impl Iterator<Item = &Upstream> {
+        self.sets[selection.set]
+            .members()
+            .map(|index| &self.upstreams[index])
+    }
+
     /// Whether a room stays at the upstream even without tunnels.
     pub(crate) fn keeps_rooms(&self, route: &Route, upstream: &Upstream) -> bool {
         self.set_keeps_rooms(route.selection.set, upstream)

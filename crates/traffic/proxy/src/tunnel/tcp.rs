@@ -158,6 +158,7 @@ async fn connect(
     let ip = context.group.floating_ip();
 
     let mut tried = Vec::new();
+    let mut full = None;
     let mut error = TcpError::NoUpstream;
     while tried.len() < ATTEMPTS_MAX
         && let Some(upstream) = choose(
@@ -174,6 +175,20 @@ async fn connect(
         upstream
             .stats
             .count(core.number, sample(result.is_ok(), began));
+
+        // Outcomes show the routes whose clients fail.
+        let scope = OutcomeScope::Requests {
+            route: route.id,
+            upstream: Some(upstream.id),
+        };
+        let client = context.client.ip().to_canonical();
+        let key = OutcomeKey { scope, client };
+        match &result {
+            Ok(_) => core.outcomes.record(key, Outcome::Served),
+            Err(TcpError::UpstreamFull) => full = Some(key),
+            Err(_) => core.outcomes.record(key, Outcome::Unavailable),
+        }
+
         match result {
             Ok((tunnel, stream)) => return Ok((upstream.name.clone(), tunnel, stream)),
             Err(failure) => error = failure,
@@ -181,13 +196,17 @@ async fn connect(
         tried.push(upstream.name.clone());
     }
 
+    // A full upstream is no fault while another one takes the client.
+    if let Some(key) = full {
+        core.outcomes.record(key, Outcome::Late);
+    }
     Err(error)
 }
 
-/// Waits for a slot at one upstream, connects to it, and counts the outcome.
+/// Waits for a slot at one upstream, and connects to it.
 ///
-/// The wait and the connection each get the whole `connect_timeout`. A full upstream counts no
-/// outcome. The returned tunnel holds the slot, and copies no bytes yet.
+/// The wait and the connection each get the whole `connect_timeout`. The returned tunnel holds the
+/// slot, and copies no bytes yet.
 async fn attempt(
     core: &Core,
     context: &Context,
@@ -222,24 +241,6 @@ async fn attempt(
             connect_timeout,
         )
         .await;
-
-    // Outcomes feed the alarm about routes whose clients fail.
-    let scope = OutcomeScope::Requests {
-        route: route.id,
-        upstream: Some(upstream.id),
-    };
-    let outcome = if connected.is_ok() {
-        Outcome::Served
-    } else {
-        Outcome::Unavailable
-    };
-    core.outcomes.record(
-        OutcomeKey {
-            scope,
-            client: context.client.ip().to_canonical(),
-        },
-        outcome,
-    );
 
     // A failure brings the upstream's next probe forward.
     let (stream, _) = connected.inspect_err(|_| core.suspect(upstream))?;

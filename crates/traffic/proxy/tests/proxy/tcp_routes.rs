@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use twinsite_model::Verdict;
 use twinsite_model::spec::{HumanDuration, ProxyProtocol, UpstreamProtocol};
-use twinsite_proxy::{CloseMode, OwnNetworks};
+use twinsite_proxy::{CloseMode, OwnNetworks, RouteTraffic};
 use twinsite_test_support::until;
 
 /// Starts a server that speaks first. After the client's last byte, it returns all that it has got.
@@ -323,5 +323,38 @@ async fn a_healthy_upstream_that_refuses_its_clients_is_a_fault() {
     assert!(
         fault.contains("route tcp0 do not reach upstream dead"),
         "{fault}"
+    );
+
+    // The fault ends when the probes have seen the failure and its repair.
+    proxy.proxy.review_routes(&|_| true);
+    proxy.proxy.review_routes(&|_| false);
+    assert_eq!(proxy.proxy.review_requests(), None);
+}
+
+#[tokio::test]
+async fn a_full_upstream_that_resets_every_client_fails_its_route() {
+    let route = json!({ "upstreams": ["one"] });
+    let mut proxy = proxy_with(&[("one", server("one").await)], &[route]).await;
+    proxy.change(|spec, _| spec.upstreams[0].connections_max = Some(1));
+    let _held = connect(&proxy, "one").await;
+    proxy.change(|spec, _| {
+        spec.tcp_routes[0].connect_timeout = HumanDuration(Duration::from_millis(400))
+    });
+
+    let clients = async {
+        loop {
+            assert!(is_reset(&proxy).await);
+            if let Some(fault) = proxy.proxy.review_requests() {
+                return fault;
+            }
+        }
+    };
+    let fault = timeout(3 * SOON, clients).await.unwrap();
+    assert!(fault.contains("find upstream one full"), "{fault}");
+
+    let routes = proxy.proxy.review_routes(&|_| false);
+    assert!(
+        matches!(routes[..], [(_, RouteTraffic::Failing { .. })]),
+        "{routes:?}"
     );
 }

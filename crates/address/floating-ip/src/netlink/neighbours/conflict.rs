@@ -33,6 +33,8 @@ const MESSAGE_BYTES: usize = 256;
 const PROBES_TO_CONFIRM: u32 = 2;
 /// Delay before the next probe after a first reply.
 const CONFIRMATION_DELAY: Duration = Duration::from_millis(500);
+/// Interval between the probes of a confirmed conflict, so that a repaired one ends soon.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Timeout for a reply: twice the delay between sites.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(150);
 /// Number of unanswered probes after which a conflict is cleared.
@@ -91,7 +93,7 @@ impl ConflictDetector {
         }
     }
 
-    /// Whether a probe is due to confirm a suspected conflict.
+    /// Whether a probe is due to confirm a suspected conflict, or to recheck a known one.
     pub(crate) fn is_probe_due(&self) -> bool {
         self.conflict_candidate.is_probe_due(Instant::now())
     }
@@ -209,11 +211,15 @@ impl ConflictCandidate {
     }
 
     fn is_probe_due(&self, now: Instant) -> bool {
+        let interval = if self.conflicting_host().is_some() {
+            RECHECK_INTERVAL
+        } else {
+            CONFIRMATION_DELAY
+        };
         self.suspect.is_some()
-            && self.conflicting_host().is_none()
             && self
                 .probed_at
-                .is_none_or(|at| now.saturating_duration_since(at) >= CONFIRMATION_DELAY)
+                .is_none_or(|at| now.saturating_duration_since(at) >= interval)
     }
 
     fn conflicting_host(&self) -> Option<HardwareAddress> {
@@ -349,7 +355,7 @@ mod tests {
         conflict_candidate.probe_sent(at(600));
         conflict_candidate.reply_received(OTHER);
         assert_eq!(conflict_candidate.conflicting_host(), Some(OTHER));
-        assert!(!conflict_candidate.is_probe_due(at(5_000)), "known");
+        assert!(!conflict_candidate.is_probe_due(at(2_000)), "known");
         conflict_candidate.reply_received(OURS);
         assert_eq!(
             conflict_candidate.conflicting_host(),
@@ -357,7 +363,8 @@ mod tests {
             "one after the other"
         );
 
-        for millis in [30_000, 60_000] {
+        for millis in [3_600, 6_600] {
+            assert!(conflict_candidate.is_probe_due(at(millis)));
             conflict_candidate.probe_sent(at(millis));
             assert_eq!(
                 conflict_candidate.conflicting_host(),
@@ -365,7 +372,8 @@ mod tests {
                 "one answer may be lost"
             );
         }
-        conflict_candidate.probe_sent(at(90_000));
+        conflict_candidate.probe_sent(at(9_600));
+        assert!(!conflict_candidate.is_probe_due(at(20_000)), "over");
         assert_eq!(conflict_candidate.conflicting_host(), None);
     }
 }

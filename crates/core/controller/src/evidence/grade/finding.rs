@@ -46,8 +46,10 @@ pub(crate) enum Evidence {
     Files,
     /// The commands of the node's `[program]`.
     Program,
-    /// The node's own probes of the upstreams.
+    /// The node's own probes fail for every route.
     Upstreams,
+    /// The node's own probes fail for a route that another candidate can serve.
+    Route,
     /// The verdicts on the upstreams of its site.
     Site,
 }
@@ -60,7 +62,10 @@ impl Evidence {
     /// Whether both concern the same part of a client's way.
     pub(super) fn is_like(self, other: Self) -> bool {
         let is_inbound = |it: Self| it.is_from_observers() || matches!(it, Self::Path(_));
-        self == other || (is_inbound(self) && is_inbound(other))
+        let is_outbound = |it: Self| matches!(it, Self::Upstreams | Self::Route);
+        self == other
+            || (is_outbound(self) && is_outbound(other))
+            || (is_inbound(self) && is_inbound(other))
     }
 
     /// Whether a seeded bug ignores this evidence.
@@ -70,7 +75,7 @@ impl Evidence {
             Self::Silence | Self::UnlocatedSilence => DisabledRule::SilenceMovesNothing,
             Self::Loss => DisabledRule::LossIgnored,
             Self::Unable => DisabledRule::UnableOwnerStays,
-            Self::Upstreams => DisabledRule::OwnProbesIgnored,
+            Self::Upstreams | Self::Route => DisabledRule::OwnProbesIgnored,
             Self::Files | Self::Program | Self::Site => return false,
         };
         rule.is_seeded()
@@ -86,6 +91,8 @@ pub(crate) enum Impact {
     BlackHole,
     Lossy,
     Unconfirmed,
+    /// The address works, but one of its routes serves no client.
+    RouteDown,
     Served,
 }
 

@@ -1,5 +1,6 @@
 //! The latest report of each node, and the times that follow from a series of reports.
 
+use super::restarts::RestartHistory;
 use crate::report::{NodeReport, RedisServerView, report_freshness, report_interval};
 use std::collections::BTreeMap;
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, NodeId, RedisIncarnation, Timing};
@@ -11,6 +12,7 @@ pub(crate) struct ReportLog {
     reports: BTreeMap<NodeId, (BootTime, NodeReport)>,
     /// The latest incarnation of each node whose exit its guardian reported.
     ended_incarnations: BTreeMap<NodeId, Incarnation>,
+    restarts: BTreeMap<NodeId, RestartHistory>,
     /// Last time at which each node reported open tunnels.
     pub(crate) tunnels_at: BTreeMap<NodeId, BootTime>,
     /// The last observation of each Redis server, with a lower bound on its time.
@@ -57,6 +59,10 @@ impl ReportLog {
             }
         }
 
+        let previous = self.reports.get(&report.node).map(|(_, previous)| previous);
+        let restarts = self.restarts.entry(report.node).or_default();
+        restarts.record(now, previous, &report);
+
         if report.load.tunnels > 0 {
             self.tunnels_at.insert(report.node, now);
         }
@@ -94,6 +100,18 @@ impl ReportLog {
         self.ended_incarnations
             .get(&node)
             .is_some_and(|ended| incarnation <= *ended)
+    }
+
+    /// Returns the fault with which a node has stopped, until the node runs stably again.
+    pub(crate) fn fatal_fault(&self, node: NodeId) -> Option<&str> {
+        self.restarts.get(&node)?.fatal_fault.as_deref()
+    }
+
+    /// Whether a node keeps crashing soon after its start.
+    pub(crate) fn is_in_crash_loop(&self, node: NodeId) -> bool {
+        self.restarts
+            .get(&node)
+            .is_some_and(RestartHistory::is_crash_loop)
     }
 
     /// Returns the latest report of a node, with its arrival time.

@@ -1,4 +1,4 @@
-//! Finds the problems that a recent change of the specification can have caused.
+//! Finds the problems that the newest change of the specification can have caused.
 //!
 //! A *symptom* is one fact that is wrong now, and a *cause* explains a group of symptoms. An
 //! *upstream* is a server behind the proxy. A change on *trial* is undone automatically if a
@@ -10,99 +10,99 @@
 use super::Cause;
 use super::symptoms::Symptom;
 use crate::evidence::grade::Evidence;
+use crate::evidence::routes;
 use crate::evidence::view::View;
 use crate::feedback::alarms;
 use crate::feedback::notice::{Alarm, Drift, Obstacle};
-use std::collections::BTreeMap;
+use crate::report::FaultKind;
+use std::collections::BTreeSet;
 use std::time::Duration;
-use twinsite_model::spec::HealthSpec;
+use twinsite_model::spec::{HealthSpec, UpstreamSpec};
 use twinsite_model::state::trial::TRIAL_AUTHOR;
-use twinsite_model::{ClusterSpec, WallTime};
+use twinsite_model::{ClusterSpec, Revision, RouteId, WallTime};
 
 /// Time by which the last evidence of service may precede the change that ended it.
 const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// A cause, with the symptoms that it explains.
-type Group = (Cause, Vec<Symptom>);
+/// Whether a cause began shortly after the newest change, and concerns a part that it changed. That
+/// is a guess from timing, so the problem keeps its own cause and remedy.
+pub(super) fn can_explain(view: &View<'_>, cause: &Cause, symptoms: &[Symptom]) -> bool {
+    // `wanted_spec` includes changes to a floating IP that still wait for its release.
+    let (Some(new), Some(former)) = (view.state.wanted_spec(), view.state.earlier_specs.back())
+    else {
+        return false;
+    };
 
-/// Merges the causes that began shortly after a change, and concern a part that it changed.
-pub(super) fn blame(view: &View<'_>, groups: Vec<Group>) -> Vec<Group> {
-    let mut blamed = BTreeMap::<_, Vec<_>>::new();
-    let mut others = Vec::new();
-    for group in groups {
-        match culprit(view, &group) {
-            Some(change) => blamed.entry(change).or_default().push(group),
-            None => others.push(group),
-        }
+    // A rollback of an undone trial would restore the failed specification.
+    if former.replaced_by == TRIAL_AUTHOR {
+        return false;
     }
 
-    others.extend(blamed.into_iter().map(|(later_changes, groups)| {
-        let (effects, symptoms): (Vec<_>, Vec<_>) = groups.into_iter().unzip();
-        (
-            Cause::Change {
-                effects,
-                later_changes,
-            },
-            symptoms.concat(),
-        )
-    }));
-    others
-}
-
-/// Finds the newest change that explains a cause and is still in force. Returns the number of
-/// changes after it.
-fn culprit(view: &View<'_>, (cause, symptoms): &Group) -> Option<usize> {
-    // This is the last applied specification. Its changes to a floating IP may not be in force yet,
-    // because they wait until no node can still hold the address.
-    let current = view.state.wanted_spec()?;
     let start = start(view, symptoms);
-
-    // Each iteration examines the change from `former.spec` to `new`.
-    let mut new = current;
-    for (later_changes, former) in view.state.earlier_specs.iter().rev().enumerate() {
-        // Only the newest change can be on trial.
-        let trial = if later_changes == 0 {
-            view.state.running_trial()
-        } else {
-            None
-        };
-
-        // `suspect_time` is the time after a change in which a new failure is blamed on the change.
-        // The probes find a broken upstream within `probing_time`, so a later failure of an
-        // upstream has another cause.
-        let suspect_time = || match cause {
-            Cause::Upstreams(_) => {
-                alarms::suspect_time(view, later_changes).min(alarms::probing_time(view))
-            }
-            _ => alarms::suspect_time(view, later_changes),
-        };
-
-        // The symptom must have begun after the change: shortly after it, or at any time of its
-        // trial. An unknown start counts only against a trial.
-        let has_followed = start.map_or(trial.is_some(), |start| {
-            start.plus(EVIDENCE_AGE_MAX) >= former.until
-                && (trial.is_some() || start.since(former.until) < suspect_time())
-        });
-
+    let changed_at = trial_start(view).unwrap_or(former.until);
+    let is_after_change = |start: WallTime| start.plus(EVIDENCE_AGE_MAX) >= changed_at;
+    let is_suspect = match view.state.running_trial() {
         // A failure from before the change may hide one that the change causes. So a trial that
         // reaches its end is blamed for the older failure too, and does not pass.
-        let is_suspect = has_followed || trial.is_some_and(|trial| view.wall() >= trial.until);
+        Some(trial) => start.is_none_or(is_after_change) || view.wall() >= trial.until,
+        None => start.is_some_and(|start| {
+            is_after_change(start) && start.since(former.until) < suspect_time(view, cause)
+        }),
+    };
 
-        // The undoing of a trial is never blamed, because its rollback would restore the failed
-        // specification.
-        let is_undo_of_trial = former.replaced_by == TRIAL_AUTHOR;
-        let differs = |new: &ClusterSpec| concerns(view, cause, symptoms, &former.spec, new);
+    let old = view.state.trial_base().unwrap_or(&former.spec);
+    is_suspect && concerns(view, cause, symptoms, old, new)
+}
 
-        // The change must have touched a relevant part, and no later change may have restored that
-        // part.
-        if is_suspect && !is_undo_of_trial && differs(new) && differs(current) {
-            return Some(later_changes);
-        }
+/// Returns the time of the change that began the running trial. Later changes have joined it.
+fn trial_start(view: &View<'_>) -> Option<WallTime> {
+    let trial = view.state.running_trial()?;
+    let mut earlier = view.state.earlier_specs.iter();
+    Some(earlier.rfind(|it| it.revision < trial.revision)?.until)
+}
 
-        new = &former.spec;
+/// The probes find a broken upstream soon, so a later failure of an upstream has another cause.
+fn suspect_time(view: &View<'_>, cause: &Cause) -> Duration {
+    match cause {
+        Cause::Upstreams { .. } => alarms::suspect_time(view).min(alarms::probing_time(view)),
+        _ => alarms::suspect_time(view),
     }
+}
 
-    None
+/// Returns the revision before the newest change, unless restoring it would add or remove a node.
+pub(super) fn rollback(view: &View<'_>) -> Option<Revision> {
+    let former = view.state.earlier_specs.back()?;
+    let has_all = view
+        .spec
+        .nodes
+        .iter()
+        .all(|node| former.spec.node(node.id).is_some());
+    (has_all && former.spec.nodes.len() == view.spec.nodes.len()).then_some(former.revision)
+}
+
+/// Returns the upstreams that a specification gives to a route; `None` if it lacks the route.
+fn upstreams_of<'a>(spec: &'a ClusterSpec, route: &RouteId) -> Option<Vec<&'a UpstreamSpec>> {
+    let names = match route {
+        RouteId::Http(name) => &spec.routes.iter().find(|it| it.name == *name)?.upstreams,
+        RouteId::Tcp(name) => {
+            &spec
+                .tcp_routes
+                .iter()
+                .find(|it| it.name == *name)?
+                .upstreams
+        }
+        RouteId::Program => return None,
+    };
+
+    if names.is_empty() {
+        return Some(spec.http_upstreams().collect());
+    }
+    Some(
+        names
+            .iter()
+            .filter_map(|name| spec.upstream(name))
+            .collect(),
+    )
 }
 
 /// Returns the start of the worst symptom; `None` if that may have been before this leader's
@@ -115,6 +115,9 @@ fn start(view: &View<'_>, symptoms: &[Symptom]) -> Option<WallTime> {
             None
         }
     });
+    let down_routes = symptoms.iter().filter_map(|it| it.alarm()?.route());
+    let of_routes =
+        down_routes.filter_map(|route| view.leader_term.duties.outages.route_down_since(&route));
     let verdicts = symptoms.iter().filter_map(|it| match it {
         Symptom::Unhealthy(site) => Some(view.health(site).changed),
         _ => None,
@@ -135,6 +138,7 @@ fn start(view: &View<'_>, symptoms: &[Symptom]) -> Option<WallTime> {
         (since > view.settled_at() + alarms::delay(view) / 4).then(|| view.wall_at(since))
     };
     down.and_then(|ip| view.leader_term.duties.outages.down_since(ip, view.wall()))
+        .or_else(|| of_routes.max())
         .or_else(|| verdicts.max())
         .or_else(of_alarm)
 }
@@ -163,6 +167,13 @@ fn concerns(
     let addresses_changed = || old.floating_ips != new.floating_ips;
 
     let routes_changed = || old.routes != new.routes || old.tcp_routes != new.tcp_routes;
+    let troubled = routes::met_by_clients(view);
+    let troubled_route_changed = || {
+        troubled
+            .keys()
+            .any(|route| upstreams_of(old, route) != upstreams_of(new, route))
+    };
+
     match cause {
         // These nodes do not report. `peer` is the address at which the other nodes reach a node.
         Cause::Missing { nodes, .. } => nodes.iter().any(|node| {
@@ -177,9 +188,8 @@ fn concerns(
         Cause::NoCertificate { .. } => {
             certificates_changed() || addresses_changed() || routes_changed()
         }
-        // The page that the health probes request may need Redis. The removal of an upstream counts
-        // if it may have taken the last healthy one.
-        Cause::Upstreams(names) => {
+        // The page that the health probes request may need Redis.
+        Cause::Upstreams { names, .. } => {
             // `stands_for` matches an upstream's own name, and the names of a dynamic upstream's
             // replicas.
             let is_changed = |name: &twinsite_model::UpstreamName| {
@@ -189,14 +199,16 @@ fn concerns(
             };
             health_changed()
                 || old.redis != new.redis
-                || names.iter().any(is_changed)
-                || (old.upstreams.len() > new.upstreams.len() && !super::has_healthy_upstream(view))
+                || troubled_route_changed()
+                || (troubled.is_empty() && names.iter().any(is_changed))
         }
         // Nodes cannot serve clients. The evidence is the kind of check that has found the fault.
         Cause::NodeFault { .. } => match symptoms.iter().find_map(|it| it.evidence(view)) {
             // Upstreams fail the node's own probes, or the cluster finds those of its site
             // unhealthy.
-            Some(Evidence::Upstreams | Evidence::Site) => probes_changed(),
+            Some(Evidence::Upstreams | Evidence::Route | Evidence::Site) => {
+                probes_changed() || routes_changed()
+            }
             // The node has found a fault in the files that its routes serve.
             Some(Evidence::Files) => routes_changed(),
             // The host has found a fault in its network path to the clients.
@@ -211,15 +223,20 @@ fn concerns(
                 obstacle: Obstacle::OwnersFailed { .. },
                 ..
             } => true,
-            Alarm::TcpRouteDown { route } => {
-                let upstreams_in = |spec: &ClusterSpec| {
-                    let routes = spec.tcp_routes.iter().filter(|known| known.name == *route);
-                    routes
-                        .flat_map(|route| &route.upstreams)
-                        .map(|name| spec.upstream(name).cloned())
-                        .collect::<Vec<_>>()
+            Alarm::RouteDown { .. } | Alarm::TcpRouteDown { .. } => {
+                health_changed() || troubled_route_changed()
+            }
+            Alarm::NodeDegraded {
+                kind: FaultKind::Files,
+                ..
+            } => {
+                let roots = |spec: &ClusterSpec| -> BTreeSet<_> {
+                    spec.routes
+                        .iter()
+                        .filter_map(|route| Some(route.files.as_ref()?.root.clone()))
+                        .collect()
                 };
-                health_changed() || upstreams_in(old) != upstreams_in(new)
+                !roots(new).is_subset(&roots(old))
             }
             Alarm::RequestsFail { .. } => {
                 probes_changed()
@@ -242,8 +259,12 @@ fn concerns(
             Alarm::EntranceClosed { .. } => false,
             _ => alarm.ip().is_some() && addresses_changed(),
         },
-        // Only `blame` forms a `Change`, and an operator sets a pause. `Vacant` only says that no
-        // running node has an address.
-        Cause::Change { .. } | Cause::Paused | Cause::Vacant(_) => false,
+        // An operator sets a pause or withdraws a certificate. `Vacant` only says that no running
+        // node has an address.
+        Cause::NoFailover(_)
+        | Cause::Withdrawn(_)
+        | Cause::Stopped { .. }
+        | Cause::Paused
+        | Cause::Vacant(_) => false,
     }
 }

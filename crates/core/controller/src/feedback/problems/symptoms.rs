@@ -11,6 +11,7 @@ use crate::evidence::view::View;
 use crate::feedback::notice::{Alarm, Drift, Obstacle};
 use crate::feedback::{alarms, certificates};
 use crate::moves::placement;
+use crate::report::FaultKind;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{FloatingIpName, NodeId, SiteName, UpstreamName, Verdict};
 
@@ -20,6 +21,8 @@ pub(super) enum Symptom {
     Paused,
     /// These nodes are silent: the leader gets no reports from them.
     Missing(Vec<NodeId>),
+    /// This node has stopped, for the given reason.
+    Stopped(NodeId, String),
     /// The TLS ports have no certificate.
     NoCertificate,
     /// This site has unhealthy upstreams.
@@ -35,9 +38,10 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
     let mut conditions = view.leader_term.alarms.raised.clone();
     let mut found = Vec::new();
 
-    // Once every node has had time to report, the present conditions replace the raised alarms,
-    // which lag behind them. Before that, a new leader would take missing reports for failures.
-    if view.settled() {
+    // Once every node has reported or had the time, the present conditions replace the raised
+    // alarms, which lag behind them. Before that, a new leader would take missing reports for
+    // failures.
+    if view.awaits_first_reports(&view.spec.nodes).is_none() {
         conditions = alarms::conditions(view, me);
         // `alarm` concerns the expiry of the cluster's own certificates, and `order_alarms` the
         // failing orders of server certificates.
@@ -47,11 +51,17 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
                 .chain(certificates::order_alarms(view)),
         );
         let nodes = view.spec.nodes.iter().map(|node| node.id);
+        let fatal_fault = |node| view.leader_term.reports.fatal_fault(node);
         let missing: Vec<_> = nodes
+            .clone()
             .filter(|node| *node != me && view.contact(*node).is_silent())
+            .filter(|node| fatal_fault(*node).is_none())
             .collect();
         if !missing.is_empty() {
             found.push(Symptom::Missing(missing));
+        }
+        for node in nodes {
+            found.extend(fatal_fault(node).map(|why| Symptom::Stopped(node, why.to_owned())));
         }
     }
 
@@ -131,10 +141,14 @@ impl Symptom {
                 ..
             }) => 0,
             Self::Alarm(Alarm::ProviderUnable { .. }) => 1,
-            Self::Missing(_) => 2,
+            Self::Missing(_) | Self::Stopped(..) => 2,
             Self::Alarm(Alarm::RedisMissing | Alarm::AddressConflict { .. })
             | Self::NoCertificate => 3,
-            Self::Unhealthy(_) => 4,
+            Self::Unhealthy(_)
+            | Self::Alarm(Alarm::NodeDegraded {
+                kind: FaultKind::Disk,
+                ..
+            }) => 4,
             _ if self.node_fault().is_some() => 5,
             Self::Alarm(Alarm::NotServed { .. } | Alarm::FailoverPending { .. }) => 6,
             Self::Alarm(_) => 7,
@@ -165,10 +179,27 @@ impl Symptom {
         }
     }
 
+    /// Returns the node, if the symptom is a fault of a single host.
+    pub(super) const fn node(&self) -> Option<NodeId> {
+        match self {
+            Self::Alarm(
+                Alarm::NodeDegraded { node, .. }
+                | Alarm::NodeUnable { node, .. }
+                | Alarm::RedisImpaired { node, .. },
+            ) => Some(*node),
+            _ => None,
+        }
+    }
+
+    /// Returns the address that the symptom is about.
+    pub(super) fn ip(&self) -> Option<&FloatingIpName> {
+        self.unserved().or_else(|| self.alarm()?.ip())
+    }
+
     /// Returns the source of a node's fault.
     pub(super) fn evidence(&self, view: &View<'_>) -> Option<Evidence> {
         let (node, why) = self.node_fault()?;
-        let ip = view.ip(self.unserved().or_else(|| self.alarm()?.ip())?)?;
+        let ip = view.ip(self.ip()?)?;
         grade::findings(view, ip, node)
             .into_iter()
             .find(|it| why.ends_with(&it.why))

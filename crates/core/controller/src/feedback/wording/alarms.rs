@@ -37,7 +37,7 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
             ..
         } => "Pages may load slowly, or not at all.",
         Alarm::Drift { .. } => "Users may reach the wrong node, or get no media.",
-        Alarm::AddressConflict { .. } => "Some users reach that host instead of the service.",
+        Alarm::AddressConflict { .. } => "Some users reach a foreign host instead of the service.",
         Alarm::FailoverPending { .. } => {
             "Users still reach the former owner, or no node if it is down."
         }
@@ -63,6 +63,14 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
             "A planned move to or from that node may stall clients for seconds, unless it has \
              `--close`."
         }
+        Alarm::NodeDegraded {
+            kind: FaultKind::Disk | FaultKind::Distance,
+            ..
+        } => "A failover cannot rely on that node.",
+        Alarm::NodeDegraded {
+            kind: FaultKind::DiskSpace,
+            ..
+        } => "With a full disk, that node may stop.",
         Alarm::NodeDegraded { .. } => {
             "That node may fail some clients, and is the last choice in a failover."
         }
@@ -71,7 +79,9 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
         Alarm::MediaLost { .. } => "Participants on those instances have no audio or video.",
         Alarm::EntranceClosed { .. } => "Clients must use the first entrance.",
         Alarm::SiteUnhealthy { .. } => "An unhealthy upstream gets no new clients.",
-        Alarm::TcpRouteDown { .. } => "The clients of that route are not served.",
+        Alarm::RouteDown { .. } | Alarm::TcpRouteDown { .. } => {
+            "The clients of that route are not served."
+        }
         Alarm::ProgramFails { .. } => "The clients of that program may not be served.",
         Alarm::RedisMissing => "Users cannot log in, and requests that need a session fail.",
         Alarm::CertificateNotRenewed { .. } => {
@@ -160,8 +170,12 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
                 "Check the network between the sites. It opens again automatically."
             },
         ),
+        Alarm::RouteDown { route } => (
+            format!("The route {route} fails for every client"),
+            "`twinsite upstream list` shows the evidence.",
+        ),
         Alarm::TcpRouteDown { route } => (
-            format!("No upstream of the TCP route {route} is healthy"),
+            format!("The TCP route {route} has no usable upstream"),
             "`twinsite upstream list` shows the evidence.",
         ),
         Alarm::ProgramFails { node, why } => (

@@ -129,13 +129,18 @@ impl QuorumLoss {
 
         let all = self.voters.len();
         let needed = self.voters.len() / 2 + 1;
+        let up = all - missing.len();
         let title = if missing.is_empty() {
             "The voters respond, but have no leader".to_owned()
+        } else if up >= needed {
+            format!(
+                "{} missing: the other {up} voters respond, but have no leader",
+                list(&missing)
+            )
         } else {
             format!(
-                "{} missing: {} of {all} voters are up, and {needed} are needed",
-                list(&missing),
-                all - missing.len()
+                "{} missing: {up} of {all} voters are up, and {needed} are needed",
+                list(&missing)
             )
         };
 
@@ -146,6 +151,10 @@ impl QuorumLoss {
                 "If the missing nodes are only cut off from {}, they have a quorum of their own",
                 name(self.me)
             ));
+        }
+
+        if up >= needed {
+            consequences.push("A full disk or a slow link can keep a voter from voting".to_owned());
         }
 
         let remedy = if missing.is_empty() {

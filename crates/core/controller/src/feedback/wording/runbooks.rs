@@ -17,13 +17,14 @@ pub(super) fn named(name: &str) -> String {
 
 pub(super) fn of(problem: &Problem) -> String {
     named(match &problem.cause {
-        Cause::Change { .. } => return "docs/guides/changes.md#go-back-by-hand".to_owned(),
+        Cause::NoFailover(_) => "no-standby",
         Cause::Paused => "paused",
-        Cause::Missing { .. } => "redundancy-lost",
+        Cause::Missing { .. } | Cause::Stopped { .. } | Cause::Withdrawn(_) => "redundancy-lost",
         Cause::Provider { .. } => "provider-unable",
         Cause::NoCertificate { .. } => "certificate-not-renewed",
-        Cause::Upstreams(_) if problem.conditions.is_empty() => "upstream-unhealthy",
-        Cause::Upstreams(_) => "site-unhealthy",
+        Cause::Upstreams { .. } if !problem.down_routes.is_empty() => "route-down",
+        Cause::Upstreams { .. } if problem.conditions.is_empty() => "upstream-unhealthy",
+        Cause::Upstreams { .. } => "site-unhealthy",
         Cause::NodeFault { why, .. }
             if NodeFaultSubject::of(why) == NodeFaultSubject::ExpiredCertificate =>
         {

@@ -1,7 +1,7 @@
 //! The record of outages, and the availability.
 
 use super::*;
-use crate::state::outage::{OUTAGES_MAX, OUTAGES_WINDOW, Outage};
+use crate::state::outage::{OUTAGES_MAX, OUTAGES_WINDOW, Outage, RouteId};
 
 fn cluster() -> Cluster {
     let mut cluster = Cluster::new();
@@ -10,12 +10,17 @@ fn cluster() -> Cluster {
 }
 
 fn record(began: u64, ended: Option<u64>) -> Command {
+    record_route(None, began, ended)
+}
+
+fn record_route(route: Option<RouteId>, began: u64, ended: Option<u64>) -> Command {
     let began = WallTime(began);
     let ended = ended.map(WallTime);
     let cause = "a test".to_owned();
     Command::RecordOutages {
         outages: vec![Outage {
             ip: ip(),
+            route,
             began,
             ended,
             is_lower_bound: false,
@@ -92,4 +97,20 @@ fn a_move_has_the_outage_in_which_it_took_place() {
         [first, planned, failover].map(|id| outage(&cluster, id)),
         [None, Some(0), Some(50_100)]
     );
+}
+
+#[test]
+fn routes_have_their_own_records_and_overlaps_count_once() {
+    let mut cluster = cluster();
+    let api = RouteId::Http("api".parse().unwrap());
+    cluster.done(record(200, Some(300)));
+    cluster.done(record_route(Some(api.clone()), 100, Some(400)));
+    cluster.done(record_route(Some(RouteId::Program), 350, Some(500)));
+    cluster.done(record_route(Some(RouteId::Program), 900, None));
+
+    let log = &cluster.state.outages;
+    assert_eq!(log.last(&ip()).unwrap().ended, Some(WallTime(300)));
+    assert_eq!(log.last_of_route(&ip(), &api).unwrap().began, WallTime(100));
+    let total = log.availability(&ip(), WallTime(1_000));
+    assert_eq!((total.down.as_millis(), total.outages), (500, 2));
 }

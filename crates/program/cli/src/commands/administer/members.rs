@@ -156,6 +156,7 @@ async fn list_members(arguments: &QueryArguments) -> Result<Exit, CliError> {
                 "leads": member.leads,
                 "heard": heard(member),
                 "matched": member.matched,
+                "voter_fault": member.voter_fault,
             })
         });
         output::json(&Value::Array(members.collect()))?;

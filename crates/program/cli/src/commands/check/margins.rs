@@ -216,6 +216,8 @@ impl Measurements {
                 "renewal_delays": buckets.collect::<Vec<_>>(),
                 "farthest_voter": margins.farthest_voter,
                 "round_trip_ms": margins.round_trip_ms,
+                "worst_voter": margins.worst_voter,
+                "worst_round_trip_ms": margins.worst_round_trip_ms,
                 "virtual_machine": margins.virtual_machine,
             })
         });
@@ -294,6 +296,7 @@ mod tests {
             farthest_voter: "sbg-1".to_owned(),
             round_trip_ms: 10.3,
             virtual_machine: true,
+            ..Default::default()
         };
 
         let assessment = |profile: &str, fit: ProfileFit, reason: &str| v1::ProfileAssessment {

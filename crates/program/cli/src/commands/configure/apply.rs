@@ -11,10 +11,11 @@ use crate::error::{CliError, Exit};
 use crate::format::ago;
 use crate::output;
 use serde_json::json;
-use twinsite_api::{ApiError, Client, ErrorReason, v1};
+use twinsite_api::describe::describe_trial;
+use twinsite_api::{ApiError, Client, ErrorReason, convert, v1};
 use twinsite_model::spec::diff::{Change, changes};
 use twinsite_model::spec::{self, ClusterSpec, SpecError, validate};
-use twinsite_model::{Format, Revision, WallTime};
+use twinsite_model::{Format, Revision, Trial, WallTime};
 use twinsite_node_config::config::read_cluster_text;
 
 /// Maximum number of attempts at a cluster without object revisions, when unrelated state changes
@@ -34,6 +35,7 @@ pub(crate) async fn run(arguments: &ApplyArguments) -> Result<Exit, CliError> {
         trial: arguments.trial.map(|length| TrialRequest {
             length: length.0,
             waits: !arguments.no_wait,
+            needs_confirmation: arguments.confirm,
         }),
     };
     propose_spec(&client, &arguments.client, &proposed, arguments.dry_run).await
@@ -84,15 +86,24 @@ pub(crate) async fn propose_spec(
 ) -> Result<Exit, CliError> {
     let wanted = proposed.wanted;
     let (former, seen) = committed_spec(client).await?;
-    if proposed.trial.is_some() {
-        trial::require_format(seen.format)?;
+    if let Some(request) = proposed.trial {
+        trial::require_format(seen.format, request)?;
     }
 
     let revision = seen.state;
     let found = changes(&former, wanted);
 
+    let trial_warning = seen.trial.as_ref().map(|running| {
+        if found.is_empty() {
+            describe_trial(running)
+        } else {
+            trial::warning(running, seen.format, proposed.trial.is_some())
+        }
+    });
+
     // A JSON dry run keeps the same output format when there are no changes.
     if found.is_empty() && !(dry_run && arguments.json) {
+        list(&[], &[], trial_warning.as_slice())?;
         return done(
             arguments,
             revision,
@@ -117,7 +128,7 @@ pub(crate) async fn propose_spec(
         let refusal = Some(checked.refusal).filter(|refusal| !refusal.is_empty());
 
         // An older cluster returns only the refusal.
-        let (found, warnings) = if checked.spec_revision == 0 {
+        let (found, mut warnings) = if checked.spec_revision == 0 {
             (found, warnings)
         } else {
             let change = |v1::SpecChange { key, before, after }| Change { key, before, after };
@@ -127,6 +138,7 @@ pub(crate) async fn propose_spec(
             )
         };
 
+        warnings.extend(trial_warning);
         return preview(
             arguments,
             &Preview {
@@ -144,11 +156,12 @@ pub(crate) async fn propose_spec(
         .check_spec(&json_of(wanted), proposed.force)
         .await
         .unwrap_or_default();
-    let warnings = if checked.spec_revision == 0 {
+    let mut warnings = if checked.spec_revision == 0 {
         warnings
     } else {
         checked.warnings
     };
+    warnings.extend(trial_warning);
 
     let breaks_route = !checked.broken_routes.is_empty() && proposed.trial.is_none();
     if arguments.json {
@@ -178,6 +191,8 @@ struct ReadRevisions {
     /// The specification's own revision; `None` if the cluster is too old to check it.
     spec: Option<Revision>,
     format: Format,
+    /// The trial that was running.
+    trial: Option<Trial>,
 }
 
 /// Returns the committed specification and the revisions at which it was read.
@@ -191,6 +206,10 @@ async fn committed_spec(client: &Client) -> Result<(ClusterSpec, ReadRevisions),
             state: Revision(state.revision),
             spec: own,
             format: Format(state.format),
+            trial: state
+                .trial
+                .map(convert::trial)
+                .filter(|trial| trial.outcome.is_none()),
         },
     ))
 }
@@ -315,14 +334,16 @@ async fn apply(
         CliError::Usage(problem.to_owned())
     };
     if let Some(revision) = seen.spec {
-        let applied = client
-            .replace_spec(
-                json,
-                revision,
-                proposed.force,
-                proposed.trial.map(|trial| trial.length),
-            )
-            .await;
+        let force = proposed.force;
+        let applied = match proposed.trial {
+            Some(trial) if trial.needs_confirmation => {
+                client.try_spec(json, revision, force, trial.length).await
+            }
+            trial => {
+                let length = trial.map(|trial| trial.length);
+                client.replace_spec(json, revision, force, length).await
+            }
+        };
         return applied.map_err(|error| {
             if is_stale(&error) {
                 overtaken()

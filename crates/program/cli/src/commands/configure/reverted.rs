@@ -2,8 +2,9 @@
 //! change, so applying the file reverts it. The history of the specification shows this, regardless
 //! of the file's age.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::spec::diff::{Change, changes};
+use twinsite_model::state::trial::TRIAL_AUTHOR;
 use twinsite_model::{ClusterSpec, WallTime};
 
 /// A specification that was in force before.
@@ -35,13 +36,21 @@ pub(super) fn find(
     wanted: &[Change],
 ) -> Vec<RevertedChange> {
     let mut left: Vec<&Change> = wanted.iter().collect();
+    let changed_keys: BTreeSet<_> = wanted.iter().map(|change| &change.key).collect();
     let mut found = BTreeMap::new();
     for (age, earlier) in earlier.iter().rev().enumerate() {
         if left.is_empty() {
             break;
         }
 
+        // A file that keeps a part of what came after this version is newer than this version. A
+        // second attempt after a failed trial reverts no person's change.
         let back = changes(current, &earlier.spec);
+        let is_file_newer = back.iter().any(|it| !changed_keys.contains(&it.key));
+        if is_file_newer || earlier.replaced_by == TRIAL_AUTHOR {
+            continue;
+        }
+
         for change in left.extract_if(.., |change| back.contains(change)) {
             let by = earlier.replaced_by.clone();
             let at = earlier.until;
@@ -116,5 +125,20 @@ mod tests {
             spec.health.fall = 9;
         });
         assert!(find(&earlier, &current, &changes(&current, &same)).is_empty());
+    }
+
+    #[test]
+    fn neither_a_second_attempt_nor_an_edit_of_a_newer_file_is_a_revert() {
+        let current = with(|spec| {
+            spec.health.rise = 7;
+            spec.health.fall = 9;
+        });
+        let file = with(|spec| spec.health.rise = 7);
+        for earlier in [
+            replaced(file.clone(), TRIAL_AUTHOR, 20),
+            replaced(with(|_| ()), "bob", 20),
+        ] {
+            assert!(find(&[earlier], &current, &changes(&current, &file)).is_empty());
+        }
     }
 }

@@ -9,7 +9,8 @@ use twinsite_model::spec::HumanDuration;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   twinsite apply cluster.toml --dry-run
-  twinsite apply cluster.toml --trial 1m")]
+  twinsite apply cluster.toml --trial 1m
+  twinsite apply cluster.toml --trial 2m --confirm")]
 pub struct ApplyArguments {
     /// Connection options
     #[command(flatten)]
@@ -30,6 +31,10 @@ pub struct ApplyArguments {
     /// Let the cluster undo the change if it makes the service fail within this time, such as `1m`
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub trial: Option<HumanDuration>,
+    /// Also undo the change at the end of the trial, unless you confirm it at the prompt or with
+    /// `twinsite spec confirm`
+    #[arg(long, requires = "trial")]
+    pub confirm: bool,
     /// Do not wait for the end of the trial
     #[arg(long, requires = "trial")]
     pub no_wait: bool,
@@ -53,6 +58,10 @@ pub enum SpecCommand {
   twinsite spec rollback --dry-run
   twinsite spec rollback --revision 1234")]
     Rollback(RollbackArguments),
+    /// Keep a change that is on trial, and end the trial
+    #[command(after_help = "Examples:
+  twinsite spec confirm 1234")]
+    Confirm(ConfirmArguments),
 }
 
 impl SpecCommand {
@@ -61,6 +70,7 @@ impl SpecCommand {
             Self::Show(arguments) => &arguments.client,
             Self::History(arguments) => &arguments.client,
             Self::Rollback(arguments) => &arguments.client,
+            Self::Confirm(arguments) => &arguments.client,
         }
     }
 }
@@ -74,6 +84,17 @@ pub struct SpecArguments {
     /// Show the earlier specification that was applied at this revision
     #[arg(long, value_name = "REVISION")]
     pub revision: Option<u64>,
+}
+
+/// `spec confirm`.
+#[derive(Debug, Args)]
+pub struct ConfirmArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// Revision at which the trial began, as printed by `twinsite apply` and `twinsite status`
+    #[arg(value_name = "REVISION")]
+    pub trial: u64,
 }
 
 /// `spec rollback`.

@@ -18,6 +18,7 @@ pub(crate) async fn run(command: &SpecCommand) -> Result<Exit, CliError> {
         SpecCommand::Show(arguments) => show(arguments).await,
         SpecCommand::History(arguments) => history(arguments).await,
         SpecCommand::Rollback(arguments) => rollback(arguments).await,
+        SpecCommand::Confirm(arguments) => super::trial::run_confirm(arguments).await,
     }
 }
 
@@ -96,7 +97,7 @@ async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
             let changed = diff::changes(&stored_spec(&former.spec_json)?, &stored_spec(json)?);
             let first = changed
                 .first()
-                .map(|change| change.key.clone())
+                .map(diff::Change::present_key)
                 .unwrap_or_default();
 
             let more = changed.len().saturating_sub(1);

@@ -1,15 +1,19 @@
 //! `apply --trial`: reports how the trial of a change ends. The cluster runs the trial, with or
 //! without this command.
 
+use super::spec_arguments::ConfirmArguments;
 use crate::commands::arguments::ClientArguments;
+use crate::commands::confirm;
+use crate::commands::connect::connect;
 use crate::commands::outcome::done;
 use crate::error::{CliError, Exit};
 use crate::output;
 use std::time::Duration;
+use twinsite_api::describe::describe_trial;
 use twinsite_api::view::duration;
 use twinsite_api::{Client, v1};
 use twinsite_diagnostics::one_line;
-use twinsite_model::{Format, Revision};
+use twinsite_model::{Format, Revision, Trial};
 
 /// Interval between two queries.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -21,16 +25,38 @@ pub(crate) struct TrialRequest {
     pub length: Duration,
     /// Whether the command waits for the outcome.
     pub waits: bool,
+    /// Whether the change stays only if an operator confirms it.
+    pub needs_confirmation: bool,
 }
 
 /// An older leader would ignore the request, and apply the change without a trial.
-pub(super) fn require_format(agreed: Format) -> Result<(), CliError> {
-    if agreed >= Format(17) {
+pub(super) fn require_format(agreed: Format, request: TrialRequest) -> Result<(), CliError> {
+    let (option, needed) = if request.needs_confirmation {
+        ("--confirm", Format::ROUTE_OUTAGES)
+    } else {
+        ("--trial", Format::EXCLUSIONS)
+    };
+    if agreed >= needed {
         return Ok(());
     }
-    let problem = "--trial needs version 0.17 on every node; finish the upgrade, or apply the \
-         change without a trial";
-    Err(CliError::Refused(problem.to_owned()))
+    Err(CliError::Refused(format!(
+        "{option} needs version 0.{} on every node; finish the upgrade, or apply the change \
+         without {option}",
+        needed.0
+    )))
+}
+
+/// Says what a further change does to the running trial.
+pub(super) fn warning(running: &Trial, agreed: Format, begins_trial: bool) -> String {
+    let effect = if agreed < Format::ROUTE_OUTAGES {
+        "Your change ends that trial, and the cluster will not undo the earlier change"
+    } else if begins_trial {
+        "Your trial replaces that one. If it fails, the cluster undoes both changes"
+    } else {
+        "Your change joins that trial, and is undone too if the trial fails. A return to the \
+         version before the trial ends the trial"
+    };
+    format!("a trial is running: {}. {effect}", describe_trial(running))
 }
 
 /// Waits for the end of the trial that began at `applied`. Fails if the change made the service
@@ -42,10 +68,19 @@ pub(super) async fn follow(
     applied: Revision,
     text: &str,
 ) -> Result<Exit, CliError> {
-    let begun = format!(
+    let mut begun = format!(
         "{text}, on trial for {}",
         duration(request.length.as_secs().saturating_mul(1_000))
     );
+
+    // A trial also takes over the need for a confirmation from the trial that it replaces.
+    let needs_confirmation = request.needs_confirmation
+        || last_trial(client)
+            .await
+            .is_some_and(|it| it.needs_confirmation);
+    if needs_confirmation {
+        begun += &format!("; it is undone without `twinsite spec confirm {applied}`");
+    }
     if !request.waits {
         return done(arguments, applied, &begun);
     }
@@ -59,11 +94,7 @@ pub(super) async fn follow(
     let outcome = async {
         loop {
             // The change may have cut this command off, until the cluster undoes it.
-            let trial = client
-                .state()
-                .await
-                .ok()
-                .and_then(|answer| answer.state?.trial);
+            let trial = last_trial(client).await;
             if let Some(verdict) = trial.and_then(|trial| verdict(&trial, applied)) {
                 return verdict;
             }
@@ -71,13 +102,41 @@ pub(super) async fn follow(
         }
     };
 
-    match tokio::time::timeout(request.length + GRACE, outcome).await {
+    let asks = needs_confirmation && !arguments.json && confirm::is_interactive();
+    let outcome = tokio::select! {
+        outcome = tokio::time::timeout(request.length + GRACE, outcome) => outcome,
+        Err(error) = ask_to_keep(client, applied), if asks => return Err(error),
+    };
+    match outcome {
         Ok(Ok(text)) => done(arguments, applied, text),
         Ok(Err(problem)) => Err(CliError::Refused(problem)),
         Err(_) => Err(CliError::Refused(
             "the outcome of the trial is not known yet; see `twinsite status`".to_owned(),
         )),
     }
+}
+
+/// Returns the running or the last trial; `None` also if the cluster does not respond.
+async fn last_trial(client: &Client) -> Option<v1::Trial> {
+    client.state().await.ok()?.state?.trial
+}
+
+/// Confirms the trial if the operator agrees at the terminal.
+async fn ask_to_keep(client: &Client, trial: Revision) -> Result<(), CliError> {
+    // The question blocks its thread, and the trial may end without an answer.
+    let ask = || confirm::ask("Try the service now. Keep the change?").unwrap_or(false);
+    if tokio::task::spawn_blocking(ask).await.unwrap_or(false) {
+        client.confirm_trial(trial).await?;
+        return Ok(());
+    }
+    output::line("not confirmed; wait for the trial's end, or run `twinsite spec rollback`")
+}
+
+/// `twinsite spec confirm`.
+pub(super) async fn run_confirm(arguments: &ConfirmArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let revision = client.confirm_trial(Revision(arguments.trial)).await?;
+    done(&arguments.client, revision, "confirmed: the change stays")
 }
 
 /// Returns `None` while the trial runs.
@@ -92,9 +151,9 @@ fn verdict(trial: &v1::Trial, applied: Revision) -> Option<Result<&'static str, 
     match trial.outcome() {
         v1::TrialOutcome::Unspecified => None,
         v1::TrialOutcome::Kept => Some(Ok("the change has passed its trial, and stays")),
-        v1::TrialOutcome::Superseded => {
-            Some(Ok("a later change ended the trial; both changes stay"))
-        }
+        v1::TrialOutcome::Superseded => Some(Ok(
+            "a later change ended the trial; see `twinsite spec history`",
+        )),
         v1::TrialOutcome::Undone => Some(Err(format!(
             "the change failed its trial, and was undone: {failure}"
         ))),

@@ -184,15 +184,21 @@ fn outage_text(outage: &v1::Outage) -> String {
     format!(
         "{}  {} was DOWN {length}: {}",
         format::time(outage.began_ms),
-        outage.floating_ip,
+        outage.subject(),
         one_line(&outage.cause)
     )
 }
 
 /// Formats an outage as JSON.
 pub(crate) fn outage_json(outage: &v1::Outage) -> Value {
+    let route = outage.route.as_ref().map(|route| match route {
+        v1::outage::Route::HttpRoute(name) => json!({ "kind": "http", "name": name }),
+        v1::outage::Route::TcpRoute(name) => json!({ "kind": "tcp", "name": name }),
+        v1::outage::Route::Program(_) => json!({ "kind": "program", "name": null }),
+    });
     json!({
         "floating_ip": outage.floating_ip,
+        "route": route,
         "began_ms": outage.began_ms,
         "ended_ms": (outage.ended_ms > 0).then_some(outage.ended_ms),
         "at_least": outage.at_least,

@@ -24,7 +24,7 @@ pub(super) fn summary(health: &v1::ClusterHealth) -> String {
         };
         let title = one_line(&problem.title);
         text.push_str(&format!(
-            "  {label:<11}{}. {}\n",
+            "  {label:<11}{}.\n             {}\n",
             title.trim_end_matches('.'),
             one_line(&problem.remedy)
         ));
@@ -82,6 +82,7 @@ pub(super) fn trial_json(trial: &v1::Trial) -> Value {
         "revision": trial.revision,
         "by": trial.by,
         "until_ms": trial.until_ms,
+        "needs_confirmation": trial.needs_confirmation,
         "outcome": outcome,
         "failure": (!trial.failure.is_empty()).then_some(&trial.failure),
     })

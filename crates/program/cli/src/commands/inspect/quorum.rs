@@ -105,10 +105,12 @@ impl NodeSurvey {
         } else if has_remedy && !self.has_quorum() && !missing.is_empty() {
             let needed = all / 2 + 1;
             let there = all - missing.len();
-            lines.push(format!(
-                "  missing    {}: {there} of {all} voters are up, and {needed} are needed",
-                missing.join(" ")
-            ));
+            let rest = if there >= needed {
+                format!("the other {there} voters respond, but have no leader")
+            } else {
+                format!("{there} of {all} voters are up, and {needed} are needed")
+            };
+            lines.push(format!("  missing    {}: {rest}", missing.join(" ")));
             lines.push(
                 "  to do      start the missing nodes (`systemctl start twinsite-node`), or \
                  repair their network; only if they are permanently lost, run `twinsite recover` \

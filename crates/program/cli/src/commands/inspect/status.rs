@@ -371,6 +371,12 @@ impl<'a> StatusScreen<'a> {
                 trial.by,
                 format::time(trial.until_ms)
             ));
+            if trial.needs_confirmation {
+                text.push_str(&format!(
+                    "  The change is then undone, unless you run `twinsite spec confirm {}`.\n",
+                    trial.revision
+                ));
+            }
         }
 
         if let Some(drill) = live_text::status_line(self.state) {

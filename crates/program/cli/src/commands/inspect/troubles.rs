@@ -35,8 +35,9 @@ fn assert_texts(
         &format!("{status}\n\n--- notification ---\n{message}"),
     );
 
-    for text in [status, &message] {
-        let beginning = text.lines().take(2).collect::<Vec<_>>().join("\n");
+    // `status` has the command on a line of its own.
+    for (text, lines) in [(status, 3), (message.as_str(), 2)] {
+        let beginning = text.lines().take(lines).collect::<Vec<_>>().join("\n");
         for part in [effect, cause, command] {
             assert!(beginning.contains(part), "`{part}` is not in:\n{beginning}");
         }
@@ -129,14 +130,16 @@ fn a_bad_change() {
     });
 
     cluster.upstream_error = |_| Some("connection refused");
+    cluster.run(HALF_MINUTE);
+    let text = cluster.messages().remove(0).text;
+    assert!(
+        text.contains("eva from 10.0.0.9") && text.contains("`twinsite spec rollback"),
+        "{text}"
+    );
     assert_trouble(
         "bad-change",
         cluster,
-        [
-            "DOWN",
-            "eva from 10.0.0.9 changed",
-            "`twinsite spec rollback`",
-        ],
+        ["DOWN", "No upstream is healthy", "`twinsite upstream list`"],
     );
 }
 

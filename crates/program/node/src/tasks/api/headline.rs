@@ -9,11 +9,15 @@ use twinsite_api::v1;
 use twinsite_cluster_tasks::{ControllerHandle, NodeRuntime, timing};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::wording::{QuorumLoss, QuorumLossText};
-use twinsite_controller::{Controller, Summary};
+use twinsite_controller::{Controller, Headline, Summary};
 use twinsite_model::State;
 
 /// Longest time until a probe shows that an address has fallen silent.
 const PROBE_AGE_MAX: Duration = Duration::from_secs(3);
+/// Longest time for which a caller waits until the nodes have reported to a new leader.
+const FIRST_REPORTS_WAIT: Duration = Duration::from_millis(300);
+/// Time between two looks at those reports.
+const FIRST_REPORTS_POLL: Duration = Duration::from_millis(20);
 
 /// Returns the controller's summary; `None` unless this node leads.
 pub(crate) async fn summary(
@@ -32,8 +36,8 @@ pub(crate) async fn of_leader(shared: &NodeShared) -> Option<v1::Headline> {
         return None;
     }
 
-    let state = shared.node.raft.state();
-    let summary = summary(&shared.node.controller_task, Arc::clone(&state)).await?;
+    let (state, summary) = summary_after_first_reports(shared).await;
+    let summary = summary?;
     let has_quorum = shared
         .node
         .quorum
@@ -67,4 +71,23 @@ pub(crate) fn quorum_loss(shared: &NodeShared, state: &State) -> QuorumLossText 
             .is_none_or(|age| age > timing(&node.raft).lease + PROBE_AGE_MAX),
     };
     loss.text(state)
+}
+
+/// Returns the summary with its state. Running nodes report to a new leader within a moment, so a
+/// short wait keeps an election from turning a sound headline into an unknown one.
+pub(super) async fn summary_after_first_reports(
+    shared: &NodeShared,
+) -> (Arc<State>, Option<Summary>) {
+    let began = tokio::time::Instant::now();
+    loop {
+        let state = shared.node.raft.state();
+        let summary = summary(&shared.node.controller_task, Arc::clone(&state)).await;
+
+        let headline = summary.as_ref().map(|it| &it.headline);
+        let awaits_reports = matches!(headline, Some(Headline::NewLeader(_)));
+        if !awaits_reports || began.elapsed() >= FIRST_REPORTS_WAIT {
+            return (state, summary);
+        }
+        tokio::time::sleep(FIRST_REPORTS_POLL).await;
+    }
 }

@@ -17,10 +17,12 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use twinsite_api::convert::{headline_to_pb, problems_to_pb, quorum_loss_to_pb};
 use twinsite_api::{service_names, v1};
-use twinsite_cluster_tasks::record_task_progress;
-use twinsite_consensus::MemberRole;
+use twinsite_cluster_tasks::{NodeRuntime, record_task_progress};
+use twinsite_consensus::{MemberRole, TokioRuntime};
 use twinsite_controller::wording::{NodeNameLookup, consequence, describe_alarm};
-use twinsite_controller::{Alarm, Contact, Contacts, Controller, NodeReport, Summary};
+use twinsite_controller::{
+    Alarm, Contact, Contacts, Controller, NodeReport, Severity, Summary, VoterCount, VoterFault,
+};
 use twinsite_model::{NodeId, State};
 
 /// Interval at which the health service follows the quorum.
@@ -35,6 +37,7 @@ impl NodeBackend {
     pub(crate) async fn cluster_health(&self) -> v1::ClusterHealth {
         // A follower, or a controller that does not answer, gives empty findings. The rest of the
         // response is still useful then.
+        let (state, summary) = headline::summary_after_first_reports(&self.shared).await;
         let contacts = self.contacts().await.unwrap_or_default();
         let alarms = self
             .shared
@@ -43,11 +46,14 @@ impl NodeBackend {
             .inspect(Controller::alarms)
             .await
             .unwrap_or_default();
-        let state = self.shared.node.raft.state();
-        let summary =
-            headline::summary(&self.shared.node.controller_task, Arc::clone(&state)).await;
+
+        let voter_count = self.voter_count(Arc::clone(&state)).await;
         let status = self.shared.node.raft.status().borrow().clone();
         let name = |node: NodeId| state.node_name(node);
+        let voter_fault = |node: NodeId| {
+            let fault = voter_count.as_ref()?.unsound.get(&node)?;
+            (*fault != VoterFault::Missing).then(|| fault.describe(&name))
+        };
 
         let members = status.members.iter().map(|(node, member)| v1::Member {
             id: node.0,
@@ -58,11 +64,12 @@ impl NodeBackend {
             heard: self.is_heard(&contacts, *node),
             // The connections that the host still serves from before a move or a reload.
             carried_connections: fresh_report(&contacts, *node).map(|report| report.load.carried),
+            voter_fault: voter_fault(*node),
             matched: member.matched.map(|index| index.0),
         });
 
         let voters: Vec<_> = status.voters().collect();
-        let tolerated = self.tolerated_failures(&contacts, &voters);
+        let tolerated = voter_count.as_ref().map(VoterCount::tolerated_failures);
 
         let leader = status
             .leader
@@ -142,25 +149,12 @@ impl NodeBackend {
         }
     }
 
-    /// Returns the number of sound voters beyond a majority; `None` unless this node leads, and has
-    /// judged every voter.
-    fn tolerated_failures(&self, contacts: &Contacts, voters: &[NodeId]) -> Option<u32> {
-        if contacts.is_empty() {
-            return None;
-        }
-
-        let mut sound = 0_usize;
-        for voter in voters {
-            let is_heard = self.is_heard(contacts, *voter)?;
-            let is_faulty =
-                fresh_report(contacts, *voter).is_some_and(NodeReport::may_miss_elections);
-            if is_heard && !is_faulty {
-                sound += 1;
-            }
-        }
-
-        let majority = voters.len() / 2 + 1;
-        Some(u32::try_from(sound.saturating_sub(majority)).unwrap_or(u32::MAX))
+    /// Returns the leader's judgement of the voters; `None` on a follower.
+    async fn voter_count(&self, state: Arc<State>) -> Option<VoterCount> {
+        let count = move |controller: &Controller| {
+            controller.voter_count(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
+        };
+        self.shared.node.controller_task.inspect(count).await.ok()?
     }
 }
 
@@ -188,6 +182,10 @@ pub fn reported_health(
         severity: v1::Severity::Unknown.into(),
         text: "Only the leader knows whether clients are served".to_owned(),
     };
+
+    // A raised alarm outlasts its condition by a moment, and must not contradict the headline.
+    let is_good = summary.is_some_and(|it| it.headline.severity() == Severity::Good);
+    let alarms = if is_good { &[] } else { alarms };
 
     v1::ClusterHealth {
         headline: Some(summary.map_or_else(unknown, |summary| headline_to_pb(state, summary))),

@@ -259,10 +259,12 @@ fn inspect(
 /// show how much of its configured timings this host needs.
 fn margins(shared: &NodeShared, spec: &ClusterSpec) -> v1::TimingMargins {
     let measured = shared.node.margins.measured(boot_now());
-    let farthest = measured
-        .farthest_voter
-        .and_then(|(voter, time)| Some((spec.node(voter)?.name.to_string(), time)));
-    let (farthest_voter, round_trip) = farthest.unwrap_or_default();
+    let named = |(voter, time)| Some((spec.node(voter)?.name.to_string(), time));
+    let (farthest_voter, round_trip) = measured.farthest_voter.and_then(named).unwrap_or_default();
+    let (worst_voter, worst) = measured
+        .worst_round_trip
+        .and_then(named)
+        .unwrap_or_default();
     let buckets = measured
         .renewal_delays
         .into_iter()
@@ -273,6 +275,8 @@ fn margins(shared: &NodeShared, spec: &ClusterSpec) -> v1::TimingMargins {
         renewal_delays: buckets.collect(),
         farthest_voter,
         round_trip_ms: round_trip.as_secs_f64() * 1e3,
+        worst_voter,
+        worst_round_trip_ms: worst.as_secs_f64() * 1e3,
         virtual_machine: is_virtual_machine(),
     }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::watch;
 use twinsite_controller::UpstreamView;
+use twinsite_controller::report::{FailedProbes, ProbeReply};
 use twinsite_health::{HealthStatus, HealthStatuses};
 use twinsite_model::state::shared_map::changed_keys;
 use twinsite_model::{ClusterSpec, NodeId, State, UpstreamName};
@@ -97,17 +98,13 @@ impl VoteSource {
 
     /// Returns the vote on an upstream.
     pub(crate) fn vote(&self, upstream: &UpstreamName) -> Option<UpstreamView> {
-        let HealthStatus {
-            healthy,
-            detail,
-            probed_at,
-            ..
-        } = self.taken.get(upstream)?.clone();
+        let status = self.taken.get(upstream)?;
         Some(UpstreamView {
             upstream: upstream.clone(),
-            healthy,
-            detail,
-            age: probed_at.elapsed(),
+            healthy: status.healthy,
+            detail: status.detail.clone(),
+            age: status.probed_at.elapsed(),
+            failed: failed_probes(status),
         })
     }
 
@@ -122,8 +119,24 @@ impl VoteSource {
     }
 }
 
-fn without_times(status: &HealthStatus) -> (bool, &str) {
-    (status.healthy, &status.detail)
+fn without_times(status: &HealthStatus) -> (bool, &str, FailedProbes) {
+    (status.healthy, &status.detail, failed_probes(status))
+}
+
+fn failed_probes(status: &HealthStatus) -> FailedProbes {
+    let Some(failure) = status.failure else {
+        return FailedProbes::default();
+    };
+
+    let reply = match failure.rejection {
+        Some(code) => ProbeReply::Rejection(code),
+        None if failure.is_reached => ProbeReply::Error,
+        None => ProbeReply::Unreached,
+    };
+    FailedProbes {
+        reply,
+        detection: failure.detection,
+    }
 }
 
 #[cfg(test)]
@@ -159,6 +172,7 @@ mod tests {
             let status = HealthStatus {
                 healthy: !gone,
                 gone,
+                failure: None,
                 may_be_busy: false,
                 detail: String::new(),
                 probed_at,

@@ -15,6 +15,7 @@ mod alarm_tracker;
 mod begun_moves;
 mod host_loss;
 pub mod notification_text;
+mod outage_messages;
 pub mod problem_messages;
 mod quorum_alarm;
 mod voter_targets;
@@ -31,6 +32,7 @@ use begun_moves::BegunMoves;
 use futures_util::future::join4;
 use host_loss::{HeldMoves, Hosts};
 use notification_text::Notification;
+use outage_messages::{OutageMessages, is_any_address_down};
 use quorum_alarm::{QuorumAlarm, QuorumMessage};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +42,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use twinsite_cluster_tasks::{NodeRuntime, QuorumWatch, record_task_progress, timing};
 use twinsite_consensus::TokioRuntime;
-use twinsite_controller::{Alarm, Controller, Notice};
+use twinsite_controller::{Alarm, Controller, Notice, Summary};
 use twinsite_model::{BootTime, ClusterName, Event, NodeName, Outcome, State};
 use twinsite_notify::{
     HeartbeatConfig, LocalTargets, Message, NotificationDispatcher, NotificationTarget,
@@ -52,6 +54,9 @@ use twinsite_notify::{
 const ALARM_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for copying the open alarms.
 const COPY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Shortest time after the return of the quorum by which a leader has recorded a lasting outage.
+const RECORDING_DELAY_MIN: Duration = Duration::from_secs(5);
 
 /// Starts the notifier, and the heartbeat if it is configured.
 pub(crate) fn start(config: &NotifyConfig, shared: &Arc<NodeShared>, tasks: &mut TaskSet) {
@@ -131,6 +136,7 @@ impl Notifier {
         // The end of the silence that follows a lost quorum.
         let mut quiet_until = BootTime::default();
         let mut quorum_alarm = QuorumAlarm::new(TokioRuntime::boot_now());
+        let mut outages = OutageMessages::new(TokioRuntime::wall_now());
 
         loop {
             record_task_progress();
@@ -139,8 +145,8 @@ impl Notifier {
                 biased;
                 _ = ticks.tick() => {
                     let alarms = std::mem::take(&mut raised);
-                    self.report_alarms(alarms, &mut held, &mut quiet_until).await;
-                    self.report_quorum(&mut quorum_alarm);
+                    self.report_alarms(alarms, &mut held, &mut outages, &mut quiet_until).await;
+                    self.report_quorum(&mut quorum_alarm, &mut outages);
                 }
                 notice = notices.recv() => match notice {
                     Ok(Notice::AlarmRaised(alarm)) => raised.push(alarm),
@@ -169,7 +175,7 @@ impl Notifier {
     }
 
     /// Sends a message for each alarm that has begun, changed or ended since its last message, and
-    /// the held messages about moves that are due.
+    /// the messages about moves and outages that are due.
     ///
     /// `alarms` were raised since the last call, and may have cleared already. No message is sent
     /// before `quiet_until`, which a lost quorum postpones.
@@ -180,6 +186,7 @@ impl Notifier {
         &self,
         mut alarms: Vec<Alarm>,
         held: &mut HeldMoves,
+        outages: &mut OutageMessages,
         quiet_until: &mut BootTime,
     ) {
         if self.dispatcher.is_idle() {
@@ -245,6 +252,7 @@ impl Notifier {
         }
 
         if leader_term.is_some() {
+            hold_early_ends(&mut tracker, outages, &state);
             self.send_alarm_changes(
                 &mut tracker,
                 &active,
@@ -253,6 +261,16 @@ impl Notifier {
                 timing.lease,
                 now,
             );
+        }
+
+        let wall = TokioRuntime::wall_now();
+        if let Some(summary) = &summary {
+            note_reported_problems(summary, &active, &tracker, outages);
+        }
+        if let Some(notification) = outages.take_due(&state, leader_term.is_some(), now, wall)
+            && let Some(message) = self.message(&state, notification, headline.as_deref())
+        {
+            self.dispatcher.send(&message);
         }
     }
 
@@ -290,7 +308,7 @@ impl Notifier {
     }
 
     /// Sends the message about a lost quorum, or about its return.
-    fn report_quorum(&self, alarm: &mut QuorumAlarm) {
+    fn report_quorum(&self, alarm: &mut QuorumAlarm, outages: &mut OutageMessages) {
         let node = &self.shared.node;
         let state = self.shared.node.raft.state();
         let is_lost = !node.quorum.is_known::<TokioRuntime>(&timing(&node.raft));
@@ -302,7 +320,24 @@ impl Notifier {
 
         let loss = is_lost.then(|| headline::quorum_loss(&self.shared, &state));
         let had_quorum = node.quorum.age::<TokioRuntime>().is_some();
-        match alarm.next(loss.as_ref(), had_quorum, TokioRuntime::boot_now()) {
+        let now = TokioRuntime::boot_now();
+
+        // An alarm that no target has got ends with the loss, or it would arrive too late.
+        let is_delivered =
+            alarm.is_raised() && self.dispatcher.has_reached_any(problem_messages::NO_QUORUM);
+        if is_delivered {
+            let delay = RECORDING_DELAY_MIN.max(3 * timing(&node.raft).lease);
+            match &loss {
+                Some(loss) => {
+                    let wall = TokioRuntime::wall_now();
+                    outages.note_unserved(problem_messages::NO_QUORUM, &loss.unserved, wall);
+                }
+                None if alarm.awaits_service(is_any_address_down(&state), delay, now) => return,
+                None => {}
+            }
+        }
+
+        match alarm.next(loss.as_ref(), had_quorum, now) {
             Some(QuorumMessage::Send(it))
                 if let Some(message) = self.message(&state, it.clone(), None) =>
             {
@@ -469,6 +504,40 @@ impl Notifier {
             text: notification.text,
             part_of: notification.part_of.map(str::to_owned),
         })
+    }
+}
+
+/// Postpones "Over" for the alarms whose condition can end before its effect does.
+fn hold_early_ends(tracker: &mut AlarmTracker, outages: &OutageMessages, state: &State) {
+    // The replacement of a missing host is not missing itself, because it has no vote yet.
+    let mut members = state.spec.iter().flat_map(|spec| &spec.nodes);
+    let awaits_voter = members.any(|node| node.kind.votes() && !state.nodes.contains_key(&node.id));
+
+    // This leader does not know which of the inherited alarms have told of an outage.
+    let holds_inherited = is_any_address_down(state);
+    tracker.hold_ends(holds_inherited, |subject, name| {
+        outages.awaits_service(subject, state)
+            || (awaits_voter && name == notification_text::HOSTS_MISSING)
+    });
+}
+
+/// Tells `outages` of the problems whose present message has been sent.
+fn note_reported_problems(
+    summary: &Summary,
+    active: &BTreeMap<String, Notification>,
+    tracker: &AlarmTracker,
+    outages: &mut OutageMessages,
+) {
+    for problem in &summary.problems {
+        let Some(lead) = problem.lead.as_ref().or(problem.conditions.first()) else {
+            continue;
+        };
+        let subject = notification_text::subject(lead);
+        if let Some(message) = active.get(&subject)
+            && tracker.has_sent(&subject, &message.title)
+        {
+            outages.note_problem(&subject, problem, TokioRuntime::wall_now());
+        }
     }
 }
 

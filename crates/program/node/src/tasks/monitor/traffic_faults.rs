@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use twinsite_cluster_tasks::record_task_progress;
 use twinsite_controller::FaultKind;
-use twinsite_proxy::Proxy;
+use twinsite_controller::report::{RouteView, RouteViews};
+use twinsite_proxy::{Proxy, RouteTraffic};
 
 /// The proxy takes the time between two reviews for one second.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,7 +21,8 @@ const SHORTAGE_HOLD: Duration = Duration::from_secs(10);
 const NO_PORTS: &str = "connections to upstreams find no free port; find the ports' users with \
     `ss -tanp`, or widen net.ipv4.ip_local_port_range";
 
-/// Keeps the faults `Requests` and `Ports` up to date. Never returns.
+/// Keeps the faults `Requests` and `Ports`, and the traffic of the routes, up to date. Never
+/// returns.
 pub(crate) async fn run(shared: Arc<NodeShared>, proxy: Proxy) {
     let mut reviews = interval(REVIEW_INTERVAL);
     reviews.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -38,6 +40,10 @@ pub(crate) async fn run(shared: Arc<NodeShared>, proxy: Proxy) {
             .node
             .faults
             .set(FaultKind::Overload, proxy.overload());
+        shared
+            .node
+            .faults
+            .set_route_traffic(route_traffic(&shared, &proxy));
         shared.probes.show_ejected(proxy.ejected());
 
         // Probes find the shortage on a standby too.
@@ -51,4 +57,25 @@ pub(crate) async fn run(shared: Arc<NodeShared>, proxy: Proxy) {
             (Instant::now() < short_until).then(|| NO_PORTS.to_owned()),
         );
     }
+}
+
+fn route_traffic(shared: &NodeShared, proxy: &Proxy) -> RouteViews {
+    let statuses = shared.probes.opinions().borrow().clone();
+    let routes =
+        proxy.review_routes(&|upstream| statuses.get(upstream).is_some_and(|it| !it.healthy));
+
+    let view = |traffic| match traffic {
+        RouteTraffic::ServedDespiteProbes => RouteView::ServesClients,
+        RouteTraffic::Failing {
+            detection,
+            probes_fail,
+        } => RouteView::FailsClients {
+            detection,
+            probes_fail,
+        },
+    };
+    routes
+        .into_iter()
+        .map(|(route, traffic)| (route, view(traffic)))
+        .collect()
 }

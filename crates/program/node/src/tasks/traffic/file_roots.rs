@@ -11,6 +11,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 use twinsite_cluster_tasks::record_task_progress;
 use twinsite_controller::FaultKind;
+use twinsite_model::RouteId;
 
 /// Time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -29,13 +30,21 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
         record_task_progress();
         let spec = shared.node.raft.state().spec.clone();
         let routes = spec.iter().flat_map(|spec| &spec.routes);
-        let roots = routes
-            .filter_map(|route| Some(route.files.as_ref()?.root.as_path()))
+        let with_files: Vec<_> = routes
+            .filter_map(|route| Some((route, route.files.as_ref()?.root.as_path())))
             .collect();
+        let roots = with_files.iter().map(|(_, root)| *root).collect();
+        let (unusable, why) = checker.first_fault(&roots).await.unzip();
+
+        let affected = with_files
+            .iter()
+            .filter(|(_, root)| Some(*root) == unusable.as_deref())
+            .map(|(route, _)| RouteId::Http(route.name.clone()));
         shared
             .node
             .faults
-            .set(FaultKind::Files, checker.first_fault(&roots).await);
+            .set_routes_without_files(affected.collect());
+        shared.node.faults.set(FaultKind::Files, why);
         sleep(CHECK_INTERVAL).await;
     }
 }
@@ -55,11 +64,13 @@ struct RootChecker {
 }
 
 impl RootChecker {
-    /// Describes the first unusable directory.
-    async fn first_fault(&mut self, roots: &BTreeSet<&Path>) -> Option<String> {
+    /// Returns the first unusable directory, with a description of its fault.
+    async fn first_fault(&mut self, roots: &BTreeSet<&Path>) -> Option<(PathBuf, String)> {
         self.hung.take_if(|(_, check)| check.is_finished());
         if let Some((root, _)) = &self.hung {
-            return roots.contains(root.as_path()).then(|| hung_text(root));
+            return roots
+                .contains(root.as_path())
+                .then(|| (root.clone(), hung_text(root)));
         }
 
         for root in roots {
@@ -67,12 +78,12 @@ impl RootChecker {
             let path = root.to_path_buf();
             let mut check = spawn_blocking(move || open(&path));
             match timeout(self.timeout, &mut check).await {
-                Ok(Ok(Err(error))) => return Some(error_text(root, &error)),
+                Ok(Ok(Err(error))) => return Some((root.to_path_buf(), error_text(root, &error))),
                 // A check is cancelled only when the node stops.
                 Ok(Ok(Ok(())) | Err(_)) => {}
                 Err(_) => {
                     self.hung = Some((root.to_path_buf(), check));
-                    return Some(hung_text(root));
+                    return Some((root.to_path_buf(), hung_text(root)));
                 }
             }
         }
@@ -120,7 +131,8 @@ mod tests {
             timeout: Duration::from_mins(1),
             hung: None,
         };
-        let fault = checker.first_fault(&roots).await.unwrap();
+        let (unusable, fault) = checker.first_fault(&roots).await.unwrap();
+        assert_eq!(unusable, root);
         assert!(
             fault.contains(&format!("{} is missing", root.display())),
             "{fault}"
@@ -132,6 +144,7 @@ mod tests {
                 .first_fault(&roots)
                 .await
                 .unwrap()
+                .1
                 .contains("is no directory")
         );
 
@@ -160,7 +173,7 @@ mod tests {
         let roots = BTreeSet::from([Path::new("/srv/app")]);
         let mut faults = Vec::new();
         for roots in [&roots, &roots, &BTreeSet::new(), &roots] {
-            faults.push(checker.first_fault(roots).await);
+            faults.push(checker.first_fault(roots).await.map(|(_, why)| why));
         }
         REPAIR.wait();
 

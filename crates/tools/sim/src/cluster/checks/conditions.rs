@@ -120,7 +120,16 @@ impl SimulationRun {
     fn is_fair(&self) -> bool {
         let network_conditions = self.net.conditions();
         let disk = self.plan.disk;
-        let there_and_back = 2 * network_conditions.delay_max + nanos(disk.sync_max);
+        // Every quorum round crosses the leader's links. A slow follower excuses no outage.
+        let leaders = self
+            .nodes
+            .iter()
+            .filter(|node| node.peek(|raft| raft.status().borrow().is_leader) == Some(true));
+        let detour = leaders
+            .map(|node| self.net.detour(node.id))
+            .max()
+            .unwrap_or_default();
+        let there_and_back = 2 * network_conditions.delay_max + detour + nanos(disk.sync_max);
         network_conditions.lost == 0 && there_and_back <= nanos(self.plan.spec.timing().heartbeat)
     }
 
@@ -129,7 +138,10 @@ impl SimulationRun {
         let disturbs = |undo: &FaultRepair| {
             matches!(
                 undo,
-                FaultRepair::Thaw | FaultRepair::GoOn | FaultRepair::FastDisk
+                FaultRepair::Thaw
+                    | FaultRepair::GoOn
+                    | FaultRepair::FastDisk
+                    | FaultRepair::FastLink(_)
             )
         };
         let mut later = self.later.values();

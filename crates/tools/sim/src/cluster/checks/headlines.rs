@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_cluster_tasks::NodeRuntime;
-use twinsite_controller::{Alarm, Controller, Severity, Summary};
-use twinsite_model::FloatingIpName;
+use twinsite_controller::{Alarm, Controller, Headline, Severity, Summary};
+use twinsite_model::{FloatingIpName, RouteId};
 
 /// Time for which a headline may be outdated. The product promises 30 s.
 const OUTDATED_MAX: TrueTime = 8_000 * MS;
@@ -63,6 +63,32 @@ impl SimulationRun {
                 .any(|upstream| self.sight.is_healthy(&upstream.name))
     }
 
+    /// Returns the routes with upstreams of their own, of which none works.
+    fn dead_routes(&self) -> Vec<RouteId> {
+        let dead = self.plan.spec.routes.iter().filter(|route| {
+            let works = route
+                .upstreams
+                .iter()
+                .any(|name| self.sight.is_healthy(name));
+            !route.upstreams.is_empty() && !works
+        });
+        dead.map(|route| RouteId::Http(route.name.clone()))
+            .collect()
+    }
+
+    /// Checks that the headline names exactly the routes whose clients fail.
+    pub(crate) fn check_dead_routes_are_named(&mut self) {
+        let dead = self.dead_routes();
+        let headline = self
+            .settled_leader_view()
+            .map(|(summary, _)| summary.headline);
+        if !dead.is_empty() && headline != Some(Headline::RoutesDown(dead)) {
+            let detail = format!("a route is dead, and the headline is {headline:?}");
+            self.oracle
+                .report(Rule::HeadlineIsTrue, Executor::now(), detail);
+        }
+    }
+
     /// Checks the leaders' headlines against what clients get.
     pub(crate) fn check_headline(&mut self) {
         let now = Executor::now();
@@ -74,7 +100,7 @@ impl SimulationRun {
                 .iter()
                 .any(|node| node.kernel.is_excused() && node.kernel.answers(&ip.name).is_some());
             if is_hidden
-                || self.is_served(&ip.name)
+                || (self.is_served(&ip.name) && self.dead_routes().is_empty())
                 || !self.headlines.served.contains_key(&ip.name)
             {
                 self.headlines.served.insert(ip.name.clone(), now);

@@ -42,6 +42,10 @@ pub(crate) enum ClusterFault {
     /// A disk sync takes longer than the voters' lease.
     SlowDisk,
     FullDisk,
+    /// All round trips of one node take up to three heartbeats longer.
+    SlowLink,
+    /// All upstreams of one route fail, while another route works.
+    DeadRoute,
     /// A disk is gone with everything on it, and the machine joins again under a new id.
     LostDisk,
     /// All machines but one are lost, and an operator recovers the cluster from the survivor.

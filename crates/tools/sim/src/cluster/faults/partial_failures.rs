@@ -166,7 +166,8 @@ impl SimulationRun {
             && self.plan.host_probes != HostProbes::Answered
     }
 
-    /// Whether probes can tell a black hole at the holder from one at the observer.
+    /// Whether probes can tell a black hole at the holder from one at the observer. If not, the
+    /// manual's liveness rule promises only an alarm.
     fn locates_black_hole(&self, ip: &FloatingIpSpec) -> bool {
         !ip.provider.is_routed() || self.plan.host_probes == HostProbes::Answered
     }

@@ -53,6 +53,8 @@ struct Links {
     random: fastrand::Rng,
     /// Notified when the network is healed: connections with lost messages break then.
     healed: Arc<Notify>,
+    /// Additional delay of each message from or to a node.
+    detours: BTreeMap<NodeId, TrueTime>,
     /// Additional delay of the reports of a node.
     report_delays: BTreeMap<NodeId, Duration>,
     /// Number of snapshots that were sent into a cut link.
@@ -98,8 +100,13 @@ impl Links {
             return Vec::new();
         }
         let copies = 1 + u32::from(self.random.u32(..1_000) < self.network_conditions.doubled);
-        let min = self.network_conditions.delay_min;
-        let max = self.network_conditions.delay_max;
+        let detours = self
+            .detours
+            .iter()
+            .filter(|(node, _)| (**node == from) != (**node == to));
+        let detour: TrueTime = detours.map(|(_, delay)| delay).sum();
+        let min = self.network_conditions.delay_min + detour;
+        let max = self.network_conditions.delay_max + detour;
         (0..copies)
             .map(|_| Duration::from_nanos(self.random.u64(min..=max)))
             .collect()
@@ -153,6 +160,7 @@ impl Net {
             nodes: BTreeMap::new(),
             random,
             healed,
+            detours: BTreeMap::new(),
             report_delays: BTreeMap::new(),
             lost_snapshots: 0,
             checks: BTreeMap::new(),
@@ -229,6 +237,16 @@ impl Net {
         drop(nodes);
     }
 
+    /// Sets the time that is added to each round trip of a node.
+    pub(crate) fn set_detour(&self, node: NodeId, round_trip: TrueTime) {
+        self.links().detours.insert(node, round_trip / 2);
+    }
+
+    /// Returns the time that is added to each round trip of a node.
+    pub(crate) fn detour(&self, node: NodeId) -> TrueTime {
+        2 * self.links().detours.get(&node).copied().unwrap_or_default()
+    }
+
     /// Cuts or restores the link from `from` to `to`.
     pub(crate) fn cut(&self, from: NodeId, to: NodeId, cut: bool) {
         let cuts = &mut self.links().cut;
@@ -271,6 +289,7 @@ impl Net {
             .network_conditions
             .delay_max
             .min(links.network_conditions.delay_min + HEALTHY_SPREAD);
+        links.detours.clear();
         links.report_delays.clear();
         links.network_conditions.lost = 0;
         links.network_conditions.doubled = 0;

@@ -142,7 +142,7 @@ impl Node {
         self.stop(ShutdownCause::Reload);
     }
 
-    fn stop(&self, cause: ShutdownCause) {
+    pub(crate) fn stop(&self, cause: ShutdownCause) {
         let (Some(process), Some(running)) = (self.process, self.running()) else {
             return;
         };
@@ -257,6 +257,16 @@ impl Node {
     /// Whether a graceful shutdown is in progress.
     pub(crate) fn is_ending(&self) -> bool {
         matches!(&*self.process_state(), NodeProcessState::Running(running) if running.context.is_draining())
+    }
+
+    /// Gives a running node the result of its disk check.
+    pub(crate) fn measure_disk(&self) {
+        if let NodeProcessState::Running(running) = &*self.process_state() {
+            running
+                .context
+                .margins
+                .set_write_time(self.id, self.disk.write_time());
+        }
     }
 
     /// Whether a graceful shutdown has finished.

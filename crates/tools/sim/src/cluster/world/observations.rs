@@ -67,6 +67,7 @@ impl HostObservations for SimObservations {
         Some(UpstreamView {
             upstream: upstream.clone(),
             healthy,
+            failed: twinsite_controller::report::FailedProbes::default(),
             detail: String::new(),
             age: Duration::ZERO,
         })

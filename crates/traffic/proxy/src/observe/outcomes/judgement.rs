@@ -79,7 +79,13 @@ impl OutcomeJudge {
     /// Adds the next second, and returns the oldest fault that lasts.
     ///
     /// Recovered scopes end their faults, and then failing scopes begin new ones.
-    pub(super) fn advance(&mut self, sample: OutcomeSample) -> Option<FailingScope> {
+    pub(super) fn advance(&mut self, mut sample: OutcomeSample) -> Option<FailingScope> {
+        // Only failures matter here, and a rejected request is none.
+        for (_, counts) in &mut sample {
+            let rejected = std::mem::take(&mut counts[Outcome::Rejected]);
+            counts[Outcome::Served] += rejected;
+        }
+
         self.seconds.truncate(WINDOW_SECONDS - 1);
         self.seconds.push_front(sample);
         self.learn_prompt_scopes();
@@ -90,6 +96,22 @@ impl OutcomeJudge {
         self.end_recovered_faults(&scopes);
         self.begin_new_faults(&scopes);
         self.failing.first().copied()
+    }
+
+    /// Forgets the recent outcomes of routes that are known to be repaired, and ends their faults.
+    pub(super) fn forget_outcomes(&mut self, routes: &BTreeSet<u64>) {
+        let is_repaired = |scope| matches!(scope, OutcomeScope::Requests { route, .. } if routes.contains(&route));
+        self.failing.retain(|fault| !is_repaired(fault.scope));
+        for sample in &mut self.seconds {
+            sample.retain(|(key, _)| !is_repaired(key.scope));
+        }
+    }
+
+    /// Whether a route has a fault, at any upstream or at none.
+    pub(super) fn has_fault(&self, id: u64) -> bool {
+        self.failing
+            .iter()
+            .any(|fault| matches!(fault.scope, OutcomeScope::Requests { route, .. } if route == id))
     }
 
     /// Ends the faults of the scopes that have recovered, or have no failure left in the window.

@@ -9,12 +9,14 @@
 //! upstreams.
 
 use super::judgement::{FailingScope, OutcomeJudge};
+use super::route_log::{RouteLog, RouteTraffic, Suspicion};
 use super::{Outcome, OutcomeSample, OutcomeScope};
 use crate::route::table::{Route, RoutingTable};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
+use twinsite_model::{RouteId, UpstreamName};
 
 /// Maximum number of entries in the sample of a second. It bounds memory and work with many cores.
 const SAMPLE_MAX: usize = 2_048;
@@ -27,6 +29,7 @@ pub(crate) struct OutcomeMonitor {
     inbox: Mutex<OutcomeSample>,
     nodes: Mutex<BTreeSet<IpAddr>>,
     judge: Mutex<OutcomeJudge>,
+    route_log: Mutex<RouteLog>,
     port_shortages: AtomicU64,
 }
 
@@ -57,6 +60,7 @@ impl OutcomeMonitor {
         let nodes = self.nodes.lock();
         sample.retain(|(key, _)| !nodes.contains(&key.client));
         drop(nodes);
+        self.route_log.lock().advance(&sample);
 
         let routes: BTreeMap<_, _> = table.routes.iter().map(|route| (route.id, route)).collect();
         let tcp_route = |id| table.tcp_routes.iter().find(|route| route.id == id);
@@ -75,6 +79,60 @@ impl OutcomeMonitor {
         });
 
         describe(judge.advance(sample)?, table, &routes)
+    }
+
+    /// Returns the routes on which all clients fail, or are served despite failing probes.
+    pub(crate) fn review_routes(
+        &self,
+        table: &RoutingTable,
+        fails_probes: &dyn Fn(&UpstreamName) -> bool,
+    ) -> Vec<(RouteId, RouteTraffic)> {
+        let mut routes = BTreeMap::new();
+        for route in table.routes.iter() {
+            let forwards = route.files.is_none() && route.direct_response.is_none();
+            let selection = forwards.then_some(&route.selection);
+            routes.insert(route.id, (RouteId::Http(route.name.clone()), selection));
+        }
+        for route in table.tcp_routes.iter() {
+            routes.insert(
+                route.id,
+                (
+                    RouteId::Tcp(route.spec.name.clone()),
+                    Some(&route.selection),
+                ),
+            );
+        }
+
+        let mut judge = self.judge.lock();
+        let suspicion = |id| {
+            let (_, selection) = routes.get(&id)?;
+            let all_fail = |selection| table.members(selection).all(|it| fails_probes(&it.name));
+            Some(if selection.is_some_and(all_fail) {
+                Suspicion::ProbesFail
+            } else if judge.has_fault(id) {
+                Suspicion::ClientsFail
+            } else {
+                Suspicion::None
+            })
+        };
+
+        let mut log = self.route_log.lock();
+        let failed_before = log.with_failing_probes();
+        let results = log.review(routes.keys().copied(), suspicion);
+
+        // The failures of an outage that the probes have seen must raise no alarm after its end.
+        let repaired = &failed_before - &log.with_failing_probes();
+        if !repaired.is_empty() {
+            judge.forget_outcomes(&repaired);
+        }
+
+        let named = results
+            .into_iter()
+            .map(|(id, traffic)| (routes[&id].0.clone(), traffic));
+        // An accepted TCP connection does not show that the server works.
+        named
+            .filter(|it| !matches!(it, (RouteId::Tcp(_), RouteTraffic::ServedDespiteProbes)))
+            .collect()
     }
 }
 
@@ -100,6 +158,12 @@ fn describe(
         let name = &route.spec.name;
         // A TCP route's scope always has an upstream. `selection` has the route's upstreams.
         let upstream = &table.selected(&route.selection, upstream?)?.name;
+        if fault.cause == Outcome::Late {
+            return Some(format!(
+                "connections of route {name} find upstream {upstream} full; raise its \
+                 `connections_max`, or end idle connections"
+            ));
+        }
         return Some(format!(
             "connections of route {name} do not reach upstream {upstream}; check its `address` \
              and its firewall"
@@ -129,8 +193,8 @@ fn describe(
         Outcome::ErrorStatus => "get 5xx responses from",
         Outcome::Late => "time out at",
         Outcome::Unavailable => "cannot be forwarded to",
-        // `Served` is never a cause, and only completes the match.
-        Outcome::Served | Outcome::Unanswered => "get no response from",
+        // `Served` and `Rejected` are never a cause, and only complete the match.
+        Outcome::Served | Outcome::Rejected | Outcome::Unanswered => "get no response from",
     };
 
     // `Late` means that one of the route's limits for the response head has passed:

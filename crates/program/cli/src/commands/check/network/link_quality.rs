@@ -57,7 +57,7 @@ fn evaluate(
     let mut found = Findings::default();
     if echo.took >= round_trip_max {
         found.problems.push(format!(
-            "messages take {:.1} ms for a round trip; at {:.1} ms or more, no node can lead: \
+            "messages take {:.1} ms for a round trip; at {:.1} ms or more, leases may expire: \
              `profile = \"wan\"` allows more",
             echo.took.as_secs_f64() * 1e3,
             round_trip_max.as_secs_f64() * 1e3

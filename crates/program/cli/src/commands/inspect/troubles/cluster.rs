@@ -142,6 +142,7 @@ impl Cluster {
             let error = (self.upstream_error)(upstream);
             let detail = error.unwrap_or("200 OK").to_owned();
             UpstreamView {
+                failed: twinsite_controller::report::FailedProbes::default(),
                 upstream: upstream.name.clone(),
                 healthy: error.is_none(),
                 detail,

@@ -90,6 +90,8 @@ struct AlarmRecord {
     changes: u32,
     /// Set while people have not got a message about this alarm, because another one covers it.
     part_of: Option<&'static str>,
+    /// Whether the message about its end must wait.
+    is_end_held: bool,
 }
 
 impl AlarmTracker {
@@ -157,7 +159,7 @@ impl AlarmTracker {
                     let part_of = alarm.part_of.or(former_cause);
                     record.while_active(&alarm.clone().part_of(part_of), now)
                 }
-                None if is_too_early => None,
+                None if is_too_early || record.is_end_held => None,
                 None => record.while_absent(absence_min, now),
             };
             messages.extend(message.map(|message| (subject.clone(), message)));
@@ -193,6 +195,23 @@ impl AlarmTracker {
         self.records.values().any(|it| {
             it.name == name && matches!(it.last, LastMessage::Raised | LastMessage::Flapping)
         })
+    }
+
+    /// Whether people have got this title as the last message with this subject.
+    pub(super) fn has_sent(&self, subject: &str, title: &str) -> bool {
+        self.records.get(subject).is_some_and(|record| {
+            let is_raised = matches!(record.last, LastMessage::Raised | LastMessage::Flapping);
+            is_raised && record.part_of.is_none() && record.title == title
+        })
+    }
+
+    /// Selects the alarms whose end is not reported until the next call. `holds` gets an alarm's
+    /// subject and name.
+    pub(super) fn hold_ends(&mut self, holds_inherited: bool, holds: impl Fn(&str, &str) -> bool) {
+        for (subject, record) in &mut self.records {
+            let is_inherited = record.last == LastMessage::Unknown;
+            record.is_end_held = (is_inherited && holds_inherited) || holds(subject, &record.name);
+        }
     }
 
     /// Closes the alarms whose end has reached every target.
@@ -272,6 +291,7 @@ impl AlarmRecord {
             changed: now,
             changes: 0,
             part_of: None,
+            is_end_held: false,
         }
     }
 

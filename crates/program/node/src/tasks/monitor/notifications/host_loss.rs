@@ -66,7 +66,10 @@ impl HeldMoves {
         // raised.
         let mut problems = hosts.summary.iter().flat_map(|summary| &summary.problems);
         let loss = problems.find_map(|problem| match &problem.cause {
-            Cause::Missing { nodes, .. } => Some((nodes, problem.lead.as_ref()?)),
+            Cause::Missing { nodes, .. } => Some((nodes.as_slice(), problem.lead.as_ref()?)),
+            Cause::Stopped { node, .. } => {
+                Some((std::slice::from_ref(node), problem.lead.as_ref()?))
+            }
             _ => None,
         });
 
@@ -215,6 +218,9 @@ mod tests {
             conditions: alarms.to_vec(),
             lead: Some(first.clone()),
             repair: None,
+            follows_change: false,
+            down_routes: Vec::new(),
+            has_unconfirmed_route: false,
         };
 
         let problems = Vec::from_iter(alarms.first().map(problem));

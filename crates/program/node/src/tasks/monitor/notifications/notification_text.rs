@@ -86,9 +86,9 @@ pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notificati
                 format!(
                     "Clients reconnect once the address has arrived.\n\
                      {}\n\
-                     Another message reports the end. Then repair the cause; `twinsite status` \
-                     shows it.",
-                    decision.evidence.join("\n")
+                     Another message reports the end. {}",
+                    decision.evidence.join("\n"),
+                    next_step(decision.kind)
                 ),
             )
             .part_of(Some("failover-ended")),
@@ -189,7 +189,7 @@ pub(super) fn subject(alarm: &Alarm) -> String {
         Alarm::RequestsFail { node, .. }
         | Alarm::ProgramFails { node, .. }
         | Alarm::RedisImpaired { node, .. } => node.to_string(),
-        Alarm::TcpRouteDown { route } => route.to_string(),
+        Alarm::RouteDown { route } | Alarm::TcpRouteDown { route } => route.to_string(),
         Alarm::NodeUnable { ip, node, .. } => format!("{ip} {node}"),
         Alarm::CertificateNotRenewed { hosts, .. } => hosts.to_string(),
         other => describe_alarm(other, &|node| node.to_string()).0,
@@ -200,11 +200,20 @@ pub(super) fn subject(alarm: &Alarm) -> String {
 /// Whether a move was unplanned: a failover, a failback, or a move after a forced recovery. A
 /// manual failover counts too. A stop of the owner does not, because the operator knows of the
 /// move.
-fn is_automatic(kind: OperationKind, reason: Reason) -> bool {
+pub(super) fn is_automatic(kind: OperationKind, reason: Reason) -> bool {
     matches!(
         kind,
         OperationKind::Failover | OperationKind::Failback | OperationKind::Forced
     ) && reason != Reason::OwnerStopped
+}
+
+/// Returns what an operator should do about an unplanned move.
+const fn next_step(kind: OperationKind) -> &'static str {
+    match kind {
+        OperationKind::Forced => "The move is part of the recovery, and needs no action.",
+        OperationKind::Failback => "No action is needed.",
+        _ => "Repair the cause, which `twinsite status` shows.",
+    }
 }
 
 /// Returns the notification for the end of a move. A planned move, which is any that `is_automatic`
@@ -241,9 +250,10 @@ pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<N
                 format!("{ip} has moved from {from} to {to}{outage}"),
                 format!(
                     "Cause: {}.\n\
-                     External probes reach the address there. Repair the cause; `twinsite \
-                     events` shows each step.",
-                    operation.evidence.join("; ")
+                     External probes reach the address there. {} `twinsite events` shows each \
+                     step.",
+                    operation.evidence.join("; "),
+                    next_step(operation.kind)
                 ),
             ))
         }
@@ -273,7 +283,7 @@ pub(super) fn of_trial(trial: &Trial) -> Option<Notification> {
     let (urgency, title, next) = match trial.outcome? {
         TrialOutcome::Undone => (
             NotificationUrgency::Note,
-            format!("The change by {by} made the service fail, and was undone"),
+            format!("The change by {by} failed its trial, and was undone"),
             format!(
                 "`twinsite spec show --revision {}` prints what was tried.",
                 trial.revision
@@ -281,7 +291,7 @@ pub(super) fn of_trial(trial: &Trial) -> Option<Notification> {
         ),
         TrialOutcome::Failed => (
             NotificationUrgency::Alarm,
-            format!("The change by {by} made the service fail, and could not be undone"),
+            format!("The change by {by} failed its trial, and could not be undone"),
             "`twinsite spec rollback --dry-run` shows the obstacle.".to_owned(),
         ),
         TrialOutcome::Kept | TrialOutcome::Superseded => return None,

@@ -8,7 +8,7 @@
 use super::notification_text::{self, Notification};
 use std::collections::BTreeMap;
 use twinsite_controller::wording::{ProblemText, QuorumLossText};
-use twinsite_controller::{Alarm, Summary};
+use twinsite_controller::{Alarm, Cause, Problem, Summary};
 use twinsite_model::State;
 use twinsite_notify::NotificationUrgency;
 
@@ -43,8 +43,8 @@ pub fn of_alarms(
             Some(lead) if lead != alarm => alone.part_of(Some(lead.as_str())),
             _ => of_problem(
                 alarm.as_str(),
-                &summary.problem_text(state, problem),
-                !problem.unserved.is_empty(),
+                &steady_text(state, summary, problem),
+                !problem.unserved.is_empty() || !problem.down_routes.is_empty(),
             ),
         }
     };
@@ -64,6 +64,27 @@ pub fn of_alarms(
     // last.
     messages.sort_by_key(|(_, message)| message.part_of.is_none());
     messages.into_iter().collect()
+}
+
+/// Words a problem for a message. A new title makes a new message, so the title omits the present
+/// response of a probe.
+fn steady_text(state: &State, summary: &Summary, problem: &Problem) -> ProblemText {
+    let mut text = summary.problem_text(state, problem);
+    // The title of an outage is its effect.
+    if !problem.unserved.is_empty() || !problem.down_routes.is_empty() {
+        return text;
+    }
+
+    let mut steady = problem.clone();
+    if let Cause::Upstreams { probe, .. } = &mut steady.cause {
+        *probe = None;
+    }
+    let title = summary.problem_text(state, &steady).title;
+    if title != text.title {
+        let detailed = std::mem::replace(&mut text.title, title);
+        text.consequences.insert(0, detailed);
+    }
+    text
 }
 
 pub fn of_quorum_loss(loss: &QuorumLossText) -> Notification {

@@ -18,6 +18,8 @@ pub(super) struct QuorumAlarm {
     sent: Option<(BootTime, String)>,
     /// Whether that message was not the first.
     is_update: bool,
+    /// The last time without a quorum.
+    last_loss: BootTime,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -34,7 +36,18 @@ impl QuorumAlarm {
             started,
             sent: None,
             is_update: false,
+            last_loss: started,
         }
+    }
+
+    pub(super) const fn is_raised(&self) -> bool {
+        self.sent.is_some()
+    }
+
+    /// Whether the alarm's end must wait although the quorum is back. `is_down` comes from the
+    /// record of outages, which a new leader needs `delay` to complete.
+    pub(super) fn awaits_service(&self, is_down: bool, delay: Duration, now: BootTime) -> bool {
+        is_down || now < self.last_loss + delay
     }
 
     /// Returns the message that is due, if any.
@@ -56,7 +69,7 @@ impl QuorumAlarm {
     /// Ends the alarm, and returns the message about that; `None` if no alarm was sent.
     fn end(&mut self, reason: &str) -> Option<QuorumMessage> {
         let (_, title) = self.sent.take()?;
-        let text = format!("{reason} `twinsite status` shows whether clients are served.");
+        let text = format!("{reason} `twinsite status` shows any remaining problem.");
         let over = Notification {
             text,
             ..notification_text::cleared(NO_QUORUM, &title)
@@ -79,6 +92,7 @@ impl QuorumAlarm {
         had_quorum: bool,
         now: BootTime,
     ) -> Option<QuorumMessage> {
+        self.last_loss = now;
         let alarm = problem_messages::of_quorum_loss(loss);
         let is_due = match &self.sent {
             Some((at, title)) => *title != alarm.title && now >= *at + UPDATE_INTERVAL,
@@ -132,5 +146,17 @@ mod tests {
             Some(QuorumMessage::End(_))
         ));
         assert_eq!(alarm.next(None, true, at(902)), None);
+    }
+
+    #[test]
+    fn the_end_waits_for_a_steady_quorum_and_for_service() {
+        let at = |second| BootTime(Duration::from_secs(second));
+        let delay = Duration::from_secs(9);
+        let mut alarm = QuorumAlarm::new(at(0));
+        alarm.next(Some(&loss(false)), true, at(100));
+        alarm.next(Some(&loss(false)), true, at(108));
+        assert!(alarm.awaits_service(false, delay, at(110)));
+        assert!(alarm.awaits_service(true, delay, at(200)));
+        assert!(!alarm.awaits_service(false, delay, at(200)));
     }
 }

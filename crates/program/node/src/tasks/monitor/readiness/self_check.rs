@@ -5,6 +5,7 @@ mod clock;
 mod descriptors;
 mod disk;
 mod links;
+mod space;
 
 use crate::tasks::shared::NodeShared;
 use clock::{ClockVerdict, StepDetector};
@@ -31,14 +32,19 @@ pub(super) async fn run(shared: &NodeShared, config: &NodeConfig) {
 
 async fn check_host(shared: &NodeShared, data: &Path) {
     let disk_check = DiskCheck::start(data);
-    let [mut disk, mut clock, mut descriptors] = <[FaultFilter; 3]>::default();
+    let [mut disk, mut space, mut clock, mut descriptors] = <[FaultFilter; 4]>::default();
     let mut steps = StepDetector::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        shared
-            .node
-            .faults
-            .set(FaultKind::Disk, disk.update(disk_check.problem()));
+        let disk_fault = disk.update(disk_check.problem());
+        // A fault of the disk replaces the warning.
+        let warning = space
+            .update(disk_check.low_space())
+            .filter(|_| disk_fault.is_none());
+        shared.node.faults.set(FaultKind::Disk, disk_fault);
+        shared.node.faults.set(FaultKind::DiskSpace, warning);
+        let margins = &shared.node.margins;
+        margins.set_write_time(shared.node.me, disk_check.write_time());
 
         let problem = descriptors::problem();
         shared

@@ -245,3 +245,20 @@ proptest! {
         cluster.run(cluster.alarm, 1_000);
     }
 }
+
+#[test]
+fn a_held_end_is_reported_only_after_its_release() {
+    let at = |second| BootTime(Duration::from_secs(second));
+    let mut tracker = AlarmTracker::default();
+    tracker.set_term(Some(1), at(0));
+    tracker.compare(&active(Some("DOWN")), LEASE, at(0));
+    assert!(tracker.has_sent("subject", "DOWN"));
+
+    for (second, is_held, count) in [(1, true, 0), (100, true, 0), (101, false, 1)] {
+        tracker.hold_ends(false, |_, _| is_held);
+        assert_eq!(
+            tracker.compare(&active(None), LEASE, at(second)).len(),
+            count
+        );
+    }
+}

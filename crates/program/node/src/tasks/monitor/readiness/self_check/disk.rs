@@ -1,6 +1,8 @@
-//! Checks that the data directory completes a small write. An idle node makes no other writes.
+//! Checks that the data directory has free space, and completes a small write. An idle node makes
+//! no other writes.
 
 use super::descriptors::is_exhaustion;
+use super::space::{self, FreeSpace};
 use parking_lot::Mutex;
 use std::fs::{self, File};
 use std::io;
@@ -33,8 +35,11 @@ struct Progress {
     writing_since: Option<Instant>,
     /// Duration of the last write.
     took: Duration,
+    /// Duration of the quickest of the last three writes.
+    took_at_least: Duration,
     /// Error of the last write.
     error: Option<io::Error>,
+    space: FreeSpace,
 }
 
 impl DiskCheck {
@@ -59,18 +64,25 @@ impl DiskCheck {
         let (stop, stopped) = mpsc::channel();
         let progress = Arc::<Mutex<Progress>>::default();
         let shared = Arc::clone(&progress);
+        let measured = directory.to_owned();
         let repeat = move || {
             let progress = || shared.lock();
+            let mut last_times = [Duration::ZERO; 3];
             loop {
                 let start = Instant::now();
                 progress().writing_since = Some(start);
 
                 // A lack of descriptors is no fault of the disk, and has its own check.
                 let error = write().err().filter(|error| !is_exhaustion(error));
+                last_times.rotate_right(1);
+                last_times[0] = start.elapsed();
+                let space = space::maintain(&measured);
                 *progress() = Progress {
                     writing_since: None,
                     took: start.elapsed(),
+                    took_at_least: last_times.into_iter().min().unwrap_or_default(),
                     error,
+                    space,
                 };
                 // Nothing is ever sent. The pause ends early only when the handle is dropped.
                 if stopped.recv_timeout(interval) != Err(RecvTimeoutError::Timeout) {
@@ -94,6 +106,18 @@ impl DiskCheck {
         }
     }
 
+    /// Returns the time that each of the last writes has taken at least.
+    pub(super) fn write_time(&self) -> Duration {
+        self.progress.lock().took_at_least
+    }
+
+    /// Returns the warning that the disk will soon be full.
+    pub(super) fn low_space(&self) -> Option<String> {
+        let is_low = self.progress.lock().space == FreeSpace::Low;
+        let directory = self.directory.display();
+        is_low.then(|| format!("the disk of {directory} is nearly full: make room (`df`, `du`)"))
+    }
+
     /// Returns the problem of the current write, or of the last one.
     pub(super) fn problem(&self) -> Option<String> {
         let progress = self.progress.lock();
@@ -104,6 +128,13 @@ impl DiskCheck {
         if waited.max(progress.took) >= self.timeout {
             return Some(format!(
                 "writes to {directory} block: check the disk and its load (`dmesg`, `iostat`)"
+            ));
+        }
+
+        // The small write may still succeed, because it frees its former block.
+        if progress.space == FreeSpace::Exhausted {
+            return Some(format!(
+                "the disk of {directory} is full: make room (`df`, `du`)"
             ));
         }
 
@@ -161,6 +192,19 @@ mod tests {
         wait_for(&check, Some("writes to /data block"));
         drop(unblock);
         wait_for(&check, None);
+    }
+
+    #[test]
+    fn a_write_that_takes_a_second_is_no_problem() {
+        let check = DiskCheck::start_with(Path::new("/no/data"), INTERVAL, TIMEOUT, || {
+            std::thread::sleep(Duration::from_secs(1));
+            Ok(())
+        });
+        while check.progress.lock().took.is_zero() {
+            std::thread::sleep(SHORT);
+            assert_eq!(check.problem(), None);
+        }
+        assert_eq!(check.write_time(), Duration::ZERO);
     }
 
     #[test]

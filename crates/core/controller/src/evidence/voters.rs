@@ -1,0 +1,207 @@
+//! Counts the voters that could carry a failover.
+//!
+//! A voter is *sound* while it runs, stores entries, and responds to the other sound voters in
+//! time. Forecasts, alarms and the guards of operators' requests read this count. No automatic move
+//! does, and Raft still accepts the vote of an unsound voter.
+
+use super::view::View;
+use crate::report::{FaultKind, RoundTrip};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use twinsite_model::spec::NodeKind;
+use twinsite_model::{DisabledRule, NodeId, Timing};
+
+/// Time that a write may take with any timings. A busy disk needs that long.
+const WRITE_TIME_ALLOWED: Duration = Duration::from_millis(100);
+
+/// The voters, divided by whether they could carry a failover.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct VoterCount {
+    pub sound: Vec<NodeId>,
+    pub unsound: BTreeMap<NodeId, VoterFault>,
+}
+
+/// The reason why a voter does not count.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum VoterFault {
+    /// The leader has no fresh report.
+    Missing,
+    /// The voter has reported this fault of its disk or its descriptors.
+    Reported(String),
+    /// The voter keeps crashing soon after its start.
+    CrashLoop,
+    /// The voter lacks entries that were committed a lease ago.
+    Lagging,
+    /// Each write to the voter's disk takes this long, so its vote would come too late.
+    SlowDisk(Duration),
+    /// The link to another voter is too slow, or broken.
+    Distant { peer: NodeId, round_trip: RoundTrip },
+}
+
+impl VoterFault {
+    /// Describes the fault in a clause about the voter.
+    pub fn describe(&self, name: &dyn Fn(NodeId) -> String) -> String {
+        match self {
+            Self::Missing => "it is not heard".to_owned(),
+            Self::Reported(why) => why.clone(),
+            Self::CrashLoop => "it keeps crashing after its start".to_owned(),
+            Self::SlowDisk(time) => format!("a write to its disk takes {} ms", time.as_millis()),
+            Self::Lagging => "it does not store new entries".to_owned(),
+            Self::Distant { peer, round_trip } => match round_trip {
+                RoundTrip::Takes(time) => format!(
+                    "its round trip to {} takes {} ms",
+                    name(*peer),
+                    time.as_millis()
+                ),
+                RoundTrip::Unanswered => format!("its pings to {} time out", name(*peer)),
+            },
+        }
+    }
+}
+
+impl VoterCount {
+    /// Judges all voters. `me` is the leader.
+    pub(crate) fn of(view: &View<'_>, me: NodeId) -> Self {
+        Self::among(view, me, view.voters().map(|node| node.id))
+    }
+
+    /// Judges these voters. Their links to any other node do not matter.
+    pub(crate) fn among(view: &View<'_>, me: NodeId, voters: impl Iterator<Item = NodeId>) -> Self {
+        let mut count = Self::default();
+        for voter in voters {
+            match own_fault(view, me, voter) {
+                Some(fault) => drop(count.unsound.insert(voter, fault)),
+                None => count.sound.push(voter),
+            }
+        }
+
+        while let Some((voter, fault)) = most_distant(view, &count.sound) {
+            count.sound.retain(|other| *other != voter);
+            count.unsound.insert(voter, fault);
+        }
+
+        if DisabledRule::HeardVoterCounts.is_seeded() {
+            let heard = count
+                .unsound
+                .extract_if(.., |_, fault| *fault != VoterFault::Missing);
+            count.sound.extend(heard.map(|(voter, _)| voter));
+        }
+        count
+    }
+
+    /// Returns how many more voters may fail without the loss of the quorum.
+    pub fn tolerated_failures(&self) -> u32 {
+        let all = self.sound.len() + self.unsound.len();
+        self.sound.len().saturating_sub(all / 2 + 1) as u32
+    }
+
+    /// Returns the voters without a fresh report.
+    pub(crate) fn missing(&self) -> Vec<NodeId> {
+        let missing = self
+            .unsound
+            .iter()
+            .filter(|(_, fault)| **fault == VoterFault::Missing);
+        missing.map(|(voter, _)| *voter).collect()
+    }
+
+    /// Returns the time in which a sound voter gets the responses of a majority of all voters.
+    pub(crate) fn quorum_round_trip(&self, view: &View<'_>, from: NodeId) -> Duration {
+        let time_to = |voter: &NodeId| response_time(view, from, *voter);
+        let mut times: Vec<_> = self.sound.iter().map(time_to).collect();
+        times.sort_unstable();
+        times
+            .get(view.voters().count() / 2)
+            .copied()
+            .unwrap_or_default()
+    }
+}
+
+/// Returns the longest round trip with which two voters carry a failover.
+pub(crate) fn round_trip_limit(timing: &Timing) -> Duration {
+    // A quorum round first waits for the heartbeat in flight. Both round trips, and a margin, must
+    // fit into its timeout.
+    let for_quorum_round = timing.election_max * 4 / 9;
+    // A renewal travels to the leader, and may wait there for two quorum rounds.
+    let for_renewal = timing.renewal_delay_max() / 7;
+    for_quorum_round
+        .min(for_renewal)
+        .max(timing.round_trip_max())
+}
+
+/// Estimates the round trip between two voters; zero without measurements.
+pub(crate) fn response_time(view: &View<'_>, one: NodeId, other: NodeId) -> Duration {
+    match round_trip(view, one, other) {
+        Some(RoundTrip::Takes(time)) => time,
+        // A ping times out after about this time.
+        Some(RoundTrip::Unanswered) => view.timing.lease / 2,
+        None => Duration::ZERO,
+    }
+}
+
+/// Returns the time of a write to a voter's disk, which is that voter's round trip to itself.
+pub(crate) fn write_time(view: &View<'_>, voter: NodeId) -> Duration {
+    let report = view.contact(voter).heard();
+    match report.and_then(|report| report.round_trips.get(&voter)) {
+        Some(RoundTrip::Takes(time)) => *time,
+        Some(RoundTrip::Unanswered) | None => Duration::ZERO,
+    }
+}
+
+/// Returns the fault of a voter that does not depend on its links.
+fn own_fault(view: &View<'_>, me: NodeId, voter: NodeId) -> Option<VoterFault> {
+    let Some(report) = view.contact(voter).heard() else {
+        return (voter != me).then_some(VoterFault::Missing);
+    };
+
+    let reports = &view.leader_term.reports;
+    let kinds = [FaultKind::Disk, FaultKind::Descriptors];
+    let present = kinds.iter().find_map(|kind| report.faults.get(kind));
+    if let Some(why) = present.map(String::as_str).or(reports.fatal_fault(voter)) {
+        return Some(VoterFault::Reported(why.to_owned()));
+    }
+    if reports.is_in_crash_loop(voter) {
+        return Some(VoterFault::CrashLoop);
+    }
+
+    let write_time = write_time(view, voter);
+    if write_time > round_trip_limit(view.timing).max(WRITE_TIME_ALLOWED) {
+        return Some(VoterFault::SlowDisk(write_time));
+    }
+    view.lags(voter).then_some(VoterFault::Lagging)
+}
+
+/// Returns the voter with the most slow links to the others. In a tie, that is a witness.
+fn most_distant(view: &View<'_>, voters: &[NodeId]) -> Option<(NodeId, VoterFault)> {
+    let limit = RoundTrip::Takes(round_trip_limit(view.timing));
+    let slow_links = |voter: NodeId| {
+        let links = voters
+            .iter()
+            .filter_map(move |peer| Some((*peer, round_trip(view, voter, *peer)?)));
+        links.filter(move |(_, round_trip)| *round_trip > limit)
+    };
+    let is_witness = |voter| {
+        view.node(voter)
+            .is_some_and(|node| node.kind == NodeKind::Witness)
+    };
+
+    let voter = voters
+        .iter()
+        .copied()
+        .max_by_key(|voter| (slow_links(*voter).count(), is_witness(*voter)))?;
+    let (peer, round_trip) = slow_links(voter).next()?;
+    Some((voter, VoterFault::Distant { peer, round_trip }))
+}
+
+/// Returns the better of two voters' measurements of their link. Both are needed, because the
+/// pings of one voter may date from before the start of the other.
+fn round_trip(view: &View<'_>, one: NodeId, other: NodeId) -> Option<RoundTrip> {
+    if one == other {
+        return None;
+    }
+
+    let measured = |from: NodeId, to: NodeId| {
+        let report = view.contact(from).heard()?;
+        report.round_trips.get(&to).copied()
+    };
+    Some(measured(one, other)?.min(measured(other, one)?))
+}
