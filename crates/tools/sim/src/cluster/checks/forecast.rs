@@ -32,6 +32,8 @@ impl SimulationRun {
         self.note(|| format!("{id} loses its power, to test the forecast of {stated:?}"));
         self.count("forecasts that were tested", 1);
         self.power_loss(owner);
+        // The fault and this loss stay. The service manager restarts a node that exits from now on.
+        self.plan.lasting = None;
 
         let lost_at = Executor::now();
         let limit = self.takeover_limit(stated);
