@@ -236,7 +236,7 @@ const steps = {
   async noQuorum() {
     Object.values(setup.pids).slice(0, 2).forEach((pid) => process.kill(pid, "SIGKILL"));
     await headline(page, /no quorum/i);
-    await page.getByText("twinsite recover").waitFor();
+    await page.getByRole("code").filter({ hasText: "twinsite recover" }).waitFor();
     // A move may have begun between the two kills.
     assert.ok(await page.getByRole("button", { name: /^(Switch over|Abort the move)…$/ }).isDisabled());
     await inspect(page, "no-quorum");

@@ -138,7 +138,7 @@ async fn status_reports_a_missing_quorum_first(mut lab: TestCluster) {
             output.out
         );
     }
-    assert!(lines[1].contains("twinsite recover"), "{}", output.out);
+    assert!(lines[2].contains("twinsite recover"), "{}", output.out);
     for question in [
         &["explain"][..],
         &["events"],

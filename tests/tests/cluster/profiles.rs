@@ -91,7 +91,12 @@ async fn region_is_refused_for_distant_sites_and_applied_for_near_ones() {
     set_delay(&lab, Duration::ZERO);
     wait_for_measurements(&lab, "renewals and a short distance", |measured| {
         let mut nodes = measured["nodes"].as_array().into_iter().flatten();
-        nodes.any(|node| node["renewal_delays"][0]["count"].is_u64()) && !is_too_far(measured)
+        let is_near = nodes
+            .clone()
+            .all(|node| node["round_trip_ms"].as_f64() < Some(75.0));
+        let has_renewed = nodes.any(|node| node["renewal_delays"][0]["count"].is_u64());
+        // The advice remembers the distance, which no longer refuses the change.
+        is_near && has_renewed && is_too_far(measured)
     });
     for (count, profile) in [(1, Profile::Region), (2, Profile::Wan)] {
         retry("the change", SOON, || {

@@ -153,6 +153,20 @@ impl Operator {
         assert!(!self.run("twinsite spec show").contains("failovers_max = 7"));
     }
 
+    fn confirm_a_change(&mut self) {
+        let apply = "twinsite apply cluster.toml --trial 2m --confirm";
+        let unconfirmed = self.line(apply).replace("2m", "2s");
+        self.run(&format!("! {unconfirmed} </dev/null"));
+        assert!(!self.run("twinsite spec show").contains("failovers_max = 7"));
+
+        let told = self.types(&format!("{apply} --no-wait"), &[]);
+        let (_, rest) = told.split_once("spec confirm ").unwrap();
+        let (revision, _) = rest.split_once('`').unwrap();
+        let confirmed = self.types("twinsite spec confirm", &[("1234", revision)]);
+        assert!(confirmed.contains("the change stays"), "{confirmed}");
+        assert!(self.run("twinsite spec show").contains("failovers_max = 7"));
+    }
+
     fn manage_certificates(&mut self) {
         self.types("twinsite credentials issue ada", &[]);
         assert!(
@@ -293,6 +307,7 @@ fn the_guides_for_operators_work_as_typed() {
     };
     operator.every_day();
     operator.change_the_specification();
+    operator.confirm_a_change();
     operator.manage_certificates();
     operator.restart_a_host();
     operator.change_hosts();
