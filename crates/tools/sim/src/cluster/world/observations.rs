@@ -17,7 +17,8 @@ use twinsite_cluster_tasks::{
     PermitIssuer, ProbeSource, ProxyFacts,
 };
 use twinsite_controller::{
-    EndpointView, FaultKind, MediaView, NodeReport, RedisView, UpstreamView,
+    EndpointView, FaultKind, MediaView, NodeReport, OutsideView, PathQuality, RedisView,
+    UpstreamView,
 };
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{BootTime, FloatingIpName, Format, State, UpstreamName};
@@ -195,6 +196,21 @@ impl<S: ProbeSource> ProbeSource for VersionedReports<S> {
         if self.is_older {
             for view in report.floating_ips.values_mut() {
                 let observer = &mut view.observer;
+
+                // Version 0.14 reports a closed port as silence, even if it never was open.
+                let closed = observer
+                    .ports
+                    .iter()
+                    .find(|(_, it)| **it == PathQuality::Unreached);
+                if let (Some(OutsideView::Answered { .. }), Some((port, _))) =
+                    (&view.outside, closed)
+                {
+                    view.outside = Some(OutsideView::Silent {
+                        port: Some(*port),
+                        detail: "no response".to_owned(),
+                    });
+                }
+
                 (
                     observer.ports,
                     observer.candidate_ports,

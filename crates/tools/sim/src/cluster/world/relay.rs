@@ -246,7 +246,10 @@ impl RelayProcess {
     }
 
     pub(super) fn record_tickle(&self, ip: &FloatingIpName, token: Token) {
-        self.host.world.tickled.lock().insert(ip.clone(), token);
+        // A former owner that wakes up may send its own after those of its successor.
+        let mut tickled = self.host.world.tickled.lock();
+        let newest = tickled.entry(ip.clone()).or_insert(token);
+        *newest = token.max(*newest);
     }
 }
 
