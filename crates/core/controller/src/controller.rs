@@ -443,15 +443,17 @@ impl Controller {
 
     /// Brings the states of the routes up to date with the evidence.
     fn judge_routes(&mut self, now: BootTime, wall: WallTime, state: &State) {
+        let view = self.leader_view(now, wall, state);
+        if !view.is_some_and(|view| view.leader_term.routes.is_outdated(&view)) {
+            return;
+        }
         let Some(leader_term) = &mut self.leader_term else {
             return;
         };
 
         // The view borrows the whole term, so the states leave the term meanwhile.
         let mut routes = std::mem::take(&mut leader_term.routes);
-        if let Some(view) = self.leader_view(now, wall, state)
-            && routes.is_outdated(&view)
-        {
+        if let Some(view) = self.leader_view(now, wall, state) {
             routes.refresh(&view);
         }
         if let Some(leader_term) = &mut self.leader_term {

@@ -18,14 +18,20 @@ const RECONNECT_TIME: Duration = Duration::from_secs(10);
 /// Whether the Redis of the meeting servers is unusable now. A health page behind the session store
 /// then fails at every site, one instance after the other.
 pub(crate) fn is_redis_down(view: &View<'_>) -> bool {
-    let heard = || view.heard_reports();
+    let mut any_misses_store = false;
+    let mut any_reaches_store = false;
+    for report in view.heard_reports() {
+        if report.redis.endpoint_waits {
+            return true;
+        }
+        any_misses_store |= matches!(report.store, StoreView::Unreachable { .. });
+        any_reaches_store |= report.store == StoreView::Reachable;
+    }
+
     // Without endpoints, the meeting servers usually share the Redis of the cluster's own session
     // store.
-    let is_store_down = heard().any(|report| matches!(report.store, StoreView::Unreachable { .. }))
-        && !heard().any(|report| report.store == StoreView::Reachable);
-    is_store_down
-        || heard().any(|report| report.redis.endpoint_waits)
-        || redis::alarm(view) == Some(Alarm::RedisMissing)
+    let is_store_down = any_misses_store && !any_reaches_store;
+    is_store_down || redis::alarm(view) == Some(Alarm::RedisMissing)
 }
 
 /// Returns the cause if every upstream at a node's site is unhealthy, and another site is

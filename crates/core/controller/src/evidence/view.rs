@@ -31,15 +31,20 @@ pub(crate) struct View<'a> {
 impl<'a> View<'a> {
     /// Returns this leader's contact with a node.
     pub(crate) fn contact(&self, node: NodeId) -> Contact<&'a NodeReport> {
-        if self.has_ended(node) {
-            return Contact::Silent;
-        }
+        if let Some(recorded) = self.state.nodes.get(&node) {
+            if self
+                .leader_term
+                .reports
+                .has_ended(node, recorded.incarnation)
+            {
+                return Contact::Silent;
+            }
 
-        if let Some(report) = self.report_of_any_incarnation(node)
-            && let Some(recorded) = self.state.nodes.get(&node)
-            && recorded.incarnation == report.incarnation
-        {
-            return Contact::Heard(report);
+            if let Some(report) = self.report_of_any_incarnation(node)
+                && recorded.incarnation == report.incarnation
+            {
+                return Contact::Heard(report);
+            }
         }
 
         if self.settled() {
@@ -92,16 +97,6 @@ impl<'a> View<'a> {
     /// Such a node is not receiving from the leader.
     pub(crate) fn lags(&self, node: NodeId) -> bool {
         self.contact(node).is_heard() && self.leader_term.lags(node, self.timing)
-    }
-
-    /// Whether the recorded incarnation of a node is known to have exited.
-    pub(crate) fn has_ended(&self, node: NodeId) -> bool {
-        let recorded = self
-            .state
-            .nodes
-            .get(&node)
-            .map(|recorded| recorded.incarnation);
-        recorded.is_some_and(|recorded| self.leader_term.reports.has_ended(node, recorded))
     }
 
     /// Returns the serving nodes with a fresh report. Only their votes count.

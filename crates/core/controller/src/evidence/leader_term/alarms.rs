@@ -27,6 +27,11 @@ impl AlarmState {
     ) -> Vec<Notice> {
         self.evaluated_at = Some(now);
 
+        let is_steady = conditions == self.raised && conditions.len() == self.condition_since.len();
+        if is_steady {
+            return Vec::new();
+        }
+
         self.condition_since
             .retain(|alarm, _| conditions.contains(alarm));
         let ended = self
