@@ -445,18 +445,6 @@ impl Plan {
                 plan.fault_kinds = vec![ClusterFault::Freeze, ClusterFault::MovedByHand];
                 plan
             }
-            // A leader must fail between the two entries of a change, so commits must be slow.
-            SeededBug::Rule(DisabledRule::HalfDoneChangeStays) => {
-                plan.fault_kinds = vec![ClusterFault::LostDisk, ClusterFault::Crash];
-                plan.every = Duration::from_millis(500);
-                plan.network_conditions = NetworkConditions {
-                    delay_min: 8 * MS,
-                    delay_max: 11 * MS,
-                    lost: 0,
-                    doubled: 0,
-                };
-                plan
-            }
             SeededBug::Rule(DisabledRule::UnhealthySiteNeverOwns) => {
                 plan.fault_kinds = vec![ClusterFault::Upstreams, ClusterFault::SiteIsolation];
                 plan.without_random_failures()

@@ -338,7 +338,7 @@ async fn a_full_upstream_that_resets_every_client_fails_its_route() {
     proxy.change(|spec, _| spec.upstreams[0].connections_max = Some(1));
     let _held = connect(&proxy, "one").await;
     proxy.change(|spec, _| {
-        spec.tcp_routes[0].connect_timeout = HumanDuration(Duration::from_millis(400))
+        spec.tcp_routes[0].connect_timeout = HumanDuration(Duration::from_millis(400));
     });
 
     let clients = async {

@@ -78,6 +78,10 @@ impl SimulationRun {
             return Some(format!("{leaders} nodes lead"));
         }
 
+        if rafts.iter().any(|raft| raft.status().borrow().is_changing) {
+            return Some("a change of the membership has not finished".to_owned());
+        }
+
         // Allow one lease of lag, because followers learn of commits later and requests never stop.
         let known_to_all = Executor::now().saturating_sub(nanos(self.plan.spec.timing().lease));
         let expected = self.oracle.reached_by(known_to_all);
